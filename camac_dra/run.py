@@ -222,8 +222,8 @@ def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
 
 def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _prepare(quiet=True)
+    from camac_dra.deployment.runtime.deploy import log_folder, rule_of
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-    from camac_dra.training.deploy import log_folder, rule_of
     from camac_dra.training.evaluation.comparison import heuristics_for, judge
     from camac_dra.training.progress import show
     from camac_dra.training.run_directory import REPORT
@@ -258,11 +258,11 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = _prepare(quiet=known.quiet)
-    from camac_dra.coordination.runtime.chaos import ChaosSpec
-    from camac_dra.coordination.runtime.deployment import Options
-    from camac_dra.coordination.runtime.ledger import FILE
-    from camac_dra.coordination.runtime.telemetry import format_summary
-    from camac_dra.training.deploy import Request, deploy, log_folder
+    from camac_dra.deployment.runtime.chaos import ChaosSpec
+    from camac_dra.deployment.runtime.deploy import Request, deploy, log_folder
+    from camac_dra.deployment.runtime.deployment import Options
+    from camac_dra.deployment.runtime.ledger import FILE
+    from camac_dra.deployment.runtime.telemetry import format_summary
 
     chaos, given = ChaosSpec.parse(known.chaos), ("agents_per_actor", "quorum", "interval", "shadow")
     try:
@@ -294,7 +294,7 @@ def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _clean(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     refuse_settings(known, overrides)
-    from camac_dra.coordination.plants import clean
+    from camac_dra.deployment.plants import clean
 
     cleaned = clean(known.plant)
     print(f"Removed the limits of deploy from {', '.join(cleaned)}" if cleaned else "Nothing to remove")

@@ -10,6 +10,7 @@ import pytest
 
 LAYERS = (
     "run",
+    "deployment",
     "rllib",
     "training",
     "coordination",
@@ -72,7 +73,9 @@ def test_modules_outside_the_layers_are_found(root: Path, tmp_path: Path) -> Non
     assert "helpers" in result.stdout
 
 
-@pytest.mark.parametrize("folder", ["training", "coordination", "models", "planning", "environment"])
+@pytest.mark.parametrize(
+    "folder", ["deployment", "training", "coordination", "models", "planning", "environment"]
+)
 def test_cycles_inside_a_folder_are_found_even_in_type_hints(root: Path, tmp_path: Path, folder: str) -> None:
     make_package(tmp_path, {})
     package = tmp_path / "camac_dra" / folder

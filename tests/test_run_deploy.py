@@ -12,7 +12,7 @@ from camac_dra import run
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.utils.errors import PlantError
 
-PLANTS = "tests.coordination.small_deployments"
+PLANTS = "tests.deployment.small_deployments"
 SETTINGS = {
     "environment.topology": "ring",
     "environment.max_episode_length": "20",
@@ -118,7 +118,7 @@ def test_a_simple_rule_works_without_agents_and_says_what_it_did(
 def test_a_deployment_says_how_far_it_is(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.training.deploy.SECONDS_BETWEEN_LINES", 0.0)
+    monkeypatch.setattr("camac_dra.deployment.runtime.deploy.SECONDS_BETWEEN_LINES", 0.0)
     monkeypatch.chdir(tmp_path)
     config = ["--config", str(root / "rllib_configs" / "test.yaml")]
     assert run.main(["deploy", "--policy", "fair_share", *config, "--steps", "2"]) == 0
@@ -142,8 +142,8 @@ def test_it_says_who_got_least_and_fails_if_the_plant_cannot_be_put_back(tmp_pat
 
 @pytest.mark.usefixtures("ray_cluster")
 def test_there_is_a_process_for_each_core_and_their_start_is_shown(trained, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr("camac_dra.coordination.runtime.fleet._TELLING", 0.001)
-    monkeypatch.setattr("camac_dra.coordination.runtime.deployment.usable_cores", lambda: 2)
+    monkeypatch.setattr("camac_dra.deployment.runtime.fleet._TELLING", 0.001)
+    monkeypatch.setattr("camac_dra.deployment.runtime.deployment.usable_cores", lambda: 2)
     assert run.main(["deploy", "--checkpoint", str(trained), "--steps", "1", "--log", str(tmp_path)]) == 0
     said = "".join(capsys.readouterr())
     assert "Starting 3 agents in 2 processes" in said

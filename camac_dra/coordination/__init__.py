@@ -8,6 +8,8 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from camac_dra.migrations.names import MOVED, keep_importable
+
 if TYPE_CHECKING:
     from camac_dra.coordination.agent import Agent as Agent
     from camac_dra.coordination.agreement import make_agreement as make_agreement
@@ -34,6 +36,10 @@ _PLACES = {
 }
 
 __all__ = list(_PLACES)
+
+for _gone in MOVED:
+    if _gone.startswith(f"{__name__}."):
+        keep_importable(_gone)
 
 
 def __getattr__(name: str) -> Any:

@@ -14,10 +14,25 @@ _ERRORS = (
     "ResourceError StatisticsError TopologyError TraceError TrainingDivergedError"
 )
 MOVED = {  # module from which programs import them: {module that has them: names}
+    "camac_dra.coordination.plants": {
+        "camac_dra.deployment.plants": "PLANTS CgroupPlant KubernetesPlant WebPlant clean"
+    },
+    "camac_dra.coordination.plants.cgroups": {"camac_dra.deployment.plants.cgroups": "CgroupPlant"},
+    "camac_dra.coordination.plants.kubernetes": {"camac_dra.deployment.plants.kubernetes": "KubernetesPlant"},
+    "camac_dra.coordination.plants.web": {"camac_dra.deployment.plants.web": "WebPlant"},
+    "camac_dra.coordination.runtime": {},
+    "camac_dra.coordination.runtime.chaos": {"camac_dra.deployment.runtime.chaos": "ChaosSpec"},
+    "camac_dra.coordination.runtime.deployment": {
+        "camac_dra.deployment.runtime.deployment": "Deployment Options"
+    },
+    "camac_dra.coordination.runtime.telemetry": {
+        "camac_dra.deployment.runtime.telemetry": "Summary format_summary"
+    },
     "camac_dra.environment.dynamics.base": {
         "camac_dra.environment.dynamics": "Dynamics Offer Outcome Plan World dynamics_class make_dynamics "
         "repeated"
     },
+    "camac_dra.training.deploy": {"camac_dra.deployment.runtime.deploy": "Deployed Request deploy"},
     "camac_dra.training.evaluation": {"camac_dra.training.evaluation.comparison": "compare"},
     "camac_dra.training.rllib": {},
     "camac_dra.training.rllib.algorithm": {

@@ -30,7 +30,7 @@ _PLACES = {
 
 __all__ = list(_PLACES)
 
-for _gone in ("rllib", "rllib.algorithm", "rllib.env_runner", "rllib.session"):
+for _gone in ("deploy", "rllib", "rllib.algorithm", "rllib.env_runner", "rllib.session"):
     keep_importable(f"{__name__}.{_gone}")
 
 

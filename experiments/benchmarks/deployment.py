@@ -27,9 +27,9 @@ import numpy as np
 import ray
 
 from camac_dra.coordination.plant import SimulatedPlant
-from camac_dra.coordination.runtime.chaos import ChaosSpec
-from camac_dra.coordination.runtime.deployment import Deployment, Options
-from camac_dra.coordination.runtime.telemetry import Summary
+from camac_dra.deployment.runtime.chaos import ChaosSpec
+from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.deployment.runtime.telemetry import Summary
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.ray_settings import start_ray
 from camac_dra.utils.schema import Config

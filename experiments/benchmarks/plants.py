@@ -28,11 +28,11 @@ import numpy as np
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from camac_dra.coordination.plants import KubernetesPlant
-from tests.coordination.cgroup_day import cgroup_day, cgroup_root
-from tests.coordination.kubernetes_day import POD, kubernetes_day
-from tests.coordination.kubernetes_teams import ACCOUNT, Team, account_token, cores_of, kubeconfig
+from camac_dra.deployment.plants import KubernetesPlant
 from tests.coordination.small_plants import problem
+from tests.deployment.cgroup_day import cgroup_day, cgroup_root
+from tests.deployment.kubernetes_day import POD, kubernetes_day
+from tests.deployment.kubernetes_teams import ACCOUNT, Team, account_token, cores_of, kubeconfig
 from tests.real_kubernetes import ControlPlane, control_plane, eventually, why_unavailable
 
 PARTS = ("days", "miscounts", "namespaces", "cgroups")

@@ -21,10 +21,13 @@ import pkgutil
 import re
 import runpy
 import sys
+import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from unittest import mock
+
+from camac_dra.migrations.names import MOVED
 
 ROOT = Path(__file__).resolve().parents[2]
 STORED = Path(__file__).with_name("surface.json")
@@ -44,16 +47,19 @@ def surface(run: Path | None = None) -> dict[str, Any]:
 
 
 def names() -> dict[str, Any]:
-    """Describe what packages list in ``__all__``, and what the documentation's code imports."""
+    """Describe what packages list in ``__all__``, what the documentation imports, and moved names."""
     package = importlib.import_module("camac_dra")
     below = [module.name for module in pkgutil.walk_packages(package.__path__, "camac_dra.") if module.ispkg]
     public = {(name, one) for name in below for one in getattr(importlib.import_module(name), "__all__", ())}
     for page in (ROOT / "README.md", *(ROOT / "docs").rglob("*.md")):
         for module, listed in re.findall(r"^from (camac_dra[\w.]*) import ([\w, ]+)", page.read_text(), re.M):
             public |= {(module, name.split(" as ")[0].strip()) for name in listed.split(",")}
-    found = {
-        f"{module}.{name}": getattr(importlib.import_module(module), name, None) for module, name in public
-    }
+    public |= {(old, name) for old, new in MOVED.items() for names in new.values() for name in names.split()}
+    with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
+        found = {
+            f"{module}.{name}": getattr(importlib.import_module(module), name, None)
+            for module, name in public
+        }
     return {name: described(thing) for name, thing in found.items() if thing is not None}
 
 

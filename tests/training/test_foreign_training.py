@@ -504,7 +504,7 @@ def test_ours_is_not_built_from_a_section_that_names_another(tmp_path: Path) -> 
         VectorEnvironment(config.environment)
     with pytest.raises(ConfigurationError, match="must be a dotted path, got null"):
         ForeignFactory.of(Config().environment)
-    from camac_dra.training.deploy import Request, deploy
+    from camac_dra.deployment.runtime.deploy import Request, deploy
 
     with pytest.raises(CapabilityError, match="deploy works on the allocation problem"):
         deploy(config, Request("unused"))

@@ -1,8 +1,0 @@
-"""Namespaces of a Kubernetes cluster as agents, and resource quotas as their grants.
-
-Imports run one way: plant, checks, limits, whole_pods, snapshot, workloads, api, credentials.
-"""
-
-from camac_dra.coordination.plants.kubernetes.plant import KubernetesPlant
-
-__all__ = ["KubernetesPlant"]

@@ -1,0 +1,8 @@
+"""Namespaces of a Kubernetes cluster as agents, and resource quotas as their grants.
+
+Imports run one way: plant, checks, limits, whole_pods, snapshot, workloads, api, credentials.
+"""
+
+from camac_dra.deployment.plants.kubernetes.plant import KubernetesPlant
+
+__all__ = ["KubernetesPlant"]

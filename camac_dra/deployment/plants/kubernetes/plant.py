@@ -1,0 +1,326 @@
+"""The Kubernetes plant: it measures namespaces, and moves their quotas in an order that is safe throughout.
+
+Amounts are in the units of `Resources.counted`. Axes: N agents (namespaces), R resources.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+import threading
+import time
+from collections.abc import Callable, Iterable
+from dataclasses import replace
+
+import numpy as np
+
+from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement
+from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
+from camac_dra.deployment.plants.guard import Guard
+from camac_dra.deployment.plants.kubernetes import checks
+from camac_dra.deployment.plants.kubernetes.api import Api, Item, in_parallel
+from camac_dra.deployment.plants.kubernetes.eviction import Evictor
+from camac_dra.deployment.plants.kubernetes.limits import (
+    Writer,
+    clean,
+    is_recounting,
+    our_quotas,
+    run_of,
+    wake,
+)
+from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, Waiting
+from camac_dra.deployment.plants.kubernetes.whole_pods import in_turn, quotas_for
+from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
+from camac_dra.utils.errors import PlantError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.validation import say_once
+
+RECENT = 600.0  # seconds after a bare pod during which another is expected
+TURN = 1.5  # seconds that a turn lasts at least: the Job controller takes one to react
+FRESH = 2.0  # seconds for which a snapshot is good enough to plan with
+PATIENCE = (0.3, 10.0)  # seconds to wait for quotas to take effect, at least and at most
+STUCK = 60.0  # seconds after which a quota that has not taken effect is worth a warning
+
+
+class KubernetesPlant(MeasuredPlant):
+    """Each agent is the namespace of its name, held to its grant by a resource quota.
+
+    Resources are ``cpu`` (cores), ``memory`` (GiB), ``gpu`` (NVIDIA's), or any other that pods request, in
+    its own unit. From the second decision on, the quotas leave no room for a pod that would exceed a
+    capacity. Only a new pod that Kubernetes admits above its quota is ever evicted (see `Evictor`).
+    The quotas are removed by `close`, or by a guard process if this one is killed.
+    """
+
+    def __init__(self, url: str, config: EnvironmentConfig, interval: float) -> None:
+        """Take the first measurement; nothing is written yet.
+
+        Args:
+            url: a context of the kubeconfig, or the address of an API server; empty: the current context, or
+                this pod's service account.
+
+        Raises:
+            PlantError: the cluster cannot be read, or lacks a namespace or a resource.
+        """
+        self._names, self._resources = config.agent_ids, Resources(config.resource_ids)
+        self._api = Api(url)
+        self._writer = Writer(self._api, self._resources)
+        self._guard: Guard | None = None
+        self._lock, self._closed = threading.Lock(), threading.Event()  # `close` may come from another thread
+        self._checked = False
+        self._turn, self._turned, self._looked = 0, -math.inf, -math.inf
+        self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
+        self._claimed: set[str] = set()  # namespaces whose quota this run has been in charge of
+        self._miscounted: dict[str, str] = {}  # by namespace: the version of a quota that counted too much
+        self._pending: dict[str, float] = {}  # by namespace: since when its quota has not taken effect
+        self._woken: dict[str, float] = {}  # by path: when a controller that still waits was last woken
+        with contextlib.closing(self._api):
+            super().__init__(config, interval)
+            checks.check_nodes(self._api, self._resources, config.capacities)
+        rules = self.env.constraints
+        self._capacity = Capacity(rules.membership, self._resources.counted(rules.capacity))
+        self._allowed = self._resources.counted(rules.agent_limit) * (
+            1 if rules.access is None else rules.access
+        )
+        self._evictor = Evictor(
+            self._api.where,
+            self._resources,
+            self._capacity,
+            self._writer.run,
+            lambda: self._snapshot.namespaces,
+        )
+
+    def measure(self) -> Measurement:
+        """Return what pods request, plus what controllers still want and the bare pods that are expected."""
+        self._look()
+        spaces, scale = self._snapshot.namespaces, self._resources.scale
+        return Measurement(
+            np.array([space.demand for space in spaces]) / scale,
+            used=np.array([space.held for space in spaces]) / scale,
+            present=np.array([space.active for space in spaces]),
+        )
+
+    def check_writable(self) -> None:
+        """Rehearse all writes as dry runs, and warn about pods that quotas will not limit."""
+        spaces = [space for space in self._snapshot.namespaces if space.active]
+        with contextlib.closing(self._api):
+            in_parallel(self._writer.rehearse, spaces)
+        checks.check_requests(spaces)
+        say_once(f"Quotas will be set in the cluster at {self._api.url}")
+        self._evictor.rehearse()
+        self._checked = True
+
+    def actuate(self, grants: np.ndarray) -> None:
+        """Lower quotas, raise the others into the room that is then free, and wake the controllers."""
+        if not self._checked:
+            self.check_writable()
+        if time.monotonic() - self._looked > FRESH:
+            self._look()
+        self._looked = -math.inf  # a retry must see what this attempt wrote
+        spaces = self._snapshot.namespaces
+        with self._api.reading():
+            self._refuse_rivals(spaces)
+            counted = self._resources.counted(grants * ROUNDING)
+            targets = quotas_for(counted, spaces, self._capacity, self._allowed, self._turn)
+            self._lower(spaces, targets)
+            if not self._evictor.started:
+                self._await_quotas(spaces)  # it begins with those that have taken effect
+                self._evictor.start()
+            self._raise(spaces, targets)
+            self._wake(spaces)
+
+    def apply(self, grants: np.ndarray) -> Effect:
+        """Make a step, and also return the quotas at its end: running pods may keep them below the grants."""
+        effect = super().apply(grants)
+        quotas = np.array([self._hard(space, "spec") for space in self._snapshot.namespaces])
+        return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
+
+    def incidents(self) -> dict[str, int]:
+        """Return how many pods above a quota were evicted or stayed, by namespace."""
+        return dict(self._evictor.incidents)
+
+    def close(self) -> None:
+        """Remove our limits; raise `PlantError` if that fails and is left to the guard."""
+        self._closed.set()
+        self._evictor.close()
+        with self._lock:
+            guard, self._guard = self._guard, None
+        self._api.close()
+        super().close()
+        if guard is not None:
+            guard.finish()
+
+    def _look(self) -> None:
+        """Take a snapshot, and warn about what it shows."""
+        self._snapshot = Snapshot(self._api, self._names, self._resources)
+        now, spaces = time.monotonic(), self._snapshot.namespaces
+        if self._turn == 0:
+            checks.check_start(self._api.url, self._snapshot)
+        if now - self._turned >= TURN:
+            self._turn, self._turned = self._turn + 1, now
+        self._looked = now
+        self._pending = {
+            one.name: self._pending.get(one.name, now) for one in spaces if self._is_pending(one)
+        }
+        for space in spaces:
+            stuck = now - self._pending.get(space.name, now) > STUCK
+            checks.check_namespace(self._api.url, space, self._resources, stuck=stuck)
+        self._expect_bare_pods(spaces)
+
+    def _expect_bare_pods(self, spaces: list[Namespace]) -> None:
+        """Add a waiting pod wherever a bare one was created recently: a refused one leaves no trace.
+
+        Namespaces whose last one is older take turns, so that together they tie up the room of one pod.
+        """
+        self._bare |= {space.name: space.bare for space in spaces if space.bare is not None}
+        known = [row for row, space in enumerate(spaces) if space.active and space.name in self._bare]
+        quiet = [row for row in known if time.time() - self._bare[spaces[row].name][0] > RECENT]
+        for row in {*known} - {*in_turn(quiet, self._turn)[1:]}:
+            spaces[row].waiting.append(Waiting(self._bare[spaces[row].name][1], 1))
+
+    def _refuse_rivals(self, spaces: list[Namespace]) -> None:
+        """Give way to a later run, instead of fighting over the quotas."""
+        for space in spaces:
+            if space.name in self._claimed and run_of(space.quota) not in ("", self._writer.run):
+                raise PlantError(
+                    f"{self._api.url}: the namespace {space.name!r} must be limited by one `deploy` only, "
+                    "but another has taken over"
+                )
+
+    def _lower(self, spaces: list[Namespace], targets: np.ndarray) -> None:
+        """Write all changes that cannot admit more: new, lower and inherited quotas, and recounts."""
+
+        def write(row: int) -> None:
+            space, before = spaces[row], self._hard(spaces[row], "spec")
+            self._writer.set_defaults(space)
+            lower, recount = np.minimum(targets[row], before), self._needs_recount(space)
+            if recount or (lower != before).any() or run_of(space.quota) != self._writer.run:
+                self._writer.set_quota(space, lower, recount)
+            self._claimed.add(space.name)
+
+        self._write(write, [row for row, space in enumerate(spaces) if space.active])
+
+    def _raise(self, spaces: list[Namespace], targets: np.ndarray) -> None:
+        """Raise quotas towards their targets, but only into room that nobody can take any more."""
+        if not (targets > [self._hard(space, "spec") for space in spaces]).any():
+            return
+        self._await_quotas(spaces)
+        with self._evictor.raising:
+            self._count_pods(spaces)  # after the quotas, so that no pod admitted under an old one is missed
+            before = np.array([self._hard(space, "spec") for space in spaces])
+            rows = [row for row, space in enumerate(spaces) if space.active and space.quota is not None]
+            rows.sort(key=lambda row: (not spaces[row].waiting, spaces[row].held.any()))
+            raised = self._capacity.raised(before, targets, np.array([*map(self._reach, spaces)]), rows)
+            changed = [row for row in rows if (raised[row] > before[row]).any()]
+            self._write(lambda row: self._writer.set_quota(spaces[row], raised[row]), changed)
+
+    def _wake(self, spaces: list[Namespace]) -> None:
+        """Wake as many waiting controllers as have room, those that were woken least recently first.
+
+        None is woken until its quota has taken effect: Kubernetes misses pods that are created meanwhile.
+        """
+        self._woken = {
+            one.controller: self._woken.get(one.controller, -math.inf)
+            for space in spaces
+            for one in space.waiting
+        }
+        spaces = [space for space in spaces if self._with_room(space)]
+        if not spaces:
+            return
+        self._await_quotas(spaces)
+        self._correct_counts(spaces)
+        ready = [one for space in spaces if not self._is_pending(space) for one in self._with_room(space)]
+        self._woken |= {one.controller: time.monotonic() for one in ready}
+        self._write(lambda one: wake(self._api, one.controller, mark=not one.marked), ready)
+
+    def _correct_counts(self, spaces: list[Namespace]) -> None:
+        """Have Kubernetes count again where a change of the quota made it miss a new pod."""
+        self._count_pods(spaces)
+        self._read_quotas(spaces)
+        wrong = [space for space in spaces if space.quota and self._counts_too_little(space)]
+        self._write(
+            lambda space: self._writer.set_quota(space, self._hard(space, "spec"), recount=True), wrong
+        )
+        if wrong:
+            self._await_quotas(wrong)
+
+    def _with_room(self, space: Namespace) -> list[Waiting]:
+        room, found = np.minimum(self._hard(space, "spec"), space.most) - space.held, []
+        for one in sorted(space.waiting, key=lambda one: self._woken[one.controller]):
+            if one.controller and one.pod.any() and (one.pod <= room.clip(0.0)).all():
+                room = room - one.count * one.pod
+                found.append(one)
+        return found
+
+    def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
+        """Write in parallel: never before the guard is ready, and never after `close`."""
+
+        def unless_closed(item: Item) -> None:
+            if not self._closed.is_set():
+                write(item)
+
+        with self._lock:
+            if self._closed.is_set():
+                raise PlantError("the plant is closed")
+            self._guard = self._guard or Guard(clean, self._api.where, self._names, self._writer.run)
+            in_parallel(unless_closed, items)
+
+    def _await_quotas(self, spaces: list[Namespace]) -> None:
+        """Read our quotas until they have taken effect, for up to half of what is left of the step."""
+        deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *PATIENCE)
+        pause = 0.02
+        while True:
+            self._read_quotas(spaces)
+            left = deadline - time.monotonic()
+            if not any(map(self._is_pending, spaces)) or left <= 0.0 or self._closed.wait(min(pause, left)):
+                return
+            pause *= 2.0
+
+    def _read_quotas(self, spaces: list[Namespace]) -> None:
+        quotas = our_quotas(self._api)
+        for space in spaces:
+            space.quota = quotas.get(space.name)
+        self._refuse_rivals(spaces)
+
+    def _count_pods(self, spaces: list[Namespace]) -> None:
+        held = {space.name: np.zeros_like(space.held) for space in spaces}
+        for pod in self._api.objects("pods", UNFINISHED):
+            if (name := pod["metadata"]["namespace"]) in held and is_charged(pod):
+                held[name] += self._resources.of_pod(pod["spec"])
+        for space in spaces:
+            space.held = held[space.name]
+
+    def _hard(self, space: Namespace, part: str) -> np.ndarray:
+        return self._resources.hard(space.quota, part)
+
+    def _used(self, space: Namespace) -> np.ndarray:
+        """Return what our quota has counted (R,)."""
+        return self._resources.in_quota((space.quota or {}).get("status", {}).get("used", {}), missing=0.0)
+
+    def _is_pending(self, space: Namespace) -> bool:
+        """Return whether Kubernetes has yet to act on our last change of a quota, or on a recount."""
+        changed = bool((self._hard(space, "spec") != self._hard(space, "status")).any())
+        return space.active and (changed or is_recounting(space.quota))
+
+    def _reach(self, space: Namespace) -> np.ndarray:
+        """Return the most (R,) that a namespace can come to hold if we do nothing."""
+        if not space.active:
+            return space.held
+        hard, used = np.maximum(self._hard(space, "spec"), self._hard(space, "status")), self._used(space)
+        return np.minimum(np.maximum(space.held, used) + (hard - used).clip(0.0), UNLIMITED)
+
+    def _counts_too_little(self, space: Namespace) -> bool:
+        return not self._is_pending(space) and bool((self._used(space) * ROUNDING < space.held).any())
+
+    def _needs_recount(self, space: Namespace) -> bool:
+        """Return whether our quota has miscounted, which Kubernetes corrects only after minutes.
+
+        Too much is normal while pods are being created, so that has to be seen twice.
+        """
+        seen_before = self._miscounted.pop(space.name, None)
+        if space.quota is None:
+            return False
+        if (self._used(space) > space.held * ROUNDING).any():
+            version = self._miscounted[space.name] = space.quota["metadata"]["resourceVersion"]
+            if version == seen_before:
+                return True
+        return self._counts_too_little(space)

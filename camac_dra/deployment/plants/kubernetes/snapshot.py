@@ -1,0 +1,192 @@
+"""What the namespaces hold and wait for at one moment, from nine lists however many namespaces there are.
+
+Amounts are in the units of `Resources.counted`. Axis: R resources.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+
+import numpy as np
+
+from camac_dra.deployment.plants.capacity import UNLIMITED
+from camac_dra.deployment.plants.kubernetes.api import Api, Object, in_parallel, path_of
+from camac_dra.deployment.plants.kubernetes.workloads import (
+    CONTROLLERS,
+    Resources,
+    controller_of,
+    is_charged,
+    seconds_of,
+    stated_requests,
+    wanted_pods,
+)
+
+NAME = "camac-dra"  # of our quota and our limit range in each namespace
+WOKEN = "camac-dra/woken"  # annotation on controllers, see `limits.wake`
+EVICT = "camac-dra/evict"  # label on namespaces: "false" opts out of `eviction`
+MUST_BE_STATED = ("cpu", "memory")  # a quota on these refuses containers that do not request them
+
+
+@dataclass(frozen=True, slots=True)
+class Waiting:
+    """Pods of one size that do not exist yet."""
+
+    pod: np.ndarray  # (R,)
+    count: int
+    controller: str = ""  # its path; empty for a bare pod that is only expected
+    since: str = ""  # when the controller was created
+    marked: bool = False  # whether it has the annotation `WOKEN`
+
+
+@dataclass(slots=True)
+class Namespace:
+    """One agent's part of the cluster."""
+
+    name: str
+    held: np.ndarray  # (R,) requested by unfinished pods
+    largest: np.ndarray  # (R,) the largest requests of any pod, finished ones too
+    most: np.ndarray  # (R,) what the quotas of others allow
+    phase: str = "missing"  # or Active, or Terminating
+    waiting: list[Waiting] = field(default_factory=list)  # oldest first
+    bare: tuple[float, np.ndarray] | None = None  # the newest bare pod: when it was created, its size (R,)
+    quota: Object | None = None  # ours
+    limit_range: Object | None = None  # ours
+    defaults: dict[str, str] = field(default_factory=dict)  # requests that the limit ranges of others fill in
+    tightest: dict[str, str] = field(default_factory=dict)  # by resource: the quota that sets ``most``
+    has_unstated: bool = False  # whether a container requests no cpu or memory, so that no quota limits it
+    has_controllers: bool = False  # even idle or finished ones
+    has_kueue: bool = False
+    keeps_pods: bool = False  # whether it has opted out with the label `EVICT`
+
+    @property
+    def active(self) -> bool:
+        """Whether pods can be created in it."""
+        return self.phase == "Active"
+
+    @property
+    def wanted(self) -> np.ndarray:
+        """What it would hold (R,) without any quota."""
+        return sum((one.count * one.pod for one in self.waiting), self.held)
+
+    @property
+    def demand(self) -> np.ndarray:
+        """What it would hold (R,) without our quota."""
+        return np.minimum(self.wanted, np.maximum(self.most, self.held))
+
+
+class Snapshot:
+    """Reads the cluster once.
+
+    Attributes:
+        namespaces: those that were asked for, in that order.
+        all_names: of the cluster's namespaces.
+        strays: other namespaces that have a quota of ours.
+    """
+
+    def __init__(self, api: Api, names: Sequence[str], resources: Resources) -> None:
+        """Raise `PlantError` if a list cannot be read."""
+        self._api, self._resources = api, resources
+        self._required = {name for name in MUST_BE_STATED if name in resources.names}
+        zeros = partial(np.zeros, len(resources.names))
+        self._by_name = {name: Namespace(name, zeros(), zeros(), zeros() + UNLIMITED) for name in names}
+        self.namespaces = list(self._by_name.values())
+        self.all_names: list[str] = []
+        self.strays: list[str] = []
+        self._live: Counter[str] = Counter()  # pods by the uid of their controller
+        self._sizes: dict[str, np.ndarray] = {}  # (R,) of a pod, by the same
+        self._wanting: list[tuple[Namespace, str, Object]] = []
+        reads = [self._read_namespaces, self._read_pods, self._read_quotas, self._read_limit_ranges]
+        reads += [partial(self._read_controllers, kind) for kind in CONTROLLERS.values()]
+        with api.reading():
+            in_parallel(lambda read: read(), reads)
+            for space, kind, controller in self._wanting:
+                self._add_waiting(space, kind, controller)
+        self._wanting.clear()
+        for space in self.namespaces:
+            space.waiting.sort(key=lambda one: (one.since, one.controller))
+
+    def _ours(self, kind: str) -> Iterator[tuple[Namespace, Object]]:
+        for one in self._api.objects(kind):
+            if (space := self._by_name.get(one["metadata"]["namespace"])) is not None:
+                yield space, one
+
+    def _read_namespaces(self) -> None:
+        for one in self._api.objects("namespaces"):
+            self.all_names.append(name := one["metadata"]["name"])
+            if (space := self._by_name.get(name)) is not None:
+                space.phase = one["status"]["phase"]
+                space.keeps_pods = one["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
+
+    def _read_pods(self) -> None:
+        for space, pod in self._ours("pods"):
+            size, owner = self._resources.of_pod(pod["spec"]), controller_of(pod)
+            space.largest = np.maximum(space.largest, size)
+            if is_charged(pod):
+                space.held += size
+                self._note_unstated(space, pod["spec"])
+                if owner is not None and "deletionTimestamp" not in pod["metadata"]:
+                    self._live[owner] += 1
+            if owner is not None:
+                self._sizes[owner] = size
+            elif size.any():
+                created = seconds_of(pod["metadata"]["creationTimestamp"])
+                if created >= (space.bare[0] if space.bare else -math.inf):
+                    space.bare = created, size
+
+    def _read_quotas(self) -> None:
+        for quota in self._api.objects("resourcequotas"):
+            meta, spec = quota["metadata"], quota["spec"]
+            space = self._by_name.get(meta["namespace"])
+            if space is None:
+                self.strays += [meta["namespace"]] if meta["name"] == NAME else []
+            elif meta["name"] == NAME:
+                space.quota = quota
+            elif not spec.get("scopes") and not spec.get("scopeSelector"):  # else it limits only some pods
+                hard = self._resources.in_quota(spec.get("hard", {}))
+                space.tightest |= {
+                    self._resources.names[r]: meta["name"] for r in np.flatnonzero(hard < space.most)
+                }
+                space.most = np.minimum(space.most, hard)
+
+    def _read_limit_ranges(self) -> None:
+        for space, one in self._ours("limitranges"):
+            if one["metadata"]["name"] == NAME:
+                space.limit_range = one
+            else:
+                space.defaults |= default_requests(one)
+
+    def _read_controllers(self, kind: str) -> None:
+        for space, controller in self._ours(kind):
+            space.has_controllers = True
+            if "kueue.x-k8s.io/queue-name" in controller["metadata"].get("labels", {}):
+                space.has_kueue = True
+            if wanted_pods(kind, controller):
+                self._wanting.append((space, kind, controller))
+
+    def _add_waiting(self, space: Namespace, kind: str, controller: Object) -> None:
+        meta, template = controller["metadata"], controller["spec"]["template"]["spec"]
+        count = wanted_pods(kind, controller) - self._live[meta["uid"]]
+        if count <= 0 or not space.active:
+            return
+        # Admission can add to a template (sidecars, overhead), which only an existing pod shows.
+        pod = np.maximum(self._resources.of_pod(template, space.defaults), self._sizes.get(meta["uid"], 0.0))
+        self._note_unstated(space, template, space.defaults)
+        path, marked = path_of(kind, space.name, meta["name"]), WOKEN in meta.get("annotations", {})
+        space.waiting.append(Waiting(pod, count, path, meta["creationTimestamp"], marked))
+
+    def _note_unstated(
+        self, space: Namespace, spec: Object, defaults: Mapping[str, str] | None = None
+    ) -> None:
+        for container in spec["containers"]:
+            stated = {**(defaults or {}), **stated_requests(container)}
+            space.has_unstated |= any(stated.get(name, "0") == "0" for name in self._required)
+
+
+def default_requests(limit_range: Object) -> dict[str, str]:
+    """Return the requests that a LimitRange gives to containers without any."""
+    limits = [one for one in limit_range["spec"].get("limits") or () if one["type"] == "Container"]
+    return {name: amount for one in limits for name, amount in one.get("defaultRequest", {}).items()}

@@ -1,0 +1,170 @@
+"""The process in which agents run: it loads their policy, decides for all of them, and lets them agree.
+
+`AgentHost` is that process without Ray; `AgentActor` is the Ray actor around it, one agent or many.
+
+Axes: n agents of one process, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, Protocol
+
+import numpy as np
+import ray
+import torch
+
+from camac_dra.coordination.agreement import (
+    OBJECTIVES,
+    TOPIC,
+    Channel,
+    MessageFaults,
+    Negotiator,
+    Toll,
+    play_together,
+)
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.coordination.state_sync import StateSync
+from camac_dra.deployment.runtime.decision import Answer, Inputs
+from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
+from camac_dra.environment.agreement import in_fair_shares
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.market import per_served, price_at
+from camac_dra.environment.observation import show_paid
+from camac_dra.environment.request_reader import RequestReader
+from camac_dra.environment.topology import Topology
+from camac_dra.models.networks.communication import Listener
+from camac_dra.utils.errors import BusClosedError
+from camac_dra.utils.schema import CoordinationConfig
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+_TALKING = 0.5  # share of a decision's time in which learned messages are waited for; the rest is to decide
+
+
+class BatchPolicy(Protocol):
+    """Decides for agents in rows, and travels; `models.JointPolicy` is one."""
+
+    def actions(
+        self, observations: np.ndarray, agents: Sequence[int] | np.ndarray | None = None
+    ) -> np.ndarray:
+        """Return the environment's actions (1, n, *action_shape) for observations (1, n, *shape)."""
+        ...
+
+
+@dataclass(frozen=True)
+class HostSpec:
+    """Everything that a process of agents is made from, at first and after every death."""
+
+    agents: tuple[int, ...]  # numbers of those it hosts
+    environment: EnvironmentConfig
+    coordination: CoordinationConfig
+    policy: BatchPolicy
+    homes: Mapping[str, str]  # of every agent, the mailbox of its process on the bus
+    faults: MessageFaults | None = None
+
+
+class AgentHost:
+    """Hosts n agents: one forward pass, and one voice in their protocol.
+
+    Every ``coordination.sync_interval`` decisions it shares what its agents may ask for, from the first on.
+    """
+
+    def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
+        """Load the policy and enter the bus."""
+        environment, coordination, agents = spec.environment, spec.coordination, spec.agents
+        self.numbers = np.array(agents)  # (n,)
+        self._policy = spec.policy
+        constraints = Constraints.from_config(environment)
+        self._fair_share = constraints.fair_share[self.numbers]  # (n, R), nominal
+        topology = Topology.generate(
+            environment.topology, environment.agent_ids, environment.topology_options
+        )
+        self._reader = RequestReader(environment, constraints, 1)
+        self._objective = OBJECTIVES[coordination.objective]
+        self._bids = environment.action_type == "bids"
+        self._listener = Listener.of(self._policy)
+        self._environment, self._topology, self._homes = environment, topology, spec.homes
+        self._home = spec.homes[environment.agent_ids[agents[0]]]
+        bus.register(self._home)
+        self._sync, self._decisions = StateSync(self._home, bus, coordination.sync_interval), 0
+        self._cut: frozenset[str] = frozenset()
+        voice = partial(Channel, agents, spec.homes, bus=bus, faults=spec.faults)
+        if self._listener is not None:
+            size = self._listener.message_size
+            self._exchange = MessageExchange(voice(topic=MESSAGES), environment, topology, size)
+        self._negotiator: Negotiator | None = None
+        if coordination.protocol in ("distributed_consensus", "gossip"):
+            self._negotiator = Negotiator(
+                voice(topic=TOPIC), coordination, topology, constraints, bids=self._bids
+            )
+
+    def decide(self, inputs: Inputs) -> Answer:
+        """Return what these agents ask for: observe, tell each other, decide, agree."""
+        begun, state, self._cut = time.monotonic(), inputs.state, inputs.cut
+        self._sync.update({"agents": self.numbers, "askable": state.askable})
+        with contextlib.suppress(BusClosedError):  # no reason not to decide
+            self._sync.tick(self._decisions)
+        self._decisions += 1
+        actions, learned = self._act(inputs, begun + _TALKING * inputs.seconds)
+        intended = self._reader.of_agents(
+            actions, self.numbers, state.askable, state.fair_share, state.menu, state.pending
+        )  # (n, R) or (n, P, R)
+        intended[~state.present] = 0.0
+        if self._negotiator is None:
+            return Answer(state.step, intended, learned)
+        if not self._bids:
+            queues = in_fair_shares(state.askable, self._fair_share)
+            intended = self._objective.demand(intended, state.weights, queues)
+        deadline, apart = begun + inputs.seconds, {"gone": inputs.gone, "cut": inputs.cut}
+        play = self._negotiator.agree(state.step, intended, state.capacity, deadline, **apart)
+        ((requests, toll),) = play_together([play])
+        return Answer(
+            state.step, requests, toll + learned, price_at(self._negotiator.level) if self._bids else np.nan
+        )
+
+    def get_status(self, agent: int) -> dict[str, Any]:
+        """Return how an agent is, given its number, and what it knows; see `Deployment.get_status`."""
+        names, resources = self._environment.agent_ids, self._environment.resource_ids
+        neighbors = self._topology.get_neighbors(names[agent])
+        homes = {self._homes[name] for name in neighbors}
+        self._sync.read(home for home in homes if (home in self._cut) == (self._home in self._cut))
+        known = {
+            names[number]: dict(zip(resources, amounts, strict=True))
+            for shared in map(self._sync.get, homes)
+            if shared
+            for number, amounts in zip(shared["agents"], shared["askable"].tolist(), strict=True)
+        }
+        states = {name: known[name] for name in neighbors if name in known}
+        return {
+            "agent_id": names[agent],
+            "neighbors": len(neighbors),
+            "known_states": len(states),
+            "decisions": self._decisions,
+            "neighbor_states": states,
+        }
+
+    def _act(self, inputs: Inputs, deadline: float) -> tuple[np.ndarray, Toll]:
+        """Return actions (n, *action_shape), after an exchange of learned messages where there are any."""
+        state, seen = inputs.state, inputs.state.observations
+        if self._listener is None:
+            if self._bids and self._negotiator is not None:
+                needed = 1.0 if state.pending is None else per_served(state.askable, state.pending)
+                seen = show_paid(seen, price_at(self._negotiator.level) * needed)
+            return self._policy.actions(seen[None], self.numbers)[0], Toll()
+        rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): of others, agents know what they hear
+        said = self._listener.speak(rows)
+        heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
+        return self._listener.act(rows, heard.messages, heard.mask), heard.toll
+
+
+@ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would remember 100,000 calls
+class AgentActor(AgentHost):
+    """`AgentHost` as a Ray actor with one thread. It is ready as soon as it has started."""
+
+    def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
+        torch.set_num_threads(1)
+        super().__init__(spec, bus)

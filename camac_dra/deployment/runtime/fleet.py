@@ -1,0 +1,269 @@
+"""The processes of agents on a Ray cluster: started, asked, left out while they hang, replaced, ended."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
+from camac_dra.deployment.runtime.decision import Answer, Inputs
+from camac_dra.deployment.runtime.placement import Placement, head_answers, usable_cores
+from camac_dra.deployment.runtime.plant_thread import note
+from camac_dra.utils.errors import FleetError
+
+_LEAST_AT_ONCE = 4  # processes that start at the same time, however few cores there are
+_SILENT = 1.0  # seconds without an answer after which a process's node is checked
+_TELLING = 5.0  # seconds between reports of the start
+_PAUSE = 5.0  # seconds from one start of a process that fails to the next
+
+
+@dataclass(slots=True)
+class _Process:
+    """One process of agents, and the only call that it works on."""
+
+    actor: Any = None
+    call: Any = None  # its start or a decision, until that is over; None: it is free
+    asked: float = 0.0  # when that call was made
+    lost: float | None = None  # since when there is none that has started
+
+
+class Fleet:
+    """P Ray actors that host agents. Every wait has an end; nothing here raises because an actor died.
+
+    A process has one call to answer at a time, so a busy one is not asked again. One that died, cannot be
+    reached or is silent for too long is replaced, on another node if there is one. Used from one thread.
+    `close` ends all actors, as does leaving the ``with`` block.
+
+    Attributes:
+        deaths: how many processes had to be replaced.
+        recoveries: seconds from each loss until the new process was ready.
+        problems: what processes raised, and how often.
+    """
+
+    def __init__(
+        self,
+        specs: Sequence[HostSpec],
+        bus: MessageBus,
+        patience: float,
+        start_timeout: float,
+        say: Callable[[str], None] = lambda text: None,
+    ) -> None:
+        """Start an actor per spec and wait until all are up.
+
+        They start a few at a time: more at once than there are cores only keep each other waiting.
+
+        Args:
+            specs: of the processes.
+            bus: that they talk over.
+            patience: seconds that a process may work on one decision.
+            start_timeout: seconds in which the next process must be up.
+            say: is told how the start proceeds, and which processes are lost and back.
+
+        Raises:
+            FleetError: an actor did not start, or none did for ``start_timeout`` seconds; then none is left.
+        """
+        self._bus, self._patience, self._start_timeout = bus, patience, start_timeout
+        self._placement, self._say = Placement(), say
+        # Sent by value at every start: Ray may try to fetch a shared object from its copy on the lost node.
+        self._specs = list(specs)
+        self._processes = [_Process() for _ in specs]
+        self.deaths = 0
+        self.recoveries: list[float] = []
+        self.problems: Counter[str] = Counter()
+        try:
+            if specs:
+                self._start_all()
+        except BaseException as error:
+            self.close()
+            if not isinstance(error, RayError):
+                raise
+            up = sum(process.actor is not None and process.call is None for process in self._processes)
+            raise FleetError(_why_not_started(error, up, len(specs), start_timeout)) from error
+
+    def _start_all(self) -> None:
+        at_once = max(_LEAST_AT_ONCE, 2 * usable_cores())
+        waiting, starting = list(range(len(self._processes))), set[int]()
+        said = progressed = time.monotonic()
+        while waiting or starting:
+            while waiting and len(starting) < at_once:
+                starting.add(waiting[0])
+                self._start(waiting.pop(0))
+            calls = {self._processes[number].call: number for number in starting}
+            ready, _ = ray.wait(list(calls), num_returns=1, timeout=min(self._start_timeout, _TELLING))
+            now = time.monotonic()
+            progressed = now if ready else progressed
+            if now - progressed >= self._start_timeout:
+                raise GetTimeoutError
+            ray.get(ready)
+            for call in ready:
+                self._processes[calls[call]].call = None
+                starting.discard(calls[call])
+            if now - said >= _TELLING:
+                said = now
+                self._say(f"{len(self) - len(waiting) - len(starting)} of {len(self)} processes are up")
+
+    def __len__(self) -> int:
+        return len(self._processes)
+
+    @property
+    def free(self) -> list[int]:
+        """The processes that can be asked."""
+        return [n for n, one in enumerate(self._processes) if one.call is None and one.lost is None]
+
+    @property
+    def dead(self) -> list[int]:
+        """The processes that are lost, and whose replacements have not started yet."""
+        return [number for number, process in enumerate(self._processes) if process.lost is not None]
+
+    def look_after(self) -> None:
+        """Take back processes that have answered or started; replace those that are cut off or hang."""
+        self._collect(range(len(self)), 0.0)
+        now = time.monotonic()
+        busy = [(number, one) for number, one in enumerate(self._processes) if one.call is not None]
+        silent = [number for number, one in busy if now - one.asked > _SILENT]
+        for number in self._placement.cut_off(silent):
+            self._replace(number)
+        self._placement.knock(silent)
+        for number, process in enumerate(self._processes):
+            waited, limit = now - process.asked, self._patience
+            if process.lost is not None:
+                limit = _PAUSE if process.call is None else self._start_timeout
+            if waited > limit and (process.call is not None or process.lost is not None):
+                self._replace(number)
+
+    def ask(self, inputs: Mapping[int, Inputs], seconds: float) -> dict[int, Answer]:
+        """Ask these processes, which must be free, for a decision; return the answers within ``seconds``.
+
+        Nobody waits for processes that are busy with the decision before, unless all are: then it waits for
+        their old answers, up to one and a half times ``seconds`` after they were asked.
+        """
+        busy = [number for number in range(len(self)) if number not in inputs]
+        end = max((self._processes[n].asked for n in busy if self._processes[n].lost is None), default=0.0)
+        grace = 0.0 if inputs else max(0.0, end + 1.5 * seconds - time.monotonic())
+        for number, given in inputs.items():
+            process = self._processes[number]
+            process.call, process.asked = process.actor.decide.remote(given), time.monotonic()
+        deadline = time.monotonic() + seconds
+        answers = self._collect(inputs, min(seconds, _SILENT))
+        silent = [
+            n for n in inputs if self._processes[n].call is not None and self._processes[n].lost is None
+        ]
+        self._placement.knock(silent)
+        answers |= self._collect(silent, max(0.0, deadline - time.monotonic()))
+        return {**self._collect(busy, grace), **answers}
+
+    def get_status(self, number: int, agent: int, seconds: float) -> dict[str, Any] | None:
+        """Return what a process says of one of its agents; None where it does not answer in that time."""
+        if number not in self.free:
+            return None
+        try:
+            found: dict[str, Any] = ray.get(
+                self._processes[number].actor.get_status.remote(agent), timeout=seconds
+            )
+        except RayError:  # the next decision sees to it
+            return None
+        return found
+
+    def host(self, number: int) -> str:
+        """Return the name of the node that a process runs on."""
+        return self._placement.host(number)
+
+    def kill(self, number: int) -> None:
+        """Kill a process as a crash would; it is replaced once that is noticed."""
+        ray.kill(self._processes[number].actor)
+
+    def close(self) -> None:
+        """End all actors."""
+        self._placement.close()
+        for process in self._processes:
+            if process.actor is not None:
+                with contextlib.suppress(RayError):
+                    ray.kill(process.actor)
+
+    def __enter__(self) -> Fleet:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _start(self, number: int) -> None:
+        process = self._processes[number]
+        placed = AgentActor.options(**self._placement.place(number))  # type: ignore[attr-defined]
+        process.actor = placed.remote(self._specs[number], self._bus)
+        process.call, process.asked = process.actor.__ray_ready__.remote(), time.monotonic()
+
+    def _replace(self, number: int) -> None:
+        """Put a new process in the place of one that is dead, or as good as that."""
+        process = self._processes[number]
+        if process.lost is None:
+            process.lost = time.monotonic()
+            self.deaths += 1
+            self._say(f"Process {number + 1} on {self._placement.host(number)} is lost; replacing it")
+        if head_answers():
+            ray.kill(process.actor)
+            self._start(number)
+        else:  # `look_after` tries again
+            process.call, process.asked = None, time.monotonic()
+
+    def _collect(self, numbers: Collection[int], seconds: float) -> dict[int, Answer]:
+        """Wait for the calls of these processes to end; return the answers, and see to what failed."""
+        calls = {self._processes[n].call: n for n in numbers if self._processes[n].call is not None}
+        if not calls:
+            return {}
+        ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=seconds)
+        answers = {}
+        for call, result in zip(ready, _results(ready), strict=True):
+            number = calls[call]
+            process = self._processes[number]
+            process.call = None
+            if isinstance(result, Answer):
+                answers[number] = result
+            elif isinstance(result, RayTaskError):  # it lives, and could not decide
+                note(self.problems, _last_line(result.cause) or type(result.cause).__name__)
+            elif isinstance(result, RayError):
+                if process.lost is None:
+                    self._replace(number)
+                else:  # it died on its way back
+                    note(self.problems, _last_line(result))
+            elif process.lost is not None:
+                self.recoveries.append(time.monotonic() - process.lost)
+                process.lost, host = None, self._placement.host(number)
+                self._say(f"Process {number + 1} is back on {host} after {self.recoveries[-1]:.0f} s")
+        return answers
+
+
+def _results(refs: list[Any]) -> list[Any]:
+    """Return what references that are ready hold, or the errors; one by one only where there are some."""
+    try:
+        return list(ray.get(refs))
+    except RayError:
+        return [_result(ref) for ref in refs]
+
+
+def _result(ref: Any) -> Any:
+    try:
+        return ray.get(ref)
+    except RayError as error:
+        return error
+
+
+def _last_line(error: object) -> str:
+    return str(error).strip().rpartition("\n")[2]
+
+
+def _why_not_started(error: Exception, up: int, processes: int, timeout: float) -> str:
+    if isinstance(error, GetTimeoutError):
+        free = {name: amount for name, amount in ray.available_resources().items() if ":" not in name}
+        return (
+            f"{processes} processes of agents must start, the next within {timeout:g} s of the one before, "
+            f"got {up} that did; Ray has left: {free}. Host more agents in each (--agents_per_actor)"
+        )
+    return f"processes of agents must start, one did not: {_last_line(error)}"

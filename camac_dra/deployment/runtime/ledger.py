@@ -1,0 +1,219 @@
+"""Why did this team get nothing? Every decision, agent by agent: in a file, as Ray metrics, and summed up.
+
+Axes: N agents, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import math
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from pathlib import Path
+
+import numpy as np
+from ray.util import metrics
+
+from camac_dra.coordination.plant import PlantState
+from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decided
+from camac_dra.environment.groups import Groups
+from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.reports import as_cell
+
+FILE = "decisions.csv"
+COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905
+MOST_BYTES = 64 * 2**20  # of the file: then it becomes decisions.1.csv, and so on
+OLDER_FILES = 7
+EXPORT_SECONDS = 5.0  # between updates of the gauges; Ray exports them every 10 s
+USED_UP, ASKED_LESS = "the capacity was used up", "it asked for less, though there was room"
+ROUNDED = "the plant could not use all of its grant, as with pods that do not fit"
+_FULL = 1.0 - 1e-6
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """One decision."""
+
+    state: PlantState
+    decided: Decided
+    grants: np.ndarray  # (N, R)
+    seconds: float  # that it took
+    used: np.ndarray | None = None  # (N, R), see `Effect`
+    limits: np.ndarray | None = None  # (N, R), see `Effect`
+    time: datetime = field(default_factory=lambda: datetime.now(UTC))
+
+    @property
+    def wanted(self) -> np.ndarray:
+        """(N, R) the most that each agent could ask for."""
+        return self.state.askable * self.state.present[:, None]
+
+    @property
+    def got(self) -> np.ndarray:
+        """(N, R) what each agent could use: its grant, or what the plant made of it."""
+        if self.limits is None:
+            return self.grants
+        return self.limits if self.used is None else np.maximum(self.limits, self.used)
+
+    def columns(self) -> dict[str, np.ndarray]:
+        """Return all amounts (N, R) by name; NaN where there is none."""
+        used, limits = (np.nan if amounts is None else amounts for amounts in (self.used, self.limits))
+        found = {"wanted": self.wanted, "asked": self.decided.requests, "granted": self.grants}
+        more = {"limit": limits, "used": used, "price": self.decided.prices}
+        return found | {name: np.broadcast_to(amounts, self.grants.shape) for name, amounts in more.items()}
+
+
+@dataclass(frozen=True)
+class Shortfall:
+    """An agent that got less than it wanted."""
+
+    agent: str
+    resource: str  # that it lacked most
+    share: float  # of what it wanted of that resource that it got: the mean over decisions
+    why: str  # what cost it most
+
+
+class Shortfalls:
+    """Adds up who got least, and why."""
+
+    def __init__(self, agents: Sequence[str], resources: Sequence[str], groups: Groups) -> None:
+        self._agents, self._resources, self._groups = agents, resources, groups
+        self._wants = np.zeros((len(agents), len(resources)))  # how often each agent wanted some
+        self._scarce = np.zeros_like(self._wants)  # how often there was too little
+        self._missed: defaultdict[str, np.ndarray] = defaultdict(
+            lambda: np.zeros_like(self._wants)
+        )  # by reason
+
+    def add(self, entry: Entry) -> None:
+        """Count a decision."""
+        wanted, by = entry.wanted, entry.decided.by
+
+        def lacking(amounts: np.ndarray) -> np.ndarray:
+            return (1.0 - np.divide(amounts, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)).clip(0.0)
+
+        missed = lacking(entry.got)
+        denied = np.minimum(missed, lacking(entry.grants))
+        full = self._groups.load(entry.grants[None]) >= _FULL * entry.state.capacity  # (1, K, R)
+        scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
+            entry.grants < _FULL * entry.decided.requests
+        )  # (N, R)
+        self._wants += wanted > 0.0
+        self._scarce += scarce
+        for who in set(by.tolist()) - {ABSENT}:
+            own = denied * (by == who)[:, None]
+            if who in FALLBACKS:
+                self._missed[f"it was held to its fair share, since {FALLBACKS[who]}"] += own
+            else:
+                self._missed[USED_UP] += own * scarce
+                self._missed[ASKED_LESS] += own * ~scarce
+        if (missed > denied).any():
+            self._missed[self._why_withheld(entry)] += missed - denied
+
+    def _why_withheld(self, entry: Entry) -> str:
+        """Return why the plant gave less than was granted."""
+        if entry.used is not None and (excess := entry.used * _FULL - entry.grants).max() > 0.0:
+            shares = excess / np.maximum(entry.used.sum(axis=0), 1e-12)
+            return f"{self._agents[shares.max(axis=1).argmax()]} held more than its own grant"
+        return ROUNDED
+
+    def worst(self, count: int = 3) -> list[Shortfall]:
+        """Return the agents that got the smallest share of a resource, if less than all; the worst first."""
+        if not self._missed:
+            return []
+        reasons, missed = list(self._missed), np.array(list(self._missed.values()))  # (reasons, N, R)
+        shares = 1.0 - missed.sum(axis=0) / np.maximum(self._wants, 1.0)  # (N, R)
+        lacked = np.lexsort((-self._scarce, shares.round(6)))[:, 0]  # (N,) of equals, the scarcest
+        agents = np.argsort(shares.min(axis=1), kind="stable")[:count]
+        return [
+            Shortfall(
+                self._agents[n], self._resources[r], float(shares[n, r]), reasons[missed[:, n, r].argmax()]
+            )
+            for n, r in zip(agents, lacked[agents], strict=True)
+            if shares[n, r] < _FULL
+        ]
+
+
+class DecisionLog:
+    """Appends a row per decision, agent and resource to ``decisions.csv`` in a folder.
+
+    The newest ``OLDER_FILES + 1`` files are kept. A row is on its way to the disk when `add` returns.
+    """
+
+    def __init__(self, folder: Path, agents: Sequence[str], resources: Sequence[str]) -> None:
+        self.path = folder / FILE
+        self._cells = [(as_cell(agent), as_cell(resource)) for agent in agents for resource in resources]
+
+    def add(self, entry: Entry) -> None:
+        """Write a decision; raise `OutputError` if that fails, and leave no part of it in the file."""
+        now = entry.time.isoformat(timespec="milliseconds")
+        *amounts, paid = (
+            [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
+            for column in entry.columns().values()
+        )
+        by, text = entry.decided.by.repeat(entry.grants.shape[1]).tolist(), io.StringIO()
+        csv.writer(text, lineterminator="\n").writerows(
+            (now, entry.state.step, *who, *rest, f"{entry.seconds:.4f}")
+            for who, *rest in zip(self._cells, *amounts, by, paid, strict=True)
+        )
+        with output_errors(self.path):
+            self._append(text.getvalue())
+
+    def _append(self, rows: str) -> None:
+        if self.path.exists() and self.path.stat().st_size >= MOST_BYTES:
+            files = [self.path, *(self.path.with_suffix(f".{n + 1}.csv") for n in range(OLDER_FILES))]
+            for newer, older in reversed(list(zip(files, files[1:], strict=False))):  # noqa: RUF007
+                if newer.exists():
+                    newer.replace(older)
+        with self.path.open("ab", buffering=0) as file:
+            size = file.tell()
+            data = memoryview((rows if size else f"{','.join(COLUMNS)}\n{rows}").encode())
+            try:
+                while data:
+                    data = data[file.write(data) :]
+            except OSError:
+                file.truncate(size)
+                raise
+
+
+class DecisionMetrics:
+    """The same figures as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``."""
+
+    def __init__(self, agents: Sequence[str], resources: Sequence[str]) -> None:
+        self._agents, self._resources, self._exported = agents, resources, -math.inf
+        described = {
+            "wanted": "Units that an agent could ask for",
+            "asked": "Units that it asked for, after agreement",
+            "granted": "Units that it was granted",
+            "limit": "Limit that the plant set, where it may differ from the grant",
+            "used": "Units that it used or held",
+            "price": "Price over the tariff, where agents trade",
+        }
+        self._gauges = [
+            metrics.Gauge(f"camac_dra_{name}", text, tag_keys=("agent", "resource"))
+            for name, text in described.items()
+        ]
+        self._fallbacks = metrics.Counter(
+            "camac_dra_fallbacks", "Decisions in which an agent fell back", tag_keys=("agent", "reason")
+        )
+        self._seconds = metrics.Histogram(
+            "camac_dra_decision_seconds", "From observation to grants", [0.01, 0.03, 0.1, 0.3, 1, 3, 10]
+        )
+
+    def add(self, entry: Entry) -> None:
+        """Count a decision; every few seconds, show one in full."""
+        self._seconds.observe(entry.seconds)
+        for agent, who in zip(self._agents, entry.decided.by.tolist(), strict=True):
+            if who in FALLBACKS:
+                self._fallbacks.inc(tags={"agent": agent, "reason": who})
+        if time.monotonic() - self._exported < EXPORT_SECONDS:
+            return
+        self._exported = time.monotonic()
+        for gauge, column in zip(self._gauges, entry.columns().values(), strict=True):
+            for (agent, resource), value in np.ndenumerate(column):
+                if math.isfinite(value):
+                    gauge.set(
+                        float(value), {"agent": self._agents[agent], "resource": self._resources[resource]}
+                    )

@@ -1,0 +1,229 @@
+"""What a deployment counts and times, and the summary at its end."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from collections.abc import Collection, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any
+
+import numpy as np
+
+from camac_dra.coordination.plant import Effect
+from camac_dra.deployment.runtime.decision import LATE, Decided
+from camac_dra.deployment.runtime.ledger import Shortfall
+from camac_dra.environment.measures import jain_index
+
+_KEPT = 100_000  # decisions and episodes that the summary is of: deployments have no end
+_COSTS = ("rounds", "messages", "message_bytes", "learned_messages", "learned_bytes", "missed_messages")
+
+
+@dataclass(frozen=True)
+class Summary:
+    """A deployment as a whole. Times are in seconds."""
+
+    shadow: bool  # whether the plant did something else than the agents decided
+    decisions: int
+    seconds: float
+    latency_p50: float  # from the observation to the allocation, over the last 100,000 decisions
+    latency_p99: float
+    longest_step: float  # from one decision to the next, the plant's part included
+    reward: float  # sum over agents and decisions
+    jain: float  # index of the agents' service ratios over the whole time
+    conflict_rate: float  # share of decisions in which more was asked for than there was
+    over_capacity: int  # decisions whose grants exceeded a capacity: must be 0
+    fallbacks: dict[str, int]  # agent-decisions that fell back, by reason
+    rounds: float  # per decision
+    messages: float  # per decision, of the protocol
+    message_bytes: float  # per decision
+    learned_messages: float  # per decision, one for each agent that listens
+    learned_bytes: float  # per decision
+    missed_messages: float  # learned ones per decision that were not there in time
+    deaths: int
+    restarts: int
+    recovery_p50: float  # from death to return; 0: nobody died and came back
+    recovery_p99: float
+    granted: dict[str, float]  # units of each resource per decision, as the agents decided
+    applied: dict[str, float]  # the same as the plant did; another thing only in the shadow
+    granted_to: dict[str, dict[str, float]]  # by resource and agent, as the agents decided
+    applied_to: dict[str, dict[str, float]]  # the same as the plant did
+    waiting: dict[str, dict[str, float]]  # demand that was not served at the end of a decision, likewise
+    shadow_gain: float  # what the agents' grants would have earned more per decision, in that step alone
+    bus: dict[str, Any]  # statistics of the message bus
+    episodes: list[dict[str, float]]  # measures of those that ended, where the plant has episodes
+    late_decisions: int  # in which an answer came too late
+    got_least: Sequence[Shortfall]
+
+
+class Telemetry:
+    """Collects the figures of a deployment, decision by decision.
+
+    Attributes:
+        decisions: how many there were.
+        latencies: seconds that the last ones took.
+        fallbacks: agent-decisions that fell back, by reason.
+    """
+
+    def __init__(self, resources: Sequence[str], agents: Sequence[str], *, shadow: bool = False) -> None:
+        """Begin for resources and agents with these names, whose decisions the plant carries out, or not."""
+        self._shadow = shadow
+        self.decisions = 0
+        self.latencies: deque[float] = deque(maxlen=_KEPT)
+        self.fallbacks: Counter[str] = Counter()
+        self._resources, self._agents = list(resources), list(agents)
+        # Sums over all decisions, (N, R) each.
+        self._granted, self._applied, self._waiting = np.zeros((3, len(agents), len(resources)))
+        self._longest, self._late = 0.0, 0
+        self._episodes: deque[dict[str, float]] = deque(maxlen=_KEPT)
+        self._sums: defaultdict[str, float] = defaultdict(float)  # of the figures of all decisions
+        self._served: np.ndarray | float = 0.0  # (N,) of each step's demand, in shares
+        self._wanted: np.ndarray | float = 0.0  # (N,) what was served or lost for good counts as wanted
+
+    def add(
+        self,
+        decided: Decided,
+        grants: np.ndarray,
+        outcome: Effect,
+        latency: float,
+        duration: float,
+        over_capacity: bool,
+        shadow_gain: float = 0.0,
+    ) -> dict[str, float]:
+        """Count a decision and its grants (N, R), which in the shadow are not what the plant did, and would
+        have earned ``shadow_gain`` more; return its figures, by TensorBoard tag.
+        """
+        self.decisions += 1
+        self.latencies.append(latency)
+        self.fallbacks += decided.fallbacks
+        self._late += LATE in decided.fallbacks
+        self._longest = max(self._longest, duration)
+        self._episodes += outcome.episodes
+        wants = outcome.demand > 0.0  # (N, R)
+        self._granted += grants
+        self._applied += outcome.grants
+        self._waiting += np.maximum(outcome.demand - outcome.served, 0.0)
+        served = np.divide(outcome.served, outcome.demand, out=np.zeros(wants.shape), where=wants)
+        self._served, self._wanted = self._served + served.sum(axis=1), self._wanted + wants.sum(axis=1)
+        figures = {
+            "decision/latency": latency,
+            "decision/step_seconds": duration,
+            **{f"decision/{name}": figure for name, figure in asdict(decided.toll).items()},
+            "allocation/reward": float(outcome.rewards.sum()),
+            "allocation/conflict": float(outcome.conflict),
+            "allocation/over_capacity": float(over_capacity),
+            "allocation/shadow_gain": shadow_gain,
+            **self._by_name("granted/", grants),
+            **self._by_name("applied/", outcome.grants),
+            **{f"fallback/{reason}": count for reason, count in decided.fallbacks.items()},
+        }
+        for name, figure in figures.items():
+            self._sums[name] += figure
+        return {**figures, "allocation/jain": self.jain()}
+
+    def jain(self) -> float:
+        """Return Jain's index of the agents' service ratios so far."""
+        wanted, served = np.atleast_1d(self._wanted), np.atleast_1d(self._served)  # (N,)
+        ratios = np.divide(served, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)
+        return float(jain_index(ratios[None], wanted[None] > 0.0)[0])
+
+    def summary(
+        self,
+        seconds: float,
+        deaths: int,
+        recoveries: list[float],
+        bus: dict[str, Any],
+        got_least: Sequence[Shortfall] = (),
+    ) -> Summary:
+        """Return the figures of everything so far."""
+        sums, each = self._sums, max(self.decisions, 1)
+        return Summary(
+            shadow=self._shadow,
+            decisions=self.decisions,
+            seconds=seconds,
+            latency_p50=_percentile(self.latencies, 50),
+            latency_p99=_percentile(self.latencies, 99),
+            longest_step=self._longest,
+            reward=sums["allocation/reward"],
+            jain=self.jain(),
+            conflict_rate=sums["allocation/conflict"] / each,
+            over_capacity=int(sums["allocation/over_capacity"]),
+            fallbacks=dict(self.fallbacks),
+            **{name: sums[f"decision/{name}"] / each for name in _COSTS},
+            deaths=deaths,
+            restarts=len(recoveries),
+            recovery_p50=_percentile(recoveries, 50),
+            recovery_p99=_percentile(recoveries, 99),
+            granted={name: sums[f"granted/{name}"] / each for name in self._resources},
+            shadow_gain=sums["allocation/shadow_gain"] / each,
+            applied={name: sums[f"applied/{name}"] / each for name in self._resources},
+            granted_to=self._by_agent(self._granted / each),
+            applied_to=self._by_agent(self._applied / each),
+            waiting=self._by_agent(self._waiting / each),
+            bus=bus,
+            episodes=list(self._episodes),
+            late_decisions=self._late,
+            got_least=got_least,
+        )
+
+    def _by_agent(self, amounts: np.ndarray) -> dict[str, dict[str, float]]:
+        """Return amounts (N, R) by the names of resource and agent."""
+        columns = zip(self._resources, amounts.T.tolist(), strict=True)
+        return {name: dict(zip(self._agents, column, strict=True)) for name, column in columns}
+
+    def _by_name(self, prefix: str, grants: np.ndarray) -> dict[str, float]:
+        """Return the sums of grants (N, R) by the names of the resources."""
+        totals = grants.sum(axis=0).tolist()
+        return {prefix + name: total for name, total in zip(self._resources, totals, strict=True)}
+
+
+def described(summary: Summary) -> dict[str, str]:
+    """Return the summary as lines to read, by what they are about."""
+    fallbacks = ", ".join(f"{count} {reason}" for reason, count in sorted(summary.fallbacks.items()))
+    back = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
+    lines = {
+        "Decisions": f"{summary.decisions} in {summary.seconds:.1f} s",
+        "Latency": f"{summary.latency_p50 * 1e3:.1f} ms (p50), {summary.latency_p99 * 1e3:.1f} ms (p99); "
+        f"longest step {summary.longest_step:.2f} s",
+        "Reward": f"{summary.reward:.1f}, {summary.reward / max(summary.decisions, 1):.3f} per decision",
+        "Fairness": f"Jain's index {summary.jain:.3f}",
+        "Conflicts": f"in {summary.conflict_rate:.1%} of the decisions; "
+        f"over capacity {summary.over_capacity} times",
+        "Agreement": f"{summary.rounds:.1f} rounds, {summary.messages:.1f} messages, "
+        f"{summary.message_bytes / 1024:.1f} KiB per decision",
+        "Fallbacks": fallbacks or "none",
+        "Processes": f"{summary.deaths} deaths, {summary.restarts} restarts" + back * (summary.restarts > 0),
+    }
+    if summary.shadow:
+        both = ((name, amount, summary.applied[name]) for name, amount in summary.granted.items())
+        amounts = ", ".join(f"{name} {amount:.4g} (in fact {applied:.4g})" for name, amount, applied in both)
+        lines["Granted"] = f"per decision, had the agents been in charge: {amounts}"
+        more = "more" if summary.shadow_gain >= 0.0 else "less"
+        lines["Estimate"] = (
+            f"the agents' grants would have earned {abs(summary.shadow_gain):.3g} {more} per decision. "
+            "That is an overestimate, since waiting work is counted again in every step"
+        )
+    if summary.learned_messages:
+        lines["Learned"] = (
+            f"{summary.learned_messages:.1f} messages, {summary.learned_bytes / 1024:.1f} KiB per decision; "
+            f"{summary.missed_messages:.2f} not in time"
+        )
+    if summary.episodes:
+        efficiency = np.mean([episode["efficiency"] for episode in summary.episodes])
+        lines["Episodes"] = f"{len(summary.episodes)}, mean efficiency {efficiency:.1f}"
+    if summary.got_least:
+        lines["Got least"] = "\n".join(
+            f"{one.agent}: {one.share:.0%} of the {one.resource} it wanted, mostly because {one.why}"
+            for one in summary.got_least
+        )
+    return lines
+
+
+def format_summary(summary: Summary) -> str:
+    """Return the summary as text."""
+    return "\n".join(
+        f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in described(summary).items()
+    )
+
+
+def _percentile(values: Collection[float], percent: float) -> float:
+    return float(np.percentile(list(values), percent)) if values else 0.0

@@ -1,0 +1,120 @@
+"""The process of agents without Ray."""
+
+from __future__ import annotations
+
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.decision import Inputs
+from camac_dra.environment.market import PRICES, cleared
+from camac_dra.models import AttentionNetwork, as_policy
+from tests.deployment.small_deployments import Fixed, config_of
+
+HOMES = {"agent_0": "agent_0", "agent_1": "agent_0", "agent_2": "agent_2", "agent_3": "agent_2"}
+
+
+def test_absent_agents_ask_for_nothing() -> None:
+    config = config_of()
+    state = SimulatedPlant(config.environment, 1).observe()
+    with MessageBus(backend="local") as bus:
+        host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, Fixed(3), HOMES), bus)
+        told = replace(state.of(host.numbers), present=np.array([True, False]))
+        requests = host.decide(Inputs(told, 1.0)).requests
+    assert requests[0].any()
+    assert not requests[1].any()
+
+
+def test_any_model_can_be_the_policy() -> None:
+    config = config_of()
+    policy = as_policy(AttentionNetwork(input_dim=64, num_heads=8, seed=1), 10, seed=1)
+    plant = SimulatedPlant(config.environment, 3)
+    state = plant.observe()
+    expected = plant.env.requests_from_actions(policy.actions(state.observations[None]))[0]
+    travelled = pickle.loads(pickle.dumps(policy))
+    with MessageBus(backend="local") as bus:
+        spec = HostSpec((0, 1, 2, 3), config.environment, config.coordination, travelled, HOMES)
+        requests = AgentHost(spec, bus).decide(Inputs(state, 1.0)).requests
+    np.testing.assert_allclose(requests, expected)
+    assert requests.any()
+
+
+def test_agents_know_what_their_neighbours_may_ask_for_every_few_decisions() -> None:
+    config = config_of(sync_interval=3)
+    plant, policy = SimulatedPlant(config.environment, 3), Fixed(3)
+    state = plant.observe()
+    with MessageBus(backend="local") as bus:
+
+        def host(*agents: int) -> AgentHost:
+            return AgentHost(HostSpec(agents, config.environment, config.coordination, policy, HOMES), bus)
+
+        first, second = host(0, 1), host(2, 3)
+        assert first.get_status(0)["known_states"] == 0
+        for step in range(5):
+            now = replace(state, step=step, askable=np.full_like(state.askable, step))
+            for one in (first, second):
+                one.decide(Inputs(now.of(one.numbers), 1.0))
+        shared, newest = (dict.fromkeys(plant.env.resource_ids, amount) for amount in (3.0, 4.0))
+        status = {
+            "agent_id": "agent_1",
+            "neighbors": 2,
+            "known_states": 2,
+            "decisions": 5,
+            "neighbor_states": {"agent_0": newest, "agent_2": shared},  # the first is in its own process
+        }
+        assert first.get_status(1) == status
+        for cut, known in ((frozenset(["agent_0", "agent_1"]), 1), (frozenset(), 2)):
+            second.decide(Inputs(now.of(second.numbers), 1.0, cut=cut))
+            assert second.get_status(3)["known_states"] == known
+        bus.unregister("agent_0")
+        again = host(0, 1)
+        assert again.get_status(1) == {
+            **status,
+            "known_states": 1,
+            "decisions": 0,
+            "neighbor_states": {"agent_2": newest},  # shared with its seventh decision
+        }
+
+
+class Bidder:
+    """Bids less the higher the price, and keeps what it saw."""
+
+    def __init__(self) -> None:
+        self.seen: list[np.ndarray] = []
+
+    def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
+        self.seen.append(observations[0])
+        patience = 1.0 + np.asarray(agents)[:, None, None]
+        bids = np.exp(-patience * PRICES[:, None])  # (n, P, 1)
+        return np.repeat(bids, 5, axis=2)[None]
+
+
+def test_agents_find_the_price_that_an_environment_would_find() -> None:
+    config = config_of("gossip")
+    config = config.with_value("environment.action_type", "bids")
+    config = config.with_value("environment.dynamics.synthetic.load", 20.0)
+    plant = SimulatedPlant(config.environment, 3)
+    state, policies = plant.observe(), [Bidder(), Bidder()]
+    with MessageBus(backend="local") as bus, ThreadPoolExecutor(2) as threads:
+        hosts = [
+            AgentHost(HostSpec(agents, config.environment, config.coordination, policy, HOMES), bus)
+            for agents, policy in zip([(0, 1), (2, 3)], policies, strict=True)
+        ]
+        for step in range(2):
+            now = replace(state, step=step)
+            answers = threads.map(lambda host, now=now: host.decide(Inputs(now.of(host.numbers), 2.0)), hosts)
+            requests = np.concatenate([answer.requests for answer in answers])
+    env = plant.env
+    bids = Bidder().actions(state.observations[None], np.arange(4))
+    taken, paid = cleared(env.requests_from_actions(bids), env.state.capacity, env.constraints.groups)
+    assert paid.min() > 0.0
+    np.testing.assert_allclose(requests, taken[0])
+    for policy in policies:
+        np.testing.assert_allclose(policy.seen[1][:, 10:15], np.broadcast_to(paid[0], (2, 5)), rtol=1e-6)
+        assert not policy.seen[0][:, 10:15].any()

@@ -1,0 +1,285 @@
+"""Control groups as a plant: on files like the kernel's, and on real groups where the machine has them."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from camac_dra import run
+from camac_dra.deployment.plants import CgroupPlant, cgroups
+from camac_dra.utils.errors import ConfigurationError, PlantError
+from tests.coordination.small_plants import problem
+from tests.deployment.cgroup_day import Groups, cgroup_root
+from tests.deployment.plant_day import children_of
+from tests.real_kubernetes import eventually
+
+GIB = 2**30
+THEIRS = "25000 50000"  # half a core
+KILLED = """
+import os, signal, sys
+import numpy as np
+from camac_dra.deployment.plants import CgroupPlant
+from tests.deployment.plant_day import children_of
+from tests.coordination.small_plants import problem
+plant = CgroupPlant(sys.argv[1], problem(cpu=2.0), 1.0)
+plant.actuate(np.full((2, 1), 0.25))
+(guard,) = children_of(os.getpid())
+os.kill(guard, int(sys.argv[2]))
+os.kill(os.getpid(), signal.SIGKILL)
+"""
+
+
+def fill(group: Path, **files: object) -> None:
+    for name, text in files.items():
+        (group / name.replace("_", ".")).write_text(f"{text}\n")
+
+
+def pressure(seconds: float) -> str:
+    return f"some avg10=0.00 avg60=0.00 avg300=0.00 total={seconds * 1e6:.0f}\nfull avg10=0.00 total=0"
+
+
+def limits(folder: Path, file: str = "cpu.max") -> list[str]:
+    return [(folder / name / file).read_text().strip() for name in ("search", "ads")]
+
+
+@pytest.fixture
+def groups(tmp_path: Path) -> Path:
+    """Return a folder with the files of two control groups, each of which holds 1 GiB."""
+    for name in ("search", "ads"):
+        (group := tmp_path / name).mkdir()
+        fill(group, cpu_max="max 100000", cpu_stat="usage_usec 0\nthrottled_usec 0", cpu_pressure=pressure(0))
+        fill(group, memory_high="max", memory_current=GIB, memory_stat="inactive_file 0")
+        fill(group, memory_events="high 0", memory_pressure=pressure(0))
+    return tmp_path
+
+
+def kill_a_run(groups: Path, root: Path, signal_to_guard: int) -> None:
+    command = [sys.executable, "-c", KILLED, str(groups), str(int(signal_to_guard))]
+    killed = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=120)
+    assert killed.returncode == -signal.SIGKILL, killed.stderr
+
+
+def test_limits_are_written_as_the_kernel_reads_them(groups: Path) -> None:
+    plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
+    plant.actuate(np.array([[1.5, 2.0], [0.0, 0.0]]))
+    assert limits(groups) == ["150000 100000", "1000 100000"]
+    assert limits(groups, "memory.high") == [str(2 * GIB), str(GIB // 32)]
+    plant.close()
+    assert (limits(groups), limits(groups, "memory.high")) == (["max 100000"] * 2, ["max"] * 2)
+    with pytest.raises(PlantError, match="the plant is closed"):
+        plant.actuate(np.ones((2, 2)))
+    with pytest.raises(ConfigurationError, match=r"search/search/cpu\.max must exist: make the group"):
+        CgroupPlant(str(groups / "search"), problem(cpu=2.0), 1.0)
+
+
+def test_an_earlier_limit_stays_an_upper_bound_and_is_put_back(groups: Path, caplog) -> None:
+    fill(groups / "ads", cpu_max=THEIRS)
+    plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
+    assert "ads/cpu.max already limits cpu to 0.5" in caplog.text
+    fill(groups / "ads", cpu_stat=f"usage_usec 0\nthrottled_usec {10**12}")
+    assert plant.measure().demand[1] == 0.5
+    plant.actuate(np.ones((2, 1)))
+    assert limits(groups) == ["100000 100000", THEIRS]
+    plant.actuate(np.full((2, 1), 0.1))
+    plant.close()
+    assert limits(groups) == ["max 100000", THEIRS]
+    assert os.listxattr(groups / "ads") == []
+
+
+def test_the_shadow_changes_nothing(groups: Path) -> None:
+    before = {path: path.stat().st_ctime_ns for path in groups.rglob("*")}
+    plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
+    plant.watch()
+    plant.close()
+    assert {path: path.stat().st_ctime_ns for path in groups.rglob("*")} == before
+
+
+def test_a_group_that_is_gone_does_not_stop_the_others(groups: Path) -> None:
+    plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
+    plant.actuate(np.ones((2, 2)))
+    shutil.rmtree(groups / "search")
+    assert plant.measure().demand[0].tolist() == [0.0, 0.0]
+    plant.actuate(np.full((2, 2), 1.5))
+    assert (groups / "ads" / "cpu.max").read_text() == "150000 100000"
+    plant.close()
+    assert (groups / "ads" / "cpu.max").read_text() == "max 100000"
+
+
+def test_memory_demand_ignores_cache_and_grows_only_with_stalls_at_the_limit(groups: Path) -> None:
+    plant = CgroupPlant(str(groups), problem(memory=8.0), 0.01)
+    fill(
+        groups / "search",
+        memory_current=4 * GIB,
+        memory_stat=f"inactive_file {3 * GIB}",
+        memory_events="high 9",
+    )
+    fill(groups / "ads", memory_pressure=pressure(1e6))  # the machine is short of memory, not the group
+    assert plant.measure().demand[:, 0] == pytest.approx([1.1, 1.1])
+    fill(groups / "ads", memory_pressure=pressure(2e6), memory_events="high 9")
+    assert plant.measure().demand[:, 0] == pytest.approx([1.1, 2.1])
+
+
+def test_memory_that_a_group_cannot_give_up_is_not_given_to_another(groups: Path) -> None:
+    fill(groups / "search", memory_current=3 * GIB)
+    plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
+    plant.actuate(np.array([[3.0], [1.0]]))
+    plant.actuate(np.array([[2.0], [2.0]]))
+    assert limits(groups, "memory.high") == [str(2 * GIB), str(GIB)]
+    fill(groups / "search", memory_current=2 * GIB)
+    plant.actuate(np.array([[2.0], [2.0]]))
+    assert limits(groups, "memory.high") == [str(2 * GIB)] * 2
+    plant.close()
+
+
+def test_the_first_limits_fit_beside_memory_that_is_held(groups: Path) -> None:
+    fill(groups / "search", memory_current=3 * GIB)
+    plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
+    plant.actuate(np.array([[2.0], [2.0]]))
+    assert limits(groups, "memory.high") == [str(2 * GIB), str(GIB)]
+    plant.close()
+
+
+def test_a_kernel_booted_without_pressure_information(groups: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    read = Path.read_text
+
+    def kernel(path: Path) -> str:  # psi_show() in kernel/sched/psi.c
+        if path.suffix == ".pressure":
+            raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+        return read(path)
+
+    monkeypatch.setattr(Path, "read_text", kernel)
+    plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
+    fill(groups / "ads", memory_events="high 9", cpu_stat="usage_usec 0\nthrottled_usec 900000000")
+    demand = plant.measure().demand
+    assert demand[:, 1] == pytest.approx([1.1, 1.35])
+    assert demand[0, 0] == 0.01 < demand[1, 0]
+
+
+def test_the_guard_survives_systemctl_stop_and_puts_the_limits_back(groups: Path, root: Path) -> None:
+    fill(groups / "ads", cpu_max=THEIRS)
+    kill_a_run(groups, root, signal.SIGTERM)
+    eventually(lambda: limits(groups) == ["max 100000", THEIRS])
+
+
+def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root: Path) -> None:
+    (groups / "selectors.py").write_text("raise SystemExit")
+    command = [sys.executable, "-P", "-c", KILLED, str(groups), "0"]
+    variables = {**os.environ, "PYTHONPATH": str(root)}
+    assert subprocess.run(command, cwd=groups, env=variables, timeout=120).returncode == -signal.SIGKILL
+    eventually(lambda: limits(groups) == ["max 100000"] * 2)
+
+
+@pytest.mark.parametrize("then", ["clean", "deploy"])
+def test_limits_come_back_after_the_guard_was_killed_too(groups: Path, root: Path, then: str, capsys) -> None:
+    fill(groups / "ads", cpu_max=THEIRS)
+    kill_a_run(groups, root, signal.SIGKILL)
+    assert limits(groups) == ["25000 100000"] * 2
+    if then == "clean":
+        assert run.main(["clean", "--plant", f"cgroups:{groups}"]) == 0
+        assert f"{groups / 'ads'}, {groups / 'search'}" in capsys.readouterr().out
+    else:
+        plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
+        plant.actuate(np.ones((2, 1)))
+        assert limits(groups)[0] == "100000 100000"
+        plant.close()
+    assert limits(groups) == ["max 100000", THEIRS]
+    assert run.main(["clean", "--plant", f"cgroups:{groups}"]) == 0
+    assert capsys.readouterr().out == "Nothing to remove\n"
+
+
+def test_a_later_run_takes_over(groups: Path) -> None:
+    first, second = (CgroupPlant(str(groups), problem(cpu=2.0), 0.01) for _ in range(2))
+    first.actuate(np.full((2, 1), 0.5))
+    second.actuate(np.ones((2, 1)))
+    with pytest.raises(PlantError, match="search: must be limited by one `deploy` only"):
+        first.actuate(np.full((2, 1), 0.5))
+    first.close()
+    assert limits(groups) == ["100000 100000"] * 2
+    second.close()
+    assert limits(groups) == ["max 100000"] * 2
+
+
+def test_limits_come_back_without_extended_attributes(groups: Path, monkeypatch, caplog) -> None:
+    def refuse(*_: object) -> None:
+        raise OSError(errno.EOPNOTSUPP, "Operation not supported")
+
+    monkeypatch.setattr(os, "setxattr", refuse)
+    before = set(children_of(os.getpid()))
+    plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
+    plant.actuate(np.ones((2, 1)))
+    plant.close()
+    assert "`clean` will not know them" in caplog.text
+    assert limits(groups) == ["max 100000"] * 2
+    assert set(children_of(os.getpid())) <= before, "the guard has ended"
+
+
+def test_without_the_right_to_set_one_limit_none_is_set(groups: Path, monkeypatch) -> None:
+    monkeypatch.setattr(os, "access", lambda path, _: path.parent.name != "ads")  # tests may run as root
+    with pytest.raises(PlantError, match=r"ads/cpu\.max: must be writable"):
+        CgroupPlant(str(groups), problem(cpu=2.0), 0.01).actuate(np.ones((2, 1)))
+    assert limits(groups) == ["max 100000"] * 2
+
+
+@pytest.mark.parametrize(
+    ("plant", "message"),
+    [
+        ("cgroups:", "must exist, got ''"),
+        ("http://127.0.0.1", "must be cgroups:FOLDER or kubernetes:CONTEXT"),
+    ],
+)
+def test_clean_says_what_it_cannot_clean(plant: str, message: str, capsys) -> None:
+    assert run.main(["clean", "--plant", plant]) == 2
+    assert message in capsys.readouterr().err
+
+
+real = pytest.mark.skipif(
+    cgroup_root() is None, reason="needs control groups (version 2) with cpu and memory"
+)
+
+
+@real
+def test_real_processes_are_held_to_their_grants() -> None:
+    with Groups(["search", "ads"]) as made:
+        for name in made.names:
+            made.start(name, "while :; do :; done")
+        plant = CgroupPlant(str(made.folder), problem(cpu=1.0), 1.0)
+        grants = np.array([[0.3], [0.1]])
+        plant.apply(grants)
+
+        def would_use_more() -> bool:
+            plant.apply(grants)
+            assert (plant._measurement.used < grants + 0.15).all()
+            return (plant._measurement.demand > plant._measurement.used + 0.1).all()
+
+        eventually(would_use_more)
+        plant.close()
+        assert limits(made.folder) == ["max 100000"] * 2
+
+
+@real
+def test_real_cache_is_no_demand_but_real_memory_is(tmp_path: Path) -> None:
+    with Groups(["search", "ads"]) as made:
+        plant = CgroupPlant(str(made.folder), problem(memory=2.0), 1.0)
+        plant.apply(plant.allocate(plant.observe().askable))
+        made.start("search", f"while :; do dd if=/dev/zero of={tmp_path}/file bs=1M count=400; done")
+        made.start("ads", "dd if=/dev/zero bs=200M count=1 | sleep 600")
+        most = 0.0
+
+        def has_its_memory() -> bool:
+            nonlocal most
+            plant.apply(plant.allocate(plant.observe().askable))
+            most = max(most, plant.observe().askable[0, 0])
+            return plant.observe().step > 15 and plant._measurement.used[1, 0] > 0.19
+
+        eventually(has_its_memory, 200.0)
+        plant.close()
+        assert cgroups._table(made.folder / "search" / "memory.events")["high"] > 0, "it filled its limit"
+        assert most < 0.1

@@ -1,0 +1,149 @@
+"""What is made of answers that come, come late, or make no sense."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from camac_dra.coordination.agreement import Toll
+from camac_dra.coordination.plant import PlantState
+from camac_dra.deployment.runtime.decision import Answer, assemble
+from camac_dra.environment.groups import Groups
+from camac_dra.utils.errors import PlantError
+
+N, R = 4, 2
+MEMBERS = [np.array([0, 1]), np.array([2]), np.array([3])]
+
+
+def state(askable: float = 5.0, capacity: float = 8.0, present: list[bool] | None = None) -> PlantState:
+    here = np.array(present or [True] * N)
+    return PlantState(
+        step=7,
+        observations=np.arange(N * 3, dtype=np.float32).reshape(N, 3),
+        present=here,
+        askable=np.full((N, R), askable) * here[:, None],
+        fair_share=np.full((N, R), capacity / N),
+        capacity=np.full((1, R), capacity),
+        weights=np.array([1.0, 2.0, 4.0, 1.0]),
+    )
+
+
+def answer(rows: list[float], **more) -> Answer:
+    return Answer(7, np.repeat(np.array(rows, float)[:, None], R, axis=1), **more)
+
+
+def put(answers, quorum=0.5, dead=(), **changes):
+    return assemble(state(**changes), MEMBERS, answers, dead, Groups.from_membership(np.ones((1, N))), quorum)
+
+
+def test_everybody_is_told_what_concerns_it() -> None:
+    told = state().of(MEMBERS[1])
+    assert told.step == 7
+    assert told.observations.tolist() == [[6.0, 7.0, 8.0]]
+    assert told.weights.tolist() == [4.0]
+    assert told.capacity.tolist() == [[8.0, 8.0]]
+
+
+def test_sound_answers_are_taken_as_they_are() -> None:
+    decided = put(
+        {
+            0: answer([3.0, 4.0], toll=Toll(5, 10, 99)),
+            1: answer([1.0], toll=Toll(6, 5)),
+            2: answer([9.0]),
+        }
+    )
+    assert decided.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is cut to what may be asked for
+    assert not decided.fallbacks
+    assert decided.toll == Toll(6, 15, 99)
+
+
+def test_the_dead_and_the_late_ask_for_their_fair_share() -> None:
+    decided = put({0: answer([1.0, 1.0])}, dead=[1])
+    assert decided.requests[:, 0].tolist() == [1.0, 1.0, 2.0, 2.0]
+    assert decided.fallbacks == {"dead": 1, "late": 1}
+
+
+def test_an_answer_to_the_decision_before_counts_and_an_older_one_does_not() -> None:
+    before, older = Answer(6, np.full((1, R), 1.0)), Answer(5, np.full((1, R), 1.0))
+    decided = put({0: answer([1.0, 1.0]), 1: before, 2: older})
+    assert decided.requests[:, 0].tolist() == [1.0, 1.0, 1.0, 2.0]
+    assert decided.fallbacks == {"outdated": 1, "late": 1}
+
+
+def test_who_was_shown_something_not_finite_gets_the_fair_share_and_nobody_else_does() -> None:
+    seen = state()
+    seen.observations[1, 2] = np.nan
+    assert np.isfinite(seen.of(MEMBERS[0]).observations).all()
+    answers = {0: answer([1.0, 1.0]), 1: answer([1.0]), 2: answer([1.0])}
+    decided = assemble(seen, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
+    assert decided.requests[:, 0].tolist() == [1.0, 2.0, 1.0, 1.0]
+    assert decided.fallbacks == {"not_finite": 1}
+
+
+@pytest.mark.parametrize("name", ["askable", "fair_share", "weights", "capacity"])
+def test_amounts_of_a_plant_that_are_not_finite_are_refused(name: str) -> None:
+    amounts = getattr(state(), name).copy()
+    amounts[0] = np.nan
+    with pytest.raises(PlantError, match=f"observed {name} must be zero or more, and no NaN, got nan at"):
+        replace(state(), **{name: amounts})
+
+
+@pytest.mark.parametrize("bad", [np.nan, np.inf, -1.0])
+def test_answers_without_sense_fall_back_agent_by_agent(bad: float) -> None:
+    decided = put({0: answer([bad, 1.0]), 1: answer([1.0]), 2: answer([1.0])})
+    assert decided.requests[:, 0].tolist() == [2.0, 1.0, 1.0, 1.0]
+    assert decided.fallbacks == {"not_finite": 1}
+
+
+def test_answers_of_the_wrong_shape_fall_back() -> None:
+    decided = put({0: answer([1.0]), 1: answer([1.0]), 2: answer([1.0])}, quorum=0.25)
+    assert decided.requests[:, 0].tolist() == [2.0, 2.0, 1.0, 1.0]
+    assert decided.fallbacks == {"not_finite": 2}
+
+
+def test_where_anybody_fell_back_all_requests_are_made_to_fit() -> None:
+    decided = put({0: answer([5.0, 5.0]), 2: answer([5.0])})
+    np.testing.assert_allclose(decided.requests.sum(axis=0), 8.0)
+    np.testing.assert_allclose(decided.requests[:, 0], np.array([5, 5, 2, 5]) * 8 / 17)
+
+
+def test_where_agents_did_not_hear_of_all_others_their_requests_are_made_to_fit() -> None:
+    decided = put({0: answer([4.0, 4.0], toll=Toll(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])})
+    assert decided.toll.residual == 0.3
+    assert not decided.fallbacks
+    np.testing.assert_allclose(decided.requests[:, 0], 2.0)
+
+
+def test_without_a_quorum_everybody_gets_the_fair_share() -> None:
+    decided = put({0: answer([0.0, 0.0])}, quorum=0.6, dead=[1, 2])
+    assert decided.requests[:, 0].tolist() == [2.0] * N
+    assert decided.fallbacks == {"dead": 2, "no_quorum": 4}
+
+
+def test_absent_agents_ask_for_nothing_and_do_not_count() -> None:
+    decided = put({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
+    assert decided.requests[:, 0].tolist() == [1.0, 0.0, 0.0, 1.0]
+    assert not decided.fallbacks
+
+
+ANSWERS = st.lists(st.floats(allow_nan=True), min_size=1, max_size=3).map(answer)
+
+
+@given(
+    st.dictionaries(st.integers(0, 2), ANSWERS),
+    st.sets(st.integers(0, 2)),
+    st.floats(0, 1),
+    st.lists(st.booleans(), min_size=4, max_size=4),
+)
+def test_whatever_comes_what_is_asked_for_makes_sense(answers, dead, quorum, present) -> None:
+    given_state = state(present=present)
+    decided = put(answers, quorum, dead, present=present)
+    assert np.isfinite(decided.requests).all()
+    assert (decided.requests >= 0.0).all()
+    assert (decided.requests <= given_state.askable).all()
+    if decided.fallbacks:
+        assert (decided.requests.sum(axis=0) <= 8.0 * (1 + 1e-9)).all()

@@ -1,0 +1,245 @@
+"""Agents as Ray actors around a plant: parity with evaluation, faults, and what is left in the end."""
+
+from __future__ import annotations
+
+import math
+import time
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.agreement import make_agreement
+from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.chaos import ChaosSpec
+from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.deployment.runtime.telemetry import format_summary
+from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.heuristics.rules import FairShare, Greedy
+from camac_dra.utils.errors import AgentError, ConfigurationError, FleetError, OutputError, PlantError
+from camac_dra.utils.schema import Config
+from tests.deployment.small_deployments import (
+    Fixed,
+    Flaky,
+    Works,
+    config_of,
+    policy_for,
+    talking_config,
+    talking_policy,
+)
+
+pytestmark = pytest.mark.usefixtures("ray_cluster")  # which also sees to it that no actor is left
+
+
+def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> Deployment:
+    plant = plant or SimulatedPlant(config.environment, 3)
+    return Deployment(plant, policy, config.coordination, Options(**options))
+
+
+@pytest.mark.parametrize(
+    ("protocol", "processes"), [("none", 1), ("centralized", 2), ("distributed_consensus", 2)]
+)
+def test_it_decides_as_evaluation_does_and_leaves_nothing(protocol: str, processes: int) -> None:
+    config = config_of(protocol, objective="max_weight")
+    policy = policy_for(config)
+    env = VectorEnvironment(config.environment, 1, agreement=make_agreement(config), autoreset=True)
+    env.reset(3)
+    with deploy(config, policy, agents_per_actor=4 // processes) as deployment:
+        for _ in range(30):  # over the end of an episode
+            expected = env.step(policy.actions(env.observations))
+            grants = deployment.step().grants
+            np.testing.assert_allclose(grants, expected.info["grants"][0], rtol=1e-9)  # sums in another order
+        summary = deployment.summary()
+    assert (summary.decisions, summary.over_capacity, summary.fallbacks) == (30, 0, {})
+    took = {"none": (0, 0), "centralized": (2, 4), "distributed_consensus": (1, 2)}[protocol]
+    assert (summary.rounds, summary.messages) == took  # processes speak for their agents
+    assert "Decisions:   30" in format_summary(summary)
+
+
+def test_agents_that_hear_of_others_by_messages_only_decide_as_in_evaluation() -> None:
+    config = talking_config(message_delay=1.0)
+    policy = talking_policy(config)
+    env = VectorEnvironment(config.environment, 1, autoreset=True)
+    env.reset(3)
+    with deploy(config, policy, agents_per_actor=2) as deployment:
+        for _ in range(15):
+            expected = env.step(policy.actions(env.observations))
+            np.testing.assert_array_equal(deployment.step().grants, expected.info["grants"][0])
+        summary = deployment.summary()
+    assert not summary.fallbacks
+    assert (summary.learned_messages, summary.learned_bytes) == (8, 8 * 5 * 4)  # to two neighbours each
+    assert summary.missed_messages == 0
+
+
+def test_processes_that_hang_or_die_cost_their_own_part_and_come_back(tmp_path: Path) -> None:
+    hang = tmp_path / "hang"
+    config = config_of("distributed_consensus", sync_interval=4)
+    with deploy(config, Fixed(hang=hang), agents_per_actor=2) as deployment:
+
+        def recover() -> None:
+            """Decide until everybody has heard of all again."""
+            deadline = time.monotonic() + 60.0
+            deployment.step()
+            while deployment.last_decided.fallbacks or deployment.last_decided.toll.residual:
+                assert time.monotonic() < deadline
+                deployment.step()
+
+        deployment.run(5)
+        hang.touch()
+        for _ in range(20):  # were more than one of these late, it would have been killed
+            deployment.step()
+            assert deployment.last_decided.fallbacks == {"late": 2}
+        hang.unlink()
+        recover()
+        assert deployment.fleet.deaths == 0
+        before = deployment.get_status("agent_0")
+        assert before is not None
+        assert before["known_states"] == before["neighbors"] == 2
+        deployment.fleet.kill(0)
+        while not deployment.fleet.deaths:
+            deployment.step()
+        assert deployment.get_status("agent_0") is None
+        assert deployment.last_decided.fallbacks["dead"] == 2
+        assert (deployment.last_decided.requests[:2] > 0.0).any()
+        deployment.bus.kill_shard(0)
+        recover()
+        back = deployment.get_status("agent_0")
+        assert back is not None
+        assert back["decisions"] < before["decisions"]
+        assert set(back["neighbor_states"]) == {"agent_1", "agent_3"}
+        summary = deployment.summary()
+    assert (summary.deaths, summary.restarts, summary.over_capacity) == (1, 1, 0)
+    assert summary.longest_step < 3.0 + 3.0  # the message timeout, and a machine that is busy
+
+
+def test_what_agents_and_the_plant_raise_is_counted_and_ends_nothing() -> None:
+    config = config_of()
+    plant = Flaky(config.environment, 3)
+    with deploy(config, Fixed(nan_from=3), plant, agents_per_actor=4) as deployment:
+        assert deployment.run(5).decisions == 5
+        assert deployment.fleet.deaths == 0
+        assert deployment.problems == {"weights are gone": 2, "ConnectionResetError: reset by peer": 5}
+        assert deployment.telemetry.fallbacks == {"late": 8, "no_quorum": 8}
+        assert deployment.run(5, stop=lambda: True).decisions == 5  # none more
+
+
+def test_where_all_are_a_little_too_slow_their_late_answers_count() -> None:
+    config = config_of(message_timeout=1.0)
+    with deploy(config, Fixed(seconds=1.1), agents_per_actor=4) as deployment:
+        deadline = time.monotonic() + 60.0
+        while not deployment.telemetry.fallbacks["outdated"] and time.monotonic() < deadline:
+            deployment.step()
+        assert deployment.last_decided.requests.any()
+        assert deployment.telemetry.fallbacks["outdated"]
+        assert deployment.fleet.deaths == 0
+
+
+def test_nobody_is_replaced_for_being_silent_for_less_than_a_start_takes() -> None:
+    config = config_of(message_timeout=0.02)
+    with deploy(config, Fixed(seconds=0.3), agents_per_actor=4, interval=0.05) as deployment:
+        deployment.run(20)
+        assert deployment.fleet.deaths == 0
+
+
+def test_the_pace_is_kept_until_there_is_reason_to_stop() -> None:
+    begun = time.monotonic()
+    Deployment._pause(begun + 0.3, lambda: False)
+    assert time.monotonic() >= begun + 0.3
+    Deployment._pause(time.monotonic() + 1e6, lambda: True)  # else it would never end
+
+
+def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
+    config, figures = config_of(), []
+    plant = Works(config.environment, 0.0)
+    options = Options(agents_per_actor=4, shadow=True)
+    with Deployment(
+        plant, Fixed(9), config.coordination, options, report=lambda step, found: figures.append(found)
+    ) as deployment:
+        summary = deployment.run(3)
+    capacity = dict(zip(plant.env.resource_ids, plant.env.constraints.capacity[0].tolist(), strict=True))
+    assert summary.granted == pytest.approx(capacity)  # all that there is, where all ask for more
+    assert summary.applied == pytest.approx({name: 0.1 * amount for name, amount in capacity.items()})
+    name = plant.env.resource_ids[0]
+    assert figures[-1][f"applied/{name}"] == pytest.approx(0.1 * figures[-1][f"granted/{name}"])
+    assert not deployment.problems
+
+
+@pytest.mark.parametrize("coupling", ["additive", "leontief"])
+def test_the_shadow_estimates_what_the_agents_would_have_earned(coupling: str) -> None:
+    problem = Config().with_value("environment.contention", 0.0).with_value("environment.coupling", coupling)
+
+    def gain(rule: Heuristic) -> float:
+        plant = SimulatedPlant(problem.environment, 1)  # left to itself, it gives everybody the fair share
+        with Deployment(plant, rule, problem.coordination, Options(shadow=True)) as deployment:
+            return deployment.run(60).shadow_gain
+
+    assert gain(FairShare()) == pytest.approx(0.0, abs=1e-9)
+    assert gain(Greedy()) > 0.1
+
+
+def test_a_plant_that_forgets_to_return_something_is_told() -> None:
+    class Forgetful(SimulatedPlant):
+        def apply(self, grants: np.ndarray) -> Any:
+            super().apply(grants)
+
+    config, rule = config_of(), FairShare()
+    with (
+        Deployment(Forgetful(config.environment, 3), rule, config.coordination) as deployment,
+        pytest.raises(PlantError, match="what the plant returns must be an Effect, got None"),
+    ):
+        deployment.run(3)
+
+
+def test_a_full_disk_ends_no_deployment() -> None:
+    def report(step: int, figures: dict[str, float]) -> None:
+        raise OutputError("events: No space left on device")
+
+    config, rule = config_of(), FairShare()
+    plant = SimulatedPlant(config.environment, 3)
+    with Deployment(plant, rule, config.coordination, report=report) as deployment:
+        assert deployment.run(3).decisions == 3
+        assert deployment.problems == {"events: No space left on device": 3}
+
+
+def test_only_agents_with_a_process_have_a_status() -> None:
+    config = config_of()
+    with deploy(config, FairShare()) as deployment:
+        assert deployment.get_status("agent_0") is None
+        with pytest.raises(AgentError, match=r"agent_id must be one of agent_0, .* got 'agent_9'"):
+            deployment.get_status("agent_9")
+
+
+def test_chaos_goes_wrong_at_its_rates_and_the_plant_is_never_overloaded() -> None:
+    chaos = ChaosSpec.parse("kill_agents=20,kill_bus=20,drop=0.1,delay=0.001,partitions=20,seed=5")
+    config = config_of("distributed_consensus", message_timeout=1.0)
+    with deploy(config, Fixed(9), agents_per_actor=2, chaos=chaos) as deployment:
+        deadline = time.monotonic() + 60.0
+        while deployment.fleet.deaths < 2 or deployment.telemetry.decisions < 20:
+            assert time.monotonic() < deadline
+            deployment.step()
+        assert deployment.summary().over_capacity == 0
+
+
+@pytest.mark.parametrize(
+    ("option", "message"),
+    [
+        ({"agents_per_actor": 0}, "agents_per_actor must be at least 1, got 0"),
+        ({"quorum": 1.5}, "quorum must be from 0 to 1, got 1.5"),
+        ({"patience": 0.5}, "patience must be a number, at least 1, got 0.5"),
+        ({"interval": math.inf}, "interval must be a number of seconds, zero or more, got inf"),
+        ({"interval": -1.0}, "interval must be a number of seconds, zero or more, got -1.0"),
+    ],
+)
+def test_wrong_options_are_named(option: dict, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=message):
+        Options(**option)
+
+
+def test_processes_that_do_not_start_in_time_are_counted_and_none_is_left() -> None:
+    with pytest.raises(
+        FleetError,
+        match=r"2 processes of agents must start, the next within 0.001 s of the one before, got 0 that did",
+    ):
+        deploy(config_of(), Fixed(), agents_per_actor=2, outage=0.001)

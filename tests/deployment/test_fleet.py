@@ -1,0 +1,82 @@
+"""Processes of agents that do not start or do not answer, on a clock of their own and without Ray."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from ray.exceptions import ActorDiedError
+
+from camac_dra.deployment.runtime import fleet as module
+
+PATIENCE, START = 3.0, 60.0
+
+
+class World:
+    """Processes whose starts are all over, and fail where they are ``broken``; no other call ever ends."""
+
+    def __init__(self, patch: pytest.MonkeyPatch) -> None:
+        self.now, self.starts, self.broken = 0.0, 0, False
+        ray = SimpleNamespace(
+            put=lambda spec: spec,
+            wait=lambda calls, **_: ([call for call in calls if call.startswith("start")], []),
+            get=self.get,
+            kill=lambda actor: None,
+        )
+        patch.setattr(module, "ray", ray)
+        patch.setattr(
+            module, "AgentActor", SimpleNamespace(options=lambda **_: SimpleNamespace(remote=self.start))
+        )
+        patch.setattr(
+            module, "Placement", lambda: Mock(cut_off=lambda processes: [], place=lambda process: {})
+        )
+        patch.setattr(module, "usable_cores", lambda: 1)
+        patch.setattr(module.time, "monotonic", lambda: self.now)
+
+    def start(self, *_: Any) -> Any:
+        self.starts += 1
+        call = f"start {self.starts}"
+        decide = SimpleNamespace(remote=lambda inputs: f"decision {call}")
+        return SimpleNamespace(__ray_ready__=SimpleNamespace(remote=lambda: call), decide=decide)
+
+    def get(self, calls: Any) -> Any:
+        if self.broken and calls:
+            raise ActorDiedError
+        return [None] * len(calls)
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> World:
+    return World(monkeypatch)
+
+
+def make_fleet() -> module.Fleet:
+    return module.Fleet([None], None, PATIENCE, START)  # type: ignore[list-item, arg-type]
+
+
+def test_a_process_that_cannot_start_again_is_not_tried_all_the_time(world: World) -> None:
+    with make_fleet() as fleet:
+        world.broken = True
+        fleet._replace(0)
+        for tick in range(200):
+            world.now = tick / 10
+            fleet.look_after()
+            assert fleet.free == []
+            assert fleet.dead == [0]
+        assert 3 <= world.starts <= 6
+
+
+def test_a_process_that_hangs_for_too_long_is_replaced(world: World) -> None:
+    with make_fleet() as fleet:
+        assert fleet.ask({0: None}, 1.0) == {}  # type: ignore[dict-item]
+        for world.now in (0.0, PATIENCE):
+            fleet.look_after()
+            assert (fleet.free, fleet.deaths) == ([], 0)
+        world.now = PATIENCE + 0.1
+        fleet.look_after()
+        assert (fleet.deaths, fleet.dead, world.starts) == (1, [0], 2)
+        world.now += 5.0
+        fleet.look_after()
+        assert (fleet.free, fleet.dead, fleet.recoveries) == ([0], [], [5.0])

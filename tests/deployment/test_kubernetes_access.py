@@ -1,0 +1,391 @@
+"""Logging in to a real API server in all the usual ways, and what is said when that fails."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import re
+import select
+import shutil
+import socket
+import subprocess
+import sys
+from base64 import b64encode
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from urllib3.exceptions import HTTPError
+
+from camac_dra.deployment.plants import KubernetesPlant, http_client
+from camac_dra.deployment.plants.kubernetes import credentials, eviction, limits
+from camac_dra.deployment.plants.kubernetes.api import Api
+from camac_dra.utils.errors import PlantError
+from tests.coordination.small_plants import Request, problem, serving
+from tests.deployment.kubernetes_teams import Team, account_token, kubeconfig
+from tests.deployment.plant_day import children_of
+from tests.real_kubernetes import ControlPlane, eventually, program
+
+PLUGIN = """
+import json, os, pathlib, sys
+assert json.loads(os.environ["KUBERNETES_EXEC_INFO"])["spec"] == {"interactive": False}
+file = pathlib.Path(os.environ["ANSWERS"])
+answer, *rest = json.loads(file.read_text())
+file.write_text(json.dumps(rest))
+sys.exit(answer) if isinstance(answer, str) else print(json.dumps({"status": answer}))
+"""
+
+
+def lists_namespaces(where: str = "") -> bool:
+    with contextlib.closing(Api(where)) as api:
+        return "default" in [one["metadata"]["name"] for one in api.objects("namespaces")]
+
+
+@pytest.fixture
+def log_in(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """Return what points KUBECONFIG at a new file with that user, and those settings of the cluster."""
+    return lambda user, **cluster: monkeypatch.setenv(
+        "KUBECONFIG", kubeconfig(kubernetes, tmp_path / "kubeconfig", user, **cluster)
+    )
+
+
+def forward(plane: ControlPlane, request: Request) -> None:
+    """Pass a request on to the API server, as ``kubectl proxy`` does."""
+    headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}
+    url, is_watch = plane.url + request.path, "watch=1" in request.path
+    answer = plane.pool.request(
+        request.command, url, json=request.body, headers=headers, preload_content=not is_watch
+    )
+    if is_watch:  # its end is the end of the connection
+        request.send_response(answer.status)
+        request.end_headers()
+        with answer, contextlib.suppress(HTTPError):  # the last test's server may go first
+            request.wfile.writelines(answer)
+    else:
+        request.reply(answer.data, answer.status)
+
+
+def test_a_client_certificate_needs_no_disk(kubernetes, log_in: Any, tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    authority = ["-CA", kubernetes.folder / "ca.crt", "-CAkey", kubernetes.folder / "key.pem"]
+    files = ["-keyout", tmp_path / "client-key", "-out", tmp_path / "client-certificate"]
+    subject = ["-subj", "/O=system:masters/CN=me", "-newkey", "rsa:2048", "-nodes"]
+    subprocess.run(
+        [program("openssl"), "req", "-x509", *authority, *files, *subject], check=True, capture_output=True
+    )
+    log_in(
+        {
+            f"{name}-data": b64encode((tmp_path / name).read_bytes()).decode()
+            for name in ("client-key", "client-certificate")
+        }
+    )
+    assert lists_namespaces()
+    log_in({"client-key": "client-key", "client-certificate": "client-certificate"})  # beside the kubeconfig
+    assert lists_namespaces()
+
+
+def test_a_plugin_is_asked_again_when_its_token_expires(
+    kubernetes: ControlPlane, log_in, tmp_path: Path
+) -> None:
+    good, answers = kubernetes.token, tmp_path / "answers"
+    tokens = [
+        {"token": good, "expirationTimestamp": "2020-01-01T00:00:00Z"},
+        {"token": "revoked"},
+        {"token": good},
+    ]
+    answers.write_text(json.dumps([*tokens, "please log in", {"clientKeyData": ""}]))
+    plugin = {
+        "command": sys.executable,
+        "args": ["-c", PLUGIN],
+        "env": [{"name": "ANSWERS", "value": str(answers)}],
+    }
+    log_in({"exec": {"apiVersion": "client.authentication.k8s.io/v1", **plugin}})
+    with contextlib.closing(Api("")) as api:
+        for _ in range(4):
+            assert list(api.objects("namespaces"))
+    with pytest.raises(PlantError, match="must print a token, got exit code 1: please log in"):
+        lists_namespaces()
+    with pytest.raises(PlantError, match="got only clientKeyData: run `kubectl proxy`"):
+        lists_namespaces()
+
+
+def test_a_token_that_was_renewed_in_the_kubeconfig_is_used(kubernetes, log_in):
+    log_in({"token": "expired"})
+    with contextlib.closing(Api("")) as api:
+        log_in({"token": kubernetes.token})
+        assert list(api.objects("namespaces"))
+
+
+def test_inside_a_pod_the_rotating_token_is_used(
+    kubernetes: ControlPlane, tmp_path: Path, monkeypatch
+) -> None:
+    monkeypatch.setattr(credentials, "ACCOUNT", tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("KUBECONFIG")
+    with pytest.raises(PlantError, match="must hold this pod's service account"):
+        Api("")
+    shutil.copy(kubernetes.authority, tmp_path / "ca.crt")
+    (tmp_path / "token").write_text("expired")
+    with contextlib.closing(Api("")) as api:
+        with pytest.raises(
+            PlantError, match="credentials of this pod's service account are wrong or have expired"
+        ):
+            list(api.objects("pods"))
+        (tmp_path / "token").write_text(account_token(kubernetes))
+        assert list(api.objects("namespaces"))
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST")
+    assert Api("").url == "http://127.0.0.1:8001", "as in the first release; nothing is sent there"
+
+
+def test_the_first_of_several_kubeconfigs_wins(kubernetes: ControlPlane, tmp_path: Path, monkeypatch) -> None:
+    (tmp_path / "token").write_text(kubernetes.token)
+    good = kubeconfig(kubernetes, tmp_path / "good", {"tokenFile": "token"})
+    bad = kubeconfig(kubernetes, tmp_path / "bad", {"token": "expired"})
+    monkeypatch.setenv("KUBECONFIG", f"{tmp_path}/none:{good}:{bad}")
+    assert lists_namespaces("local")
+    with pytest.raises(
+        PlantError, match=r"the context must be one of local, got 'locale'\. Did you mean 'local'"
+    ):
+        lists_namespaces("locale")
+
+
+@pytest.mark.parametrize(
+    ("user", "cluster", "message"),
+    [
+        (
+            {"token": "expired"},
+            {},
+            "401 Unauthorized: the credentials of the context 'local' are wrong or have",
+        ),
+        (
+            {},
+            {},
+            r"403 Forbidden: .* cannot list resource \"namespaces\".*kubernetes-plant\.yaml lists the rights",
+        ),
+        ({"as": "somebody"}, {}, "uses 'as', which is not supported: run `kubectl proxy`"),
+        ({}, {"certificate-authority": None}, "certificate verify failed"),
+        ({}, {"tls-server-name": "other.example"}, "Hostname mismatch"),
+        (
+            {},
+            {"certificate-authority": "lost.crt"},
+            "must be a usable kubeconfig, got FileNotFoundError.*lost.crt",
+        ),
+    ],
+)
+def test_a_login_that_fails_is_explained(log_in: Any, user: Any, cluster: Any, message: str) -> None:
+    log_in(user, **cluster)
+    with pytest.raises(PlantError, match=message):
+        lists_namespaces()
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("", "must be a kubeconfig with a context, got none"),
+        ("users:\n- token: secret: [", r"config, line 2: must be valid YAML$"),
+        ("- a list", "must be a usable kubeconfig"),
+    ],
+)
+def test_a_broken_kubeconfig_is_explained(tmp_path: Path, monkeypatch, text: str, message: str) -> None:
+    (tmp_path / "config").write_text(text)
+    monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
+    with pytest.raises(PlantError, match=message):
+        Api("")
+
+
+def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, log_in: Any) -> None:
+    seen, port = [], int(kubernetes.url.rpartition(":")[2])
+
+    def tunnel(request: Request) -> None:
+        seen.append((request.command, request.path, request.headers["Authorization"]))
+        request.reply(b"")
+        with socket.create_connection(("127.0.0.1", port)) as server:
+            other = {server: request.connection, request.connection: server}
+            while (ready := select.select(other, [], [], 30.0)[0]) and (data := ready[0].recv(2**16)):
+                other[ready[0]].sendall(data)
+
+    with serving(tunnel) as proxy:
+        log_in({"token": kubernetes.token}, **{"proxy-url": proxy})
+        assert lists_namespaces()
+    assert seen == [("CONNECT", f"127.0.0.1:{port}", None)]
+
+
+@pytest.mark.parametrize("answer", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
+def test_a_server_that_is_not_kubernetes(answer: Any) -> None:
+    with serving(lambda request: request.reply(answer)) as url:
+        with pytest.raises(
+            PlantError, match=f"{url}.*: must answer (with JSON|as a Kubernetes API does), got"
+        ):
+            KubernetesPlant(url, problem(cpu=1.0), 0.0)
+
+
+def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: ControlPlane, monkeypatch) -> None:
+    """Statuses as in the Kubernetes API conventions, section "HTTP Status codes"."""
+    team, refusals, lost = Team(kubernetes, "search"), {"GET": [429, 500], "PATCH": [409], "POST": [504]}, []
+
+    def answer(request: Request) -> None:
+        if refusals.get(request.command):
+            request.reply({"kind": "Status"}, refusals[request.command].pop(), Retry_After="0")
+        elif not lost:
+            forward(kubernetes, request)
+
+    others = set(children_of(os.getpid()))
+    monkeypatch.setattr(http_client, "PAUSES", (0.0, 0.0))
+    monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
+    with serving(answer) as url:
+        plant = KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)
+        plant.apply(np.ones((1, 1)))
+        assert not any(refusals.values())
+        lost.append(True)
+        with pytest.raises(
+            PlantError, match=r"RemoteDisconnected.* Limits are still set: a background process"
+        ):
+            plant.close()
+        assert team.limits()
+        lost.clear()
+        eventually(lambda: not team.limits())
+        eventually(lambda: set(children_of(os.getpid())) <= others)
+    team.leave()
+
+
+def test_without_the_right_to_wake_controllers_it_says_so_and_goes_on(
+    kubernetes, monkeypatch, caplog
+) -> None:
+    def answer(request: Request) -> None:
+        if request.path.endswith("/status"):
+            request.headers.replace_header("Authorization", "")  # anonymous: the server's own 403
+        forward(kubernetes, request)
+
+    team = Team(kubernetes, "search")
+    team.create("resourcequotas", "theirs", {"hard": {"pods": "0"}})
+    eventually(lambda: team.quota("theirs"))
+    team.run("replicasets", "web", 1, replicas=1)
+    monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
+    with serving(answer) as url:
+        plant = KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)
+        eventually(lambda: plant.apply(np.ones((1, 1))) and "replicasets/status is forbidden" in caplog.text)
+        plant.close()
+    assert team.quota() is None
+    team.leave()
+
+
+@contextlib.contextmanager
+def full_namespace(plane: ControlPlane, answer: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Team]:
+    """Yield a team that fills the capacity, under an idle plant whose requests go to ``answer``."""
+    team = Team(plane, "search")
+    assert team.try_pod("first", 1)
+    monkeypatch.setenv("PLANT_TOKEN", account_token(plane))
+    monkeypatch.setattr(eviction, "PAUSE", (0.05, 0.05))
+    monkeypatch.setattr(eviction, "YOUNG", math.inf)  # however slow the machine is
+    monkeypatch.setattr("camac_dra.deployment.plants.kubernetes.plant.PATIENCE", (60.0, 60.0))
+    with (
+        serving(answer) as url,
+        contextlib.closing(KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)) as plant,
+    ):
+        eventually(lambda: plant.apply(np.ones((1, 1))) and team.quota())
+        yield team
+    team.leave()
+
+
+@pytest.mark.parametrize(
+    ("refused", "message"),
+    [
+        ("watch=1", r"not evicted until this works: .*403 Forbidden.* cannot watch .* lists the rights"),
+        (
+            "/eviction",
+            r"(?s)will not be evicted.*/extra .*it could not be evicted: .*403 Forbidden.*pods/eviction",
+        ),
+    ],
+)
+def test_without_the_rights_to_evict_it_says_so_once_and_goes_on(
+    kubernetes, monkeypatch, caplog, refused, message
+):
+    def answer(request: Request) -> None:
+        if refused in request.path:
+            request.headers.replace_header("Authorization", "")
+        forward(kubernetes, request)
+
+    with full_namespace(kubernetes, answer, monkeypatch) as team:
+        eventually(lambda: team.miscount() and team.try_pod("extra", 1))
+        eventually(lambda: re.search(message, caplog.text))
+        assert team.held() == 2.0
+    assert len(re.findall(message, caplog.text)) == 1
+
+
+def test_eviction_outlives_watches_that_expire_or_break(kubernetes, monkeypatch, caplog) -> None:
+    """The first answer is as in Kubernetes API concepts, section "Efficient detection of changes"."""
+    expired = {
+        "type": "ERROR",
+        "object": {"kind": "Status", "code": 410, "message": "too old resource version"},
+    }
+    broken = [expired, b"<html>", b'{"type": "ADDED", "obj', {"type": "ADDED", "object": None}, b""]
+    seen = []
+
+    def answer(request: Request) -> None:
+        seen.append(request.path)
+        request.reply(broken.pop(0)) if "watch=1" in request.path and broken else forward(kubernetes, request)
+
+    with full_namespace(kubernetes, answer, monkeypatch) as team:
+        eventually(lambda: not broken)
+        eventually(lambda: team.miscount() and team.try_pod("extra", 1))
+        eventually(lambda: team.held() == 1.0)
+    assert seen.count("/api/v1/pods?limit=1") == 2, "only an expired version is given up"
+    assert caplog.text.count("not evicted until this works") == 1
+
+
+def test_a_pod_is_checked_again_if_the_server_failed_the_first_time(kubernetes, monkeypatch) -> None:
+    failures = []
+
+    def answer(request: Request) -> None:
+        if "/pods?limit=500" in request.path and failures:
+            request.reply({"kind": "Status"}, failures.pop())
+        else:
+            forward(kubernetes, request)
+
+    monkeypatch.setattr(http_client, "PAUSES", ())
+    with full_namespace(kubernetes, answer, monkeypatch) as team:
+        failures += [503] * 3
+        eventually(lambda: team.miscount() and team.try_pod("extra", 1))
+        eventually(lambda: team.get("pods/extra") is None)
+    assert not failures
+
+
+def test_without_the_right_to_remove_limits_none_are_set(kubernetes: ControlPlane, monkeypatch) -> None:
+    def answer(request: Request) -> None:
+        if request.command == "DELETE":
+            request.headers.replace_header("Authorization", "")
+        forward(kubernetes, request)
+
+    team = Team(kubernetes, "search")
+    monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
+    with (
+        serving(answer) as url,
+        contextlib.closing(KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)) as plant,
+    ):
+        with pytest.raises(PlantError, match=f"cannot delete resource .*{team.name}.* lists the rights"):
+            plant.actuate(np.ones((1, 1)))
+        assert team.limits() == []
+    team.leave()
+
+
+def test_a_namespace_that_cannot_be_cleaned_does_not_hold_up_the_others(kubernetes, monkeypatch) -> None:
+    teams = [Team(kubernetes, name) for name in "abc"]
+
+    def answer(request: Request) -> None:
+        if f"/{teams[0].name}/" in request.path:
+            request.headers.replace_header("Authorization", "")
+        forward(kubernetes, request)
+
+    for team in teams:
+        team.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
+    monkeypatch.setattr("camac_dra.deployment.plants.kubernetes.api.PARALLEL", 1)
+    monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
+    with serving(answer) as url, pytest.raises(PlantError, match=f"{teams[0].name}/resourcequotas.* 403"):
+        limits.clean(url, [team.name for team in teams])
+    assert [bool(team.limits()) for team in teams] == [True, False, False]
+    for team in teams:
+        team.leave()

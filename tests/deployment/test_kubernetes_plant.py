@@ -1,0 +1,681 @@
+"""Namespaces as a plant, on a real API server and with the rights of cluster/kubernetes-plant.yaml."""
+
+from __future__ import annotations
+
+import itertools
+import json
+import math
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import yaml
+
+from camac_dra import run
+from camac_dra.deployment.plants import KubernetesPlant, clean
+from camac_dra.deployment.plants.kubernetes import api, eviction, limits
+from camac_dra.deployment.plants.kubernetes import plant as plant_module
+from camac_dra.deployment.plants.kubernetes.workloads import Resources
+from camac_dra.deployment.runtime.deployment import Deployment
+from camac_dra.models.heuristics import HEURISTICS
+from camac_dra.utils.errors import PlantError
+from camac_dra.utils.schema import CoordinationConfig
+from tests.coordination.small_plants import problem
+from tests.deployment.kubernetes_day import POD, Event, Findings, Judge, kubernetes_day
+from tests.deployment.kubernetes_teams import (
+    ACCOUNT,
+    MANIFEST,
+    SUCCEEDED,
+    Team,
+    account_token,
+    cores,
+    kubeconfig,
+    pod_spec,
+)
+from tests.real_kubernetes import ControlPlane, eventually
+
+Start = Callable[..., KubernetesPlant]
+
+
+@pytest.fixture
+def teams(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Team]]:
+    """Return two new namespaces; plants log in as the manifest's service account."""
+    user = {"token": account_token(kubernetes)}
+    monkeypatch.setenv("KUBECONFIG", kubeconfig(kubernetes, tmp_path / "kubeconfig", user))
+    made = [Team(kubernetes, name) for name in ("search", "ads")]
+    yield made
+    for team in made:
+        team.leave()
+
+
+@pytest.fixture
+def start(teams: list[Team], monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
+    """Return what starts a plant on the two teams, given capacities."""
+    monkeypatch.setattr(eviction, "YOUNG", math.inf)  # however slow the machine is
+    plants = []
+
+    def started(**capacities: float) -> KubernetesPlant:
+        plants.append(KubernetesPlant("", problem([team.name for team in teams], **capacities), 0.05))
+        return plants[-1]
+
+    yield started
+    for plant in plants:
+        plant.close()
+
+
+def decide_until(plant: KubernetesPlant, done: Callable[[], Any]) -> None:
+    """Decide as agents that ask for all they want."""
+    eventually(lambda: plant.apply(plant.allocate(plant.observe().askable)) and done())
+
+
+def cpu_quota(team: Team) -> float:
+    return cores((team.quota() or {}).get("requests.cpu", "inf"))
+
+
+def test_demand_is_what_pods_hold_plus_what_controllers_want(
+    teams: list[Team], start: Start, monkeypatch
+) -> None:
+    search, ads = teams
+    monkeypatch.setattr(api, "PAGE", 3)
+    search.run("deployments", "web", 1, replicas=1)
+    eventually(lambda: search.held() == 1.0)
+    plant = start(cpu=100.0)
+    plant.actuate(np.array([[1.0], [0.0]]))
+    search.create("resourcequotas", "scoped", {"hard": {"pods": "1"}, "scopes": ["NotBestEffort"]})
+    eventually(lambda: search.quota("scoped"))  # whatever ours allows, no more pods start
+    search.patch("deployments/web", {"spec": {"replicas": 3}})
+    search.run("jobs", "job", 10, parallelism=5, completions=2)
+    search.run("jobs", "suspended", 7, suspend=True)
+    search.run("statefulsets", "ordered", "100m", replicas=5)
+    search.run("statefulsets", "parallel", "10m", replicas=5, podManagementPolicy="Parallel")
+    search.run("replicationcontrollers", "old", "1m", replicas=4)
+    eventually(lambda: plant.measure().demand[:, 0].tolist() == [23.154, 0.0])
+    assert plant.measure().used[:, 0].tolist() == [1.0, 0.0]
+    assert ads.held() == 0.0
+
+
+def test_daemon_sets_ask_and_capacities_are_compared_with_nodes(
+    kubernetes, teams, start: Start, caplog
+) -> None:
+    status = {"allocatable": {"cpu": "16"}, "capacity": {"cpu": "16"}}
+    kubernetes.request("POST", "/api/v1/nodes", {"metadata": {"name": "only"}, "status": status})
+    try:
+        kubernetes.request("PATCH", "/api/v1/nodes/only", {"spec": {"taints": None}})
+        plant = start(cpu=8.0, gpu=4.0)
+        assert "resource_limits.gpu is 4, but the nodes" in caplog.text
+        assert "offer 0 of nvidia.com/gpu" in caplog.text
+        assert "resource_limits.cpu" not in caplog.text
+        decide_until(plant, teams[0].quota)
+        pod = {**pod_spec(9, "Always"), "tolerations": [{"operator": "Exists"}]}
+        template = {"metadata": {"labels": {"app": "agent"}}, "spec": pod}
+        teams[0].create(
+            "daemonsets", "agent", {"selector": {"matchLabels": {"app": "agent"}}, "template": template}
+        )
+        eventually(lambda: plant.measure().demand[0, 0] == 9.0)
+        assert teams[0].held() == 0.0
+    finally:
+        kubernetes.request("DELETE", "/api/v1/nodes/only")
+
+
+def test_pods_are_charged_as_kubernetes_charges_them(teams: list[Team], start: Start) -> None:
+    def container(name: str, cpu: str, **more: Any) -> dict[str, Any]:
+        return {"name": name, "image": "none", "resources": {"limits": {"cpu": cpu, "memory": "1e3"}}, **more}
+
+    search, sidecar = teams[0], container("sidecar", "300m", restartPolicy="Always")
+    search.create(
+        "resourcequotas", "theirs", {"hard": {"cpu": "99", "memory": "99Gi", "requests.nvidia.com/gpu": "9"}}
+    )
+    eventually(lambda: search.quota("theirs"))
+    search.create(
+        "pods",
+        "slow-start",
+        {"initContainers": [sidecar, container("init", "2")], "containers": [container("a", "1")]},
+    )
+    search.create(
+        "pods",
+        "sidecar",
+        {"initContainers": [container("init", "1.1"), sidecar], "containers": [container("a", "1")]},
+    )
+    search.create(
+        "pods", "whole", {"resources": {"requests": {"cpu": "4"}}, "containers": [container("a", "1")]}
+    )
+    search.create("pods", "gpu", pod_spec({"cpu": "0.25", "memory": "1.5Gi", "nvidia.com/gpu": "2"}))
+    search.create("pods", "done", pod_spec({"cpu": "5", "memory": "1Gi"}))
+    search.patch("pods/done/status", SUCCEEDED)
+    counted = {"cpu": "7850m", "memory": "1610617736", "requests.nvidia.com/gpu": "2"}
+    eventually(lambda: search.get("resourcequotas/theirs")["status"]["used"] == counted)
+    used = start(cpu=8.0, memory=8.0, gpu=4.0).measure().used
+    assert used[0].tolist() == [7.85, 1610617736 / 2**30, 2.0]
+
+
+def test_nothing_starts_while_running_pods_exceed_the_capacity(teams: list[Team], start: Start) -> None:
+    search, ads = teams
+    search.run("deployments", "web", 1, replicas=5)
+    ads.run("deployments", "web", 1, replicas=1)
+    eventually(lambda: (search.held(), ads.held()) == (5.0, 1.0))
+    plant = start(cpu=4.0)
+    decide_until(plant, lambda: search.quota() and ads.quota())
+    assert (cpu_quota(search), cpu_quota(ads)) == (3.0, 0.0), "not even a replacement fits"
+    ads.patch("deployments/web", {"spec": {"replicas": 4}})
+    search.patch("deployments/web", {"spec": {"replicas": 2}})
+    decide_until(plant, lambda: ads.held() == 2.0)
+    assert search.held() == 2.0
+
+
+def test_a_team_that_is_shut_out_by_running_pods_is_told_whose(teams: list[Team], start: Start) -> None:
+    search, ads = teams
+    ads.run("deployments", "web", 1, replicas=4)
+    eventually(lambda: ads.held() == 4.0)
+    plant = start(cpu=4.0)
+    decide_until(plant, lambda: search.quota() and ads.quota())
+    search.run("deployments", "web", 1, replicas=2)
+    decide_until(plant, lambda: plant.observe().askable[0, 0] == 2.0)
+    with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
+        worst = deployment.run(3).got_least[0]
+    assert (worst.agent, worst.resource, worst.share) == (search.name, "cpu", 0.0)
+    assert worst.why == f"{ads.name} held more than its own grant"
+
+
+def test_jobs_get_their_share_and_everything_is_put_back(teams: list[Team], start: Start) -> None:
+    search, ads = teams
+    search.create("resourcequotas", "theirs", {"hard": {"pods": "50"}})
+    before = [team.limits() for team in teams]
+    plant = start(cpu=4.0)
+    decide_until(plant, lambda: search.quota() and ads.quota())
+    search.run("jobs", "job", 1, parallelism=6, completions=6)
+    decide_until(plant, lambda: search.held() == 4.0)
+    assert (
+        "camac-dra clean"
+        in search.get("resourcequotas/camac-dra")["metadata"]["annotations"]["camac-dra/about"]
+    )
+    plant.close()
+    assert [team.limits() for team in teams] == before
+    eventually(lambda: search.held() == 6.0)
+    with pytest.raises(PlantError, match="the plant is closed"):
+        plant.actuate(np.ones((2, 1)))
+    assert [team.limits() for team in teams] == before
+
+
+def test_controllers_are_woken_when_they_have_room_and_at_the_end(kubernetes, teams, start: Start) -> None:
+    def woken(events: list[dict[str, Any]]) -> set[str]:
+        return {one["objectRef"]["name"] for one in events if one["objectRef"].get("subresource") == "status"}
+
+    search, plant = teams[0], start(cpu=4.0)
+    search.create("resourcequotas", "scoped", {"hard": {"pods": "0"}, "scopes": ["NotBestEffort"]})
+    eventually(lambda: search.quota("scoped"))  # they stay refused, so their own retries hide nothing
+    for name, size in (("first", 3), ("second", 3), ("large", 5)):
+        search.run("replicasets", name, size, replicas=1)
+    before = search.limits()
+    with kubernetes.audit(ACCOUNT) as events:
+        decide_until(plant, lambda: search.limits().count('["camac-dra/woken"]') == 2)
+    assert woken(events) == {"first", "second"}
+    with kubernetes.audit(ACCOUNT) as events:
+        plant.close()
+    assert woken(events) == {"first", "second", "large"}
+    assert search.limits() == before
+
+
+def test_a_rounding_error_in_a_grant_costs_no_pod(teams: list[Team], start: Start) -> None:
+    search = teams[0]
+    search.run("replicasets", "web", {"memory": "700G"}, replicas=1)
+    eventually(lambda: search.items("pods"))
+    start(memory=700e9 / 2**30).actuate(np.array([[700e9 / 2**30 * (1.0 - 1e-7)], [0.0]]))
+    assert search.get("resourcequotas/camac-dra")["spec"]["hard"] == {"requests.memory": "700G"}
+
+
+def test_a_deployment_that_scales_up_between_decisions_gets_no_more_than_a_share(teams, start: Start) -> None:
+    for team in teams:
+        team.run("replicasets", "web", 1, replicas=0)
+    decide_until(start(cpu=8.0), lambda: all(team.quota() for team in teams))
+    assert max(map(cpu_quota, teams)) <= 4.0
+
+
+def test_bare_pods_get_room_one_by_one_beside_a_greedy_team(teams: list[Team], start: Start) -> None:
+    search, ads = teams
+    assert ads.try_pod("first", 1)
+    plant = start(cpu=4.0)
+    assert plant.observe().askable[1, 0] == 2.0
+    decide_until(plant, lambda: cpu_quota(search) <= 2.0 <= cpu_quota(ads) <= 4.0)
+    search.run("deployments", "web", 1, replicas=2)
+    decide_until(plant, lambda: search.held() == 2.0)
+    decide_until(plant, lambda: ads.try_pod("second", 1))
+    assert not ads.try_pod("third", 1)
+
+
+def test_pods_without_requests_are_announced_and_admitted(teams: list[Team], start: Start, caplog) -> None:
+    search, ads = teams
+    assert search.try_pod("before", {})
+    ads.create(
+        "limitranges", "theirs", {"limits": [{"type": "Container", "defaultRequest": {"cpu": "250m"}}]}
+    )
+    plant = start(cpu=4.0, memory=4.0)
+    plant.check_writable()
+    assert f"Containers in the namespace {search.name} request no cpu or no memory" in caplog.text
+    assert search.limits() == []
+    decide_until(plant, lambda: search.quota() and ads.quota())
+    assert search.try_pod("after", {})
+    decide_until(plant, lambda: ads.try_pod("after", {}))
+    assert ads.held() == 0.25
+    assert ads.get("limitranges/camac-dra")["spec"]["limits"][0]["defaultRequest"] == {"memory": "0"}
+
+
+def test_a_tighter_quota_of_somebody_else_caps_demand(teams: list[Team], start: Start, caplog) -> None:
+    search, ads = teams
+    search.create("resourcequotas", "theirs", {"hard": {"cpu": "1"}})
+    eventually(lambda: search.quota("theirs"))
+    search.run("replicasets", "web", 1, replicas=4)
+    plant = start(cpu=4.0)
+    assert plant.observe().askable[0, 0] == 1.0
+    assert "wants more cpu than its own quota 'theirs' allows" in caplog.text
+    decide_until(plant, lambda: search.quota() and ads.quota())
+    ads.run("replicasets", "web", 1, replicas=4)
+    decide_until(plant, lambda: (search.held(), ads.held()) == (1.0, 3.0))
+    assert not search.try_pod("plain", {}), "their quota still requires requests"
+
+
+@pytest.mark.parametrize("wrong", ["0", "2"])
+def test_a_quota_that_has_miscounted_counts_again(teams: list[Team], start: Start, wrong: str) -> None:
+    def used() -> str:
+        return search.get("resourcequotas/camac-dra")["status"]["used"]["requests.cpu"]
+
+    search = teams[0]
+    search.run("replicasets", "web", 1, replicas=1)
+    eventually(search.held)
+    plant = start(cpu=1.0)  # no room is spare, so the quota itself never changes
+    decide_until(plant, lambda: cpu_quota(search) == 1.0)
+    for _ in range(2):
+        search.patch("resourcequotas/camac-dra/status", {"status": {"used": {"requests.cpu": wrong}}})
+        decide_until(plant, lambda: used() == "1")
+    plant.close()
+    assert search.limits() == []
+
+
+def limit(plant: KubernetesPlant, teams: list[Team]) -> None:
+    """Make the first decision, and let its quotas take effect, so that eviction begins at once."""
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(plant_module, "PATIENCE", (60.0, 60.0))
+        decide_until(plant, lambda: all(team.quota() for team in teams))
+
+
+def fill_cluster(teams: list[Team], start: Start, cpu: float = 2.0) -> KubernetesPlant:
+    """Return a plant that has stopped deciding, with one pod of one core and no more room in each team."""
+    for team in teams:
+        team.run("replicasets", "web", 1, replicas=1)
+    eventually(lambda: all(team.held() for team in teams))
+    plant = start(cpu=cpu)
+    limit(plant, teams)
+    for team in teams:
+        team.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": "1"}}})
+    eventually(lambda: [*map(cpu_quota, teams)] == [1.0, 1.0])
+    plant.measure()
+    return plant
+
+
+def slip_in(team: Team, name: str) -> None:
+    """Create a bare pod of one core past the quota."""
+    eventually(lambda: team.miscount() and team.try_pod(name, 1))
+
+
+@pytest.mark.parametrize("kind", ["pods", "replicasets", "jobs"])
+def test_a_pod_that_a_miscount_lets_in_is_evicted_without_a_decision(
+    teams, start: Start, caplog, kind
+) -> None:
+    search, ads = teams
+    fill_cluster(teams, start)
+    before = search.items("pods") + ads.items("pods")
+    assert search.try_pod("plain", {}), "it requests nothing, so it is never too much"
+    if kind == "pods":
+        slip_in(search, "extra")
+    else:
+        search.miscount()
+        search.run(kind, "extra", 1)
+        eventually(lambda: search.miscount() and "/extra" in caplog.text)  # a recount may undo the first
+    eventually(lambda: "above its quota, so it was evicted" in caplog.text)
+    eventually(lambda: search.held() == 1.0)
+    assert f"the pod {search.name}/extra" in caplog.text
+    assert all(pod in search.items("pods") + ads.items("pods") for pod in before)
+    assert search.get("pods/plain")
+
+
+def test_a_pod_above_its_quota_stays_while_nobody_else_can_need_the_room(teams, start: Start, caplog) -> None:
+    search = teams[0]
+    fill_cluster(teams, start, cpu=3.0)
+    slip_in(search, "fits")
+    slip_in(search, "extra")
+    eventually(lambda: "so it was evicted" in caplog.text)
+    assert (search.get("pods/extra"), search.held()) == (None, 2.0)
+
+
+def test_a_pod_within_its_quota_never_pays_for_the_miscount_of_another(teams, start: Start, caplog) -> None:
+    search, ads = teams
+    search.plane.kubectl("label", "namespace", search.name, "camac-dra/evict=false")
+    plant = fill_cluster(teams, start)
+    ads.patch("replicasets/web", {"spec": {"replicas": 0}})
+    slip_in(search, "extra")
+    eventually(lambda: ads.try_pod("lawful", 1))
+    slip_in(ads, "extra")
+    eventually(lambda: f"{ads.name}/extra above its quota, so it was evicted" in caplog.text)
+    assert (
+        f"{search.name}/extra above its quota; it stays, because its namespace has opted out" in caplog.text
+    )
+    assert (search.held(), ads.held()) == (2.0, 1.0)
+    assert ads.get("pods/lawful")
+    with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
+        assert deployment.problems == {
+            f"a pod above its quota stayed in {search.name}": 1,
+            f"a pod above its quota was evicted in {ads.name}": 1,
+        }
+
+
+def test_a_pod_that_is_being_evicted_does_not_cost_the_next_one(teams, start: Start, caplog) -> None:
+    search = teams[0]
+    fill_cluster(teams, start, cpu=3.0)
+    on_node = {**pod_spec(1), "nodeName": "slow"}  # where no kubelet confirms its end
+    slip_in(search, "fits")
+    eventually(lambda: search.miscount() and search.create("pods", "stopping", on_node, tolerate=(403, 409)))
+    eventually(lambda: "/stopping above its quota, so it was evicted" in caplog.text)
+    search.plane.request("DELETE", search.path("pods/fits"))
+    for name in ("next", "extra"):
+        slip_in(search, name)
+    eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
+    assert search.get("pods/stopping")["metadata"]["deletionTimestamp"]
+    assert search.get("pods/next")
+    search.plane.request("DELETE", search.path("pods/stopping?gracePeriodSeconds=0"), tolerate=(404,))
+
+
+def test_only_a_pod_that_requests_the_scarce_resource_is_evicted(teams, start: Start, caplog) -> None:
+    search, gpu = teams[0], {"cpu": "1", "nvidia.com/gpu": "1"}
+    for name in ("first", "second"):  # above the capacity from the start
+        assert search.try_pod(name, gpu)
+    plant = start(cpu=16.0, gpu=1.0)
+    limit(plant, teams)
+    search.patch(
+        "resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": "8", "requests.nvidia.com/gpu": "1"}}}
+    )
+    eventually(lambda: search.try_pod("no-gpu", 1))
+    eventually(lambda: search.miscount("nvidia.com/gpu") and search.try_pod("extra", gpu))
+    eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
+    assert sorted(pod["metadata"]["name"] for pod in search.items("pods")) == ["first", "no-gpu", "second"]
+
+
+def test_pods_that_fill_a_quota_by_kubernetes_count_stay(teams, start: Start, caplog) -> None:
+    search, ads = teams
+    assert search.try_pod("first", {"cpu": "1", "memory": "1.2Gi"})
+    assert ads.try_pod("first", {"cpu": "1", "memory": "2Gi"})
+    plant = start(cpu=2.0, memory=4.0)
+    limit(plant, teams)
+    search.patch(
+        "resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": "1", "requests.memory": "2Gi"}}}
+    )
+    eventually(lambda: search.try_pod("fraction", {"memory": "0.8Gi"}))  # the sum of whole bytes is one more
+    search.create("pods", "limit-only", {**pod_spec(0), "resources": {"limits": {"cpu": "4"}}})
+    slip_in(search, "extra")
+    eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
+    assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["first", "fraction", "limit-only"]
+
+
+def test_a_namespace_loses_only_a_few_pods_a_minute(teams, start: Start, caplog, monkeypatch) -> None:
+    monkeypatch.setattr(eviction, "MOST", 1)
+    fill_cluster(teams, start)
+    for name in ("first", "second"):
+        slip_in(teams[0], name)
+    eventually(lambda: "/second above its quota; it stays, because 1 pods of its namespace" in caplog.text)
+    assert (teams[0].get("pods/first"), teams[0].held()) == (None, 2.0)
+
+
+def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, monkeypatch) -> None:
+    def loses_a_pod(team: Team) -> bool:
+        team.miscount()
+        team.try_pod(f"extra-{next(numbers)}", 1)
+        return f"a pod above its quota was evicted in {team.name}" in plant.incidents()
+
+    def lagging(quotas: api.Api) -> dict[str, Any]:
+        found = limits.our_quotas(quotas)
+        return found | {search.name: found[search.name] | {"status": {}}}
+
+    search, numbers = teams[0], itertools.count()
+    monkeypatch.setattr(api, "WATCH_SECONDS", 1)
+    for team in teams:
+        team.run("replicasets", "web", 1, replicas=1)
+    eventually(lambda: all(team.held() for team in teams))
+    plant = start(cpu=2.0)
+    with monkeypatch.context() as patched:
+        patched.setattr(plant_module, "our_quotas", lagging)
+        plant.actuate(np.ones((2, 1)))
+    eventually(lambda: all(team.quota() for team in teams))
+    slip_in(search, "early")
+    plant.measure()
+    eventually(lambda: loses_a_pod(search))
+    assert search.get("pods/early")
+
+
+def test_a_pod_that_is_noticed_late_stays(teams, start: Start, caplog, monkeypatch) -> None:
+    monkeypatch.setattr(eviction, "YOUNG", -1.0)
+    fill_cluster(teams, start)
+    slip_in(teams[0], "extra")
+    eventually(lambda: "it stays, because by this machine's clock it is already" in caplog.text)
+    assert teams[0].get("pods/extra")
+
+
+def test_only_the_run_in_charge_evicts(teams, start: Start, caplog) -> None:
+    search, ads = teams
+    fill_cluster(teams, start)
+    search.patch("resourcequotas/camac-dra", {"metadata": {"annotations": {limits.RUN: "another"}}})
+    for team in teams:
+        slip_in(team, "extra")
+    eventually(lambda: "so it was evicted" in caplog.text)
+    assert (search.held(), ads.held()) == (2.0, 1.0)
+
+
+def test_no_controller_is_woken_until_a_count_that_is_too_low_is_corrected(
+    teams: list[Team], start: Start, monkeypatch
+) -> None:
+    def is_woken() -> bool:
+        return "camac-dra/woken" in search.get("replicasets/web")["metadata"].get("annotations", {})
+
+    search, objects = teams[0], api.Api.objects
+    search.create("resourcequotas", "theirs", {"hard": {"pods": "1"}})
+    eventually(lambda: search.quota("theirs"))  # it stays refused, so its own retries hide nothing
+    search.run("replicasets", "web", 1, replicas=5)
+    eventually(search.held)
+
+    def lagging(self: api.Api, kind: str, *rest: Any, **more: Any) -> Iterator[Any]:
+        for one in objects(self, kind, *rest, **more):
+            if kind == "resourcequotas" and one["metadata"]["name"] == "camac-dra":
+                one["status"].get("hard", {}).pop(limits.RECOUNT, None)
+                one["status"]["used"] = {"requests.cpu": "0"}
+            yield one
+
+    plant = start(cpu=2.0)
+    with monkeypatch.context() as patched:
+        patched.setattr(api.Api, "objects", lagging)
+        decide_until(plant, lambda: is_woken() or limits.RECOUNT in (search.quota() or {}))
+        assert not is_woken()
+    decide_until(plant, is_woken)
+
+
+def test_room_is_handed_on_only_after_the_lower_quota_has_taken_effect(
+    teams, start: Start, monkeypatch, caplog
+) -> None:
+    search, ads = teams
+    search.run("replicasets", "web", 1, replicas=1)
+    eventually(search.held)
+    plant = start(cpu=1.0)
+    decide_until(plant, lambda: (cpu_quota(search), cpu_quota(ads)) == (1.0, 0.0))
+    ads.run("replicasets", "web", 1, replicas=1)
+    search.patch("replicasets/web", {"spec": {"replicas": 0}})
+    eventually(lambda: not search.held())
+    objects = api.Api.objects
+
+    def lagging(self: api.Api, kind: str, *rest: Any, **more: Any) -> Iterator[Any]:
+        for one in objects(self, kind, *rest, **more):
+            if kind == "resourcequotas" and one["metadata"]["namespace"] == search.name:
+                one["status"]["hard"]["requests.cpu"] = "1"
+            yield one
+
+    with monkeypatch.context() as patched:
+        patched.setattr(api.Api, "objects", lagging)
+        patched.setattr(plant_module, "STUCK", 0.0)
+        decide_until(plant, lambda: "has a quota that does not take effect" in caplog.text)
+        assert ads.get("resourcequotas/camac-dra")["spec"]["hard"]["requests.cpu"] == "0"
+    decide_until(plant, ads.held)
+
+
+def test_a_misspelled_namespace_and_an_unknown_resource_are_refused(teams: list[Team]) -> None:
+    name = teams[0].name
+    with pytest.raises(PlantError, match=f"got none named '{name}x'. Did you mean '{name}'"):
+        KubernetesPlant("", problem([f"{name}x"], cpu=1.0), 0.0)
+    with pytest.raises(PlantError, match=r"got 'gpus' in environment\.resource_limits\. Did you mean 'gpu'"):
+        KubernetesPlant("", problem([name], gpus=1.0), 0.0)
+
+
+def test_a_quantity_in_an_unknown_unit_is_refused() -> None:
+    with pytest.raises(PlantError, match=r"a quantity of memory must look like .* got '2GB'"):
+        Resources(["memory"]).amounts({"memory": "2GB"})
+
+
+def test_a_namespace_that_is_being_deleted_is_absent(teams: list[Team], start: Start, caplog) -> None:
+    search, ads = teams
+    plant = start(cpu=4.0)
+    plant.check_writable()
+    ads.leave()
+    plant.actuate(np.ones((2, 1)))  # it does not know yet
+    search.run("replicasets", "web", 1, replicas=4)
+    decide_until(plant, lambda: search.held() == cpu_quota(search) == 4.0)
+    assert plant.observe().present.tolist() == [True, False]
+    assert f"{ads.name!r} of {search.plane.url} is being deleted" in caplog.text
+
+
+def test_kueue_is_pointed_out(teams: list[Team], start: Start, caplog) -> None:
+    spec = {"suspend": True, "template": {"spec": pod_spec(1)}}
+    teams[0].create("jobs", "job", spec, labels={"kueue.x-k8s.io/queue-name": "main"})
+    start(cpu=4.0)
+    assert "uses Kueue" in caplog.text
+
+
+def test_a_later_run_takes_over(teams: list[Team], start: Start) -> None:
+    first = start(cpu=4.0, memory=4.0)
+    decide_until(first, teams[0].quota)
+    second = start(cpu=4.0)
+    decide_until(second, lambda: list(teams[0].quota()) == ["requests.cpu"])
+    with pytest.raises(PlantError, match="must be limited by one `deploy` only"):
+        decide_until(first, lambda: False)
+    first.close()
+    assert teams[0].quota()
+    second.close()
+    assert teams[0].limits() == []
+
+
+@pytest.mark.parametrize("grant", [1.0, 3.0], ids=["lowering", "raising"])
+def test_a_decision_under_way_does_not_undo_a_takeover(teams, start: Start, monkeypatch, grant) -> None:
+    search = teams[0]
+    search.create("resourcequotas", "theirs", {"hard": {"pods": "0"}})
+    eventually(lambda: search.quota("theirs"))
+    search.run("replicasets", "web", 1, replicas=9)
+    first = start(cpu=4.0)
+    eventually(lambda: first.apply(np.array([[2.0], [0.0]])) and cpu_quota(search) == 2.0)
+    second = start(cpu=4.0)
+    first.measure()
+    monkeypatch.setattr(plant_module, "FRESH", math.inf)
+    second.actuate(np.array([[2.0], [0.0]]))
+    with pytest.raises(PlantError, match="must be limited by one `deploy` only"):
+        first.actuate(np.array([[grant], [0.0]]))
+    assert cores(search.get("resourcequotas/camac-dra")["spec"]["hard"]["requests.cpu"]) <= 2.0
+    first.close()
+    assert all(team.get("resourcequotas/camac-dra") for team in teams)
+
+
+def test_a_quota_that_was_left_behind_is_taken_over_where_no_other_fits(teams, start: Start) -> None:
+    search = teams[0]
+    search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
+    search.create("resourcequotas", "theirs", {"hard": {"resourcequotas": "2"}})
+    eventually(lambda: search.quota("theirs"))
+    decide_until(start(cpu=4.0), lambda: 0.0 < cpu_quota(search) <= 4.0)
+
+
+@pytest.mark.parametrize("then", ["clean", "deploy"])
+def test_quotas_that_the_first_release_left_are_removed(teams: list[Team], start: Start, then: str) -> None:
+    search, ads = teams
+    search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0m"}})
+    ads.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0m", "pods": "9"}})
+    if then == "clean":
+        assert {search.name, ads.name} <= set(clean("kubernetes:local"))
+    else:
+        plant = start(cpu=4.0)
+        decide_until(plant, lambda: 0.0 < cpu_quota(search) < 5.0)
+        plant.close()
+    assert search.limits() == []
+    (left,) = map(json.loads, ads.limits())
+    assert left[2:] == [None, {"hard": {"pods": "9"}}]
+
+
+def test_one_namespace_that_refuses_a_quota_keeps_all_unwritten(
+    teams: list[Team], tmp_path: Path, capsys
+) -> None:
+    search, ads = teams
+    ads.create("resourcequotas", "theirs", {"hard": {"resourcequotas": "1"}})
+    eventually(lambda: ads.quota("theirs"))
+    config = tmp_path / "teams.json"
+    config.write_text(
+        json.dumps({"environment": problem([search.name, ads.name], cpu=4.0).model_dump(exclude_unset=True)})
+    )
+    assert (
+        run.main(
+            ["deploy", "--quiet", "--config", str(config), "--policy", "greedy", "--plant", "kubernetes:"]
+        )
+        == 2
+    )
+    assert f"{ads.name}/resourcequotas: must succeed, got 403 Forbidden" in capsys.readouterr().err
+    assert search.limits() == []
+
+
+def test_the_manifests_command_runs_and_its_shadow_only_lists(
+    kubernetes, teams, tmp_path: Path, monkeypatch
+) -> None:
+    parts = {one["kind"]: one for one in yaml.safe_load_all(MANIFEST.read_text())}
+    config = yaml.safe_load(parts["ConfigMap"]["data"]["teams.yaml"])
+    config["environment"]["agent_names"] = [team.name for team in teams]
+    (tmp_path / "teams.yaml").write_text(yaml.safe_dump(config))
+    teams[0].run("jobs", "job", 1)
+    teams[1].create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
+    (container,) = parts["Deployment"]["spec"]["template"]["spec"]["containers"]
+    arguments = [word.replace("/config", str(tmp_path)) for word in container["args"]]
+    monkeypatch.chdir(tmp_path)
+    with kubernetes.audit(ACCOUNT) as events:
+        assert run.main([container["command"][-1], *arguments, "--steps=3", "--interval=0", "--quiet"]) == 0
+    assert {event["verb"] for event in events} == {"list"}
+    pods = "/api/v1/namespaces/camac-dra/pods"
+    assert eventually(lambda: kubernetes.request("GET", pods)["items"]), "admitted as a restricted pod"
+
+
+def test_the_judge_of_a_day_notices_what_must_not_happen() -> None:
+    def quota(role: str, cpu: int) -> dict[str, Any]:
+        hard = {"requests.cpu": str(cpu)}
+        return {"kind": "ResourceQuota", "metadata": {"namespace": role}, "status": {"hard": hard}}
+
+    def pod(role: str, uid: str, cpu: float, phase: str = "Running") -> dict[str, Any]:
+        meta = {"namespace": role, "uid": uid}
+        return {"kind": "Pod", "metadata": meta, "spec": pod_spec(cpu), "status": {"phase": phase}}
+
+    changes = [quota(role, 2) for role in POD] + [pod(role, role, 2) for role in POD]
+    changes += [pod("shop", "extra", 0.5), quota("lab", 3), pod("lab", "lab", 2, "Succeeded")]
+    events: list[Event] = [(n, float(n), "MODIFIED", one) for n, one in enumerate(changes)]
+    found = Judge().replay(events, deciding=[(1.5, 99.0)])
+    assert found == Findings(pods=5, judged=5, takeovers=1, late=1, unsafe=1, miscounts=1, over=[(0.5, 2.0)])
+    for uid in ("extra", "shop"):
+        gone = pod("shop", uid, 0.5) | {"status": {"conditions": [{"reason": "EvictionByEvictionAPI"}]}}
+        events.append((len(events), 99.0, "DELETED", gone))
+    found = Judge().replay(events)
+    assert (found.evicted, found.wronged) == (2, 1)
+
+
+@pytest.mark.slow
+def test_a_short_day_in_which_deploy_is_killed_three_times(kubernetes: ControlPlane, tmp_path: Path) -> None:
+    found = kubernetes_day(kubernetes, tmp_path, seed=0, decisions=6)
+    assert found.takeovers >= 3
+    assert found.judged > 0
+    assert found.unsafe == 0
+    assert found.miscounts or not found.over, "only a miscount of Kubernetes lets a pod exceed the capacity"
+    assert found.held_at_zero <= 3

@@ -1,0 +1,119 @@
+"""What a deployment records for each agent, and whom it names at the end."""
+
+import csv
+import errno
+import io
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.plant import PlantState
+from camac_dra.deployment.runtime import ledger
+from camac_dra.deployment.runtime.decision import Answer, assemble
+from camac_dra.environment.groups import Groups
+from camac_dra.utils.errors import OutputError
+
+AGENTS = ["=cmd()", "b", "c"]
+POOL = Groups.from_membership(np.ones((1, 3)))
+
+
+def entry(asked, dead=(), capacity=6.0, step=0):
+    """Three agents in a process each want 4 of one resource; their fair share is 1."""
+    ones = np.ones((3, 1))
+    state = PlantState(step, ones, np.ones(3, bool), 4 * ones, ones, np.array([[capacity]]), np.ones(3))
+    answers = {n: Answer(step, np.array([[x]]), prices=0.5) for n, x in enumerate(asked) if x is not None}
+    decided = assemble(state, np.arange(3)[:, None], answers, dead, POOL, 0.5)
+    return ledger.Entry(state, decided, decided.requests, 0.25)
+
+
+def column(*amounts):
+    return np.array(amounts, float)[:, None]
+
+
+@pytest.mark.parametrize(
+    ("decision", "agent", "share", "why"),
+    [
+        (entry([4.0, 2.0, 0.0]), "c", 0.0, "the capacity was used up"),
+        (entry([4.0, 2.0, 0.0], capacity=7.0), "c", 0.0, "it asked for less, though there was room"),
+        (entry([3.0, None, 2.0]), "b", 0.25, "since its answer was late"),
+        (entry([3.0, None, 2.0], dead=[1]), "b", 0.25, "since its process was dead"),
+        (entry([3.0, None, None]), "=cmd()", 0.25, "since too few agents answered"),
+        (
+            replace(entry([1.0, 2.0, 3.0]), limits=column(1, 2, 0), used=column(1, 5, 0)),
+            "c",
+            0.0,
+            "b held more than its own grant",
+        ),
+        (
+            replace(entry([1.0, 2.0, 3.0]), limits=column(1, 2, 0), used=column(1, 2, 0)),
+            "c",
+            0.0,
+            "pods that do not fit",
+        ),
+    ],
+)
+def test_the_agent_that_got_least_is_named_with_the_reason(decision, agent, share, why):
+    shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
+    shortfalls.add(decision)
+    worst = shortfalls.worst()[0]
+    assert (worst.agent, worst.share) == (agent, share)
+    assert worst.why.endswith(why)
+
+
+def test_nobody_is_named_where_all_got_everything():
+    shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
+    shortfalls.add(entry([4.0] * 3, capacity=12.0))
+    assert shortfalls.worst() == []
+
+
+def rows(path):
+    return list(csv.reader(path.read_text().splitlines()))
+
+
+def test_each_agent_has_a_row_in_which_its_name_stays_text(tmp_path):
+    log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
+    log.add(entry([3.0, None, 2.0], step=7))
+    assert [row[1:] for row in rows(log.path)] == [
+        [
+            "step",
+            "agent",
+            "resource",
+            "wanted",
+            "asked",
+            "granted",
+            "limit",
+            "used",
+            "decided_by",
+            "price",
+            "seconds",
+        ],
+        ["7", "'=cmd()", "gpu", "4", "3", "3", "", "", "agents", "0.5", "0.2500"],
+        ["7", "b", "gpu", "4", "1", "1", "", "", "late", "", "0.2500"],
+        ["7", "c", "gpu", "4", "2", "2", "", "", "agents", "0.5", "0.2500"],
+    ]
+
+
+def test_only_the_newest_files_are_kept(tmp_path, monkeypatch):
+    monkeypatch.setattr(ledger, "MOST_BYTES", 1)
+    log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
+    for step in range(20):
+        log.add(entry([1.0] * 3, step=step))
+    steps = {path.name: int(rows(path)[1][1]) for path in tmp_path.iterdir()}
+    assert steps == {"decisions.csv": 19} | {f"decisions.{n}.csv": 19 - n for n in range(1, 8)}
+
+
+def test_a_full_disk_leaves_no_half_row(tmp_path, monkeypatch):
+    class Full(io.FileIO):
+        def write(self, data):
+            super().write(data[:10])
+            raise OSError(errno.ENOSPC, "No space left on device")
+
+    log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
+    log.add(entry([1.0] * 3))
+    before = log.path.read_bytes()
+    with monkeypatch.context() as patch, pytest.raises(OutputError, match="the disk is full"):
+        patch.setattr(Path, "open", lambda path, mode, buffering: Full(path, mode))
+        log.add(entry([1.0] * 3))
+    assert log.path.read_bytes() == before

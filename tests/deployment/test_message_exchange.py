@@ -1,0 +1,187 @@
+"""Learned messages over the bus: parity with evaluation, delays, losses, silence, and what is counted."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.agreement import Channel, MessageFaults, Toll
+from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.coordination.plant import SimulatedPlant
+from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
+from camac_dra.deployment.runtime.decision import Inputs
+from camac_dra.deployment.runtime.message_exchange import MESSAGES, Heard, MessageExchange
+from camac_dra.environment.topology import Topology
+from camac_dra.environment.vector_environment import VectorEnvironment
+from tests.coordination.virtual_time import VirtualBus, VirtualTime
+from tests.deployment.small_deployments import talking_config, talking_policy
+
+F32 = np.dtype(np.float32)
+
+
+class TestAgainstEvaluation:
+    """Hosts that see own rows only decide as evaluation does, which is shown the neighbours' rows."""
+
+    @pytest.mark.parametrize("per_actor", [1, 2, 4])
+    @pytest.mark.parametrize(
+        "problem",
+        [
+            {},
+            {"topology": "fully_connected"},
+            {"message_delay": 1.0},
+            {"message_delay": 1.4},
+            {"topology": "star", "max_neighbors": 2},
+        ],
+        ids=["ring", "all", "late", "later", "nearest"],
+    )
+    def test_every_decision_is_the_same_to_the_bit(self, problem: dict[str, Any], per_actor: int) -> None:
+        config = talking_config(**problem)
+        policy = talking_policy(config)
+        env = VectorEnvironment(config.environment, 1, autoreset=True)
+        env.reset(3)
+        distinct = set()
+        with MessageBus(backend="local") as bus:
+            hosts = make_hosts(config, policy, bus, per_actor)
+            plant = SimulatedPlant(config.environment, 3)
+            for _ in range(24):  # one episode
+                expected = env.requests_from_actions(policy.actions(env.observations))[0]
+                env.step_requests(expected[None])
+                requests, _ = decide(hosts, plant)
+                np.testing.assert_array_equal(requests, expected)
+                plant.apply(plant.allocate(requests))
+                distinct.add(requests.tobytes())
+        assert len(distinct) > 12
+
+    def test_agents_decide_by_what_they_are_told(self) -> None:
+        """Else parity would prove nothing about messages."""
+        config = talking_config()
+        policy = talking_policy(config)
+        plant = SimulatedPlant(config.environment, 3)
+        differs = 0
+        for _ in range(10):
+            full = plant.env.observations.copy()
+            alone = full.copy()
+            alone[:, :, 1:] = 0.0
+            actions = policy.actions(full)
+            differs += int((actions != policy.actions(alone)).sum())
+            plant.apply(plant.allocate(plant.env.requests_from_actions(actions)[0]))
+        assert differs > 10
+
+
+def make_hosts(config: Any, policy: Any, bus: MessageBus, per_actor: int) -> list[AgentHost]:
+    names = config.environment.agent_ids
+    groups = [range(first, first + per_actor) for first in range(0, len(names), per_actor)]
+    homes = {names[agent]: names[group[0]] for group in groups for agent in group}
+    return [
+        AgentHost(HostSpec(tuple(group), config.environment, config.coordination, policy, homes), bus)
+        for group in groups
+    ]
+
+
+def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, Toll]:
+    """Let all decide at the same time, as processes do: what they have to wait for comes meanwhile."""
+    state = plant.observe()
+    with ThreadPoolExecutor(len(hosts)) as pool:
+        answers = list(pool.map(lambda host: host.decide(Inputs(state.of(host.numbers), 20.0)), hosts))
+    return np.concatenate([a.requests for a in answers]), sum((a.toll for a in answers), Toll())
+
+
+class Ring:
+    """Three processes of one agent each in a ring, on a clock of their own; each says one number."""
+
+    def __init__(self, faults: MessageFaults | None = None, **problem: Any) -> None:
+        config = talking_config(num_agents=3, **problem).environment
+        names, self.time = config.agent_ids, VirtualTime()
+        self.bus, self.step = VirtualBus(self.time), 0
+        topology = Topology.generate(config.topology, names, config.topology_options)
+        homes, clock = dict(zip(names, names, strict=True)), self.time.clock
+        channels = [
+            Channel([agent], homes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
+            for agent in range(3)
+        ]
+        self.exchanges = [MessageExchange(channel, config, topology, 2) for channel in channels]
+
+    def decide(self, *, silent: Collection[int] = (), **options: Any) -> tuple[float, dict[int, Heard]]:
+        """Let all speak but the silent, each its number and ten more in each step; return seconds and what
+        they heard.
+        """
+        begun, step = self.time.now, self.step
+        here = [agent for agent in range(3) if agent not in silent]
+
+        def run(agent: int) -> Heard:
+            said = np.full((1, 2), agent + 10.0 * step, F32)
+            return self.exchanges[agent].run(step, said, begun + 2.0, **options)
+
+        heard = self.time.run([lambda agent=agent: run(agent) for agent in here])
+        self.step += 1
+        return self.time.now - begun, dict(zip(here, heard, strict=True))
+
+
+def values(heard: Heard) -> list[float | None]:
+    return [float(m[0]) if ok else None for m, ok in zip(heard.messages[0], heard.mask[0], strict=True)]
+
+
+def test_what_does_not_come_leaves_what_was_heard_before_and_is_waited_for_once() -> None:
+    ring = Ring()
+    _, first = ring.decide()
+    assert values(first[0]) == [1.0, 2.0]
+    assert first[0].toll == Toll(learned_messages=2, learned_bytes=16)
+    late, second = ring.decide(silent=[2])
+    assert values(second[0]) == [11.0, 2.0]
+    assert second[0].toll.missed_messages == 1
+    again = [ring.decide(silent=[2])[0] for _ in range(3)]
+    assert 0.1 < late < 0.5
+    assert max(again) < 0.01
+    back = [ring.decide() for _ in range(3)]
+    assert max(seconds for seconds, _ in back) < 0.01
+    assert values(back[-1][1][0]) == [71.0, 72.0]
+
+
+def test_the_dead_are_not_waited_for() -> None:
+    ring = Ring()
+    ring.decide()
+    seconds, heard = ring.decide(silent=[1], gone=frozenset(["agent_1"]))
+    assert seconds < 0.01
+    assert values(heard[0]) == [1.0, 12.0]
+
+
+def test_delayed_messages_wait_as_long_as_the_problem_says() -> None:
+    ring = Ring(message_delay=2.0)
+    heard = [ring.decide()[1][0] for _ in range(6)]
+    assert all(result.toll.missed_messages == 0 for result in heard)
+    assert [values(result) for result in heard] == [[None, None]] * 2 + [
+        [10.0 * step + 1, 10.0 * step + 2] for step in range(4)
+    ]
+
+
+def test_who_is_heard_late_each_time_is_waited_for_each_time() -> None:
+    """The problem's delay lets old messages do, which is no silence."""
+    ring = Ring(message_delay=1.0)
+    ring.bus.late["agent_2"] = 0.02
+    heard = [ring.decide()[1][0] for _ in range(6)]
+    assert [result.toll.missed_messages for result in heard] == [0] * 6
+
+
+def test_what_is_no_message_is_not_taken_in() -> None:
+    bad = [np.zeros((1, 2, 2), F32), np.full((1, 1, 2), np.nan, F32), np.zeros((1, 1, 2)), "hello"]
+    for message in bad:
+        ring = Ring()
+        ring.bus.publish("agent_1", MESSAGES, {MESSAGES: message}, version=0)
+        assert values(ring.decide(silent=[1])[1][0]) == [None, 2.0]
+
+
+def test_nothing_passes_a_cut() -> None:
+    heard = Ring().decide(cut=frozenset(["agent_0", "agent_2"]))[1]
+    assert values(heard[0]) == [None, 2.0]
+
+
+def test_lost_and_late_messages_are_asked_for_again() -> None:
+    ring = Ring(MessageFaults(drop=0.2, delay=0.001, seed=4))
+    for step in range(50):
+        seconds, heard = ring.decide()
+        assert seconds < 0.2
+        assert values(heard[0]) == [10.0 * step + 1, 10.0 * step + 2]

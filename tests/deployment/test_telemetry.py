@@ -1,0 +1,69 @@
+"""What a deployment counts, worked by hand."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.agreement import Toll
+from camac_dra.coordination.plant import Effect
+from camac_dra.deployment.runtime import telemetry as module
+from camac_dra.deployment.runtime.decision import Decided
+from camac_dra.deployment.runtime.telemetry import Telemetry, format_summary
+
+
+def outcome(served: list[float], load: float = 0.5) -> Effect:
+    amounts = np.array(served)[:, None]
+    return Effect(np.array([1.0, 2.0]), amounts, amounts, np.full((2, 1), 4.0), np.array([[load]]))
+
+
+def summary_of(telemetry: Telemetry):
+    return telemetry.summary(9.0, 2, [3.0], {"admitted": 5})
+
+
+def test_figures_are_those_of_the_decisions() -> None:
+    telemetry = Telemetry(["cpu"], ["a", "b"], shadow=True)
+    decided = Decided(np.zeros((2, 1)), Counter(late=1), toll=Toll(4, 10, 80, 0.5))
+    decided.toll += Toll(learned_messages=8, learned_bytes=4096, missed_messages=1)
+    grants = np.array([[1.0], [2.0]])
+    figures = telemetry.add(decided, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
+    assert (figures["granted/cpu"], figures["applied/cpu"]) == (3.0, 6.0)
+    assert (figures["decision/latency"], figures["fallback/late"]) == (0.1, 1)
+    assert (figures["decision/learned_messages"], figures["decision/missed_messages"]) == (8, 1)
+    again = Decided(np.zeros((2, 1)))
+    telemetry.add(again, grants, outcome([4.0, 2.0], 1.5), 0.3, 0.1, over_capacity=True)
+    summary = summary_of(telemetry)
+    assert (summary.decisions, summary.reward) == (2, 6.0)
+    assert (summary.latency_p50, summary.longest_step) == (0.2, 0.2)
+    assert summary.jain == pytest.approx(1.5**2 / (2 * 1.25))
+    assert (summary.conflict_rate, summary.over_capacity, summary.fallbacks) == (0.5, 1, {"late": 1})
+    assert (summary.rounds, summary.messages, summary.message_bytes) == (2.0, 5.0, 40.0)
+    learned = (summary.learned_messages, summary.learned_bytes, summary.missed_messages)
+    assert learned == (4.0, 2048.0, 0.5)
+    assert (summary.deaths, summary.restarts, summary.recovery_p99) == (2, 1, 3.0)
+    assert (summary.granted, summary.applied) == ({"cpu": 3.0}, {"cpu": 6.0})
+    assert (summary.granted_to, summary.waiting) == (
+        {"cpu": {"a": 1.0, "b": 2.0}},
+        {"cpu": {"a": 0.0, "b": 2.0}},
+    )
+    assert "had the agents been in charge: cpu 3 (in fact 6)" in format_summary(summary)
+    assert "4.0 messages, 2.0 KiB per decision; 0.50 not in time" in format_summary(summary)
+    assert "2 deaths, 1 restarts, back after 3.0 s" in format_summary(summary)
+
+
+def test_a_deployment_without_end_keeps_a_bounded_past(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "_KEPT", 3)
+    telemetry = Telemetry(["cpu"], ["a", "b"])
+    for number in range(5):
+        decided, grants = Decided(np.zeros((2, 1))), np.zeros((2, 1))
+        telemetry.add(decided, grants, outcome([4.0, 4.0]), float(number), 0.1, over_capacity=False)
+    assert summary_of(telemetry).decisions == 5
+    assert summary_of(telemetry).latency_p50 == 3.0
+
+
+def test_without_decisions_there_are_no_figures() -> None:
+    summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
+    assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
+    assert "not in time" not in format_summary(summary)

@@ -1,0 +1,204 @@
+"""A web service as a plant, and the HTTP client that it shares with the Kubernetes plant."""
+
+from __future__ import annotations
+
+import os
+import time
+from email.utils import formatdate
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import pytest
+
+from camac_dra.deployment.plants import WebPlant, http_client
+from camac_dra.deployment.plants.http_client import Client, proxy_for
+from camac_dra.utils.errors import PlantError
+from tests.coordination.small_plants import Request, problem, serving
+
+IDLE = {"demand": {}}
+
+
+@pytest.fixture(autouse=True)
+def _no_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        monkeypatch.delenv(name)
+
+
+def test_a_web_service_is_read_and_set() -> None:
+    state: dict[str, Any] = {"demand": {"search": {"cpu": 3, "gpu": 1}}, "capacity": {"gpu": 2}}
+    seen = []
+
+    def answer(request: Request) -> None:
+        if (request.command, request.path) == ("GET", "/plant/state"):
+            return request.reply(state)
+        seen.append((request.command, request.path, request.body))
+        return request.reply(b"OK")
+
+    with serving(answer) as url:
+        plant = WebPlant(f"{url}/plant/", problem(cpu=8.0, gpu=4.0), 0.0)
+        now = plant.observe()
+        assert now.askable.tolist() == [[3.0, 1.0], [0.0, 0.0]]
+        assert now.capacity.tolist() == [[8.0, 2.0]]
+        state["demand"] = {"ads": {"cpu": 1}}
+        outcome = plant.apply(plant.allocate(now.askable))
+        grants = {"search": {"cpu": 3.0, "gpu": 1.0}, "ads": {"cpu": 0.0, "gpu": 0.0}}
+        assert seen == [("POST", "/plant/grants", {"grants": grants})]
+        assert outcome.served.tolist() == [[3.0, 1.0], [0.0, 0.0]]
+        assert plant.observe().askable.tolist() == [[0.0, 0.0], [1.0, 0.0]]
+        state["demand"] = {"sales": {"cpu": 1}}
+        with pytest.raises(PlantError, match=r"demand must be of known agents .*, got 'sales'"):
+            plant.watch()
+
+
+@pytest.mark.parametrize(
+    ("state", "message"),
+    [
+        ({"demand": {"search": {"CPU": 3}}}, r"known resources \(cpu\), got 'CPU'"),
+        ({"demand": {}, "capacity": {"gpu": 3}}, r"capacity must be of known resources"),
+        ({"demand": {"search": {"cpu": 1e300}}}, r"measured demand must be at most 1e\+15, got 1e\+300"),
+        ({"demand": {"search": {"cpu": 10**400}}}, r"demand must hold numbers, got {'cpu': 1000"),
+        ({"demand": {"search": {"cpu": "nan"}}}, r"/state: demand must be zero or more, got {'cpu': 'nan'}"),
+        ({"demand": {"search": None}}, r"demand must be given by resources, got None"),
+        ({"demand": {}, "capacity": {"cpu": "all"}}, r"capacity must hold numbers, got {'cpu': 'all'}"),
+        ({"demand": {}, "capacity": 3}, r"capacity must be given by resources, got 3"),
+        ({"demand": {}, "used": ["search"]}, r"used must be given by agents, got \['search'\]"),
+        (None, "must have 'demand' by agent and resource, got None"),
+        (b"<html>Please log in</html>", r"/state: must answer with JSON, got '<html>Please log in"),
+    ],
+)
+def test_a_state_that_makes_no_sense_is_refused(state: Any, message: str) -> None:
+    with serving(lambda request: request.reply(state)) as url, pytest.raises(PlantError, match=message):
+        WebPlant(url, problem(cpu=8.0), 0.0)
+
+
+@pytest.mark.parametrize(
+    ("status", "headers", "message"),
+    [
+        (302, {"Location": "/elsewhere"}, "must answer, got 302"),
+        (404, {}, "/state: must answer, got 404 Not Found"),
+        (401, {}, "got 401 Unauthorized; check PLANT_TOKEN"),
+        (200, {"Content_Length": "99"}, r"IncompleteRead\(14 bytes read, 85 more expected\)"),
+    ],
+)
+def test_refusals_redirects_and_half_answers(status: int, headers: dict[str, str], message: str) -> None:
+    with serving(lambda request: request.reply(IDLE, status, **headers)) as url:
+        with pytest.raises(PlantError, match=message):
+            WebPlant(url, problem(cpu=8.0), 0.0)
+
+
+def test_an_answer_has_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http_client, "MOST_BYTES", 10)
+    with serving(lambda request: request.reply(IDLE)) as url:
+        with pytest.raises(PlantError, match="must answer with at most 10 bytes"):
+            WebPlant(url, problem(cpu=8.0), 0.0)
+
+
+def test_addresses_that_lead_nowhere() -> None:
+    with serving(print) as closed:
+        pass
+    for url, message in [
+        (closed, "/state: must answer with JSON, got ConnectionRefusedError"),
+        ("http://a b", "must answer with JSON, got InvalidURL"),
+        ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1:port'"),
+        (closed.replace("//", "//me:secret@"), "^127.0.0.1: the address must have no user name"),
+    ]:
+        with pytest.raises(PlantError, match=message):
+            WebPlant(url, problem(cpu=1.0), 0.0)
+
+
+@pytest.mark.parametrize(
+    "start", [b"HTTP/1.0 200 OK\r\n\r\n", b"HTTP/1.0 200 OK\r\nSlow:"], ids=["body", "header"]
+)
+def test_a_trickle_of_bytes_is_no_answer(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
+    def trickle(request: Request) -> None:
+        request.wfile.write(start)
+        while True:
+            request.wfile.write(b" ")
+            time.sleep(0.05)
+
+    monkeypatch.setattr(http_client, "TIMEOUT", 0.3)
+    with serving(trickle) as url, pytest.raises(PlantError, match=r"no whole answer within 0\.3 s"):
+        WebPlant(url, problem(cpu=8.0), 0.0)
+
+
+def test_a_busy_service_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    statuses, pauses = [429, 503, 200], []
+    monkeypatch.setattr(http_client, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append))
+    with serving(lambda request: request.reply(IDLE, statuses.pop(0), Retry_After="3")) as url:
+        WebPlant(url, problem(cpu=8.0), 0.0)
+    assert statuses == []
+    assert pauses == [0.0, 3.0, 3.0]
+
+
+@pytest.mark.parametrize("as_date", [False, True])
+def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> None:
+    seen, later = [], formatdate(time.time() + 100.0, usegmt=True) if as_date else "100"
+    with serving(lambda request: (seen.append(1), request.reply({}, 429, Retry_After=later))) as url:
+        client = Client(url)
+        assert [client.request("GET", "/").status for _ in range(3)] == [429] * 3
+        client.close()
+    assert len(seen) == 1
+
+
+def test_a_connection_that_the_server_has_closed_is_replaced() -> None:
+    def answer(request: Request) -> None:
+        request.protocol_version = "HTTP/1.1"  # promises to keep it open, and does not
+        request.reply({})
+
+    with serving(answer) as url:
+        client = Client(url)
+        assert [client.request("GET", "/").status for _ in range(3)] == [200] * 3
+        client.close()
+
+
+def test_the_token_goes_to_loopback_and_not_to_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+    proxied, tokens = [], []
+    with (
+        serving(lambda request: (proxied.append(request.path), request.reply(IDLE))) as proxy,
+        serving(
+            lambda request: (tokens.append(request.headers["Authorization"]), request.reply(IDLE))
+        ) as url,
+    ):
+        monkeypatch.setenv("http_proxy", proxy)
+        monkeypatch.setenv("PLANT_TOKEN", "secret\n")
+        WebPlant(url, problem(cpu=8.0), 0.0).actuate(np.ones((2, 1)))
+        assert (proxied, tokens) == ([], ["Bearer secret"] * 2)
+        monkeypatch.setenv("PLANT_TOKEN", "sec\nret")
+        with pytest.raises(PlantError, match=r"the token must be one line of ASCII characters$"):
+            WebPlant(url, problem(cpu=8.0), 0.0)
+
+
+def test_a_proxy_gets_the_whole_address_and_its_own_login() -> None:
+    seen = []
+
+    def answer(request: Request) -> None:
+        seen.append((request.path, request.headers["Proxy-Authorization"]))
+        request.reply({})
+
+    with serving(print) as closed:
+        pass
+    with serving(answer) as proxy:
+        client = Client(closed, proxy=proxy.replace("//", "//me:p%40ss@"))
+        client.request("GET", "/state")
+        client.close()
+    assert seen == [(f"{closed}/state", "Basic bWU6cEBzcw==")]
+
+
+@pytest.mark.parametrize(
+    ("url", "proxy"),
+    [
+        ("http://localhost:8001", ""),
+        ("http://127.8.9.1", ""),
+        ("https://[::1]:6443", ""),
+        ("https://10.1.2.3:6443", ""),
+        ("https://api.inside.example", ""),
+        ("http://192.0.2.1", "http://plain.example"),
+        ("https://outside.example", "http://secure.example"),
+    ],
+)
+def test_which_addresses_have_a_proxy(monkeypatch: pytest.MonkeyPatch, url: str, proxy: str) -> None:
+    monkeypatch.setenv("http_proxy", "http://plain.example")
+    monkeypatch.setenv("HTTPS_PROXY", "http://secure.example")
+    monkeypatch.setenv("NO_PROXY", "inside.example, 10.0.0.0/8")
+    assert proxy_for(url) == proxy
