@@ -6,6 +6,8 @@ Axes, always in this order: B parallel copies, N agents, R resources, K capacity
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import tzinfo
 from functools import cached_property
 
 import numpy as np
@@ -20,6 +22,15 @@ from camac_dra.utils.schema.base import in_steps
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
+@dataclass(frozen=True)
+class CostUnit:
+    """The unit in which reports state the cost of granted work."""
+
+    name: str = ""  # such as "t CO2"; empty: that of the price table
+    subject: str = "cost"  # the quantity that is saved, such as "CO2"
+    factor: float = 1.0  # turns price times granted units, summed over steps, into this unit
+
+
 class Queues(Dynamics):
     """Queues of divisible demand; kinds of it say what arrives, at which price, and who comes and goes.
 
@@ -28,11 +39,19 @@ class Queues(Dynamics):
 
     Attributes:
         step_seconds: how long a step is; None: nobody knows.
+        steps_per_day: steps in the cycle that `clock` shows; None: there is no cycle.
+        timezone: the zone of that clock; None: the data do not say.
+        trace_length: steps of recorded time that episodes are cut from; None: nothing is recorded.
+        cost_unit: the unit in which costs are reported.
     """
 
     has_patience = True
     heuristics = PATIENCE_HEURISTICS
     step_seconds: float | None = None
+    steps_per_day: float | None = None
+    timezone: tzinfo | None = None
+    trace_length: int | None = None
+    cost_unit = CostUnit()
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Prepare the limits."""

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pandas as pd
 
 from camac_dra.environment.constraints import Constraints
 from camac_dra.environment.dynamics import World
-from camac_dra.environment.dynamics.queues import Draw, Queues
+from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
 from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.utils.errors import TraceError
+from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import ReplayConfig
 
@@ -63,6 +65,14 @@ class ReplayDynamics(Queues):
             self._capacity[:, pool] *= (recorded / whole)[:, None]
         if isinstance(demand.index, pd.DatetimeIndex) and len(demand) > 1:
             self.step_seconds = (demand.index[1] - demand.index[0]).total_seconds()
+            self.steps_per_day = SECONDS["d"] / self.step_seconds
+            self.timezone = demand.index.tz
+            self.cost_unit = CostUnit(factor=self.step_seconds / SECONDS["h"])  # prices are per unit-hour
+        if config.day_length is not None:
+            self.steps_per_day = config.day_length
+        if config.timezone is not None:
+            self.timezone = ZoneInfo(config.timezone)
+        self.trace_length = len(demand)
         self._phase = _phase(demand.index, config.day_length)  # (S + 1, 2)
         self._last_start = len(demand) - self.episode_length
         self.starts = np.zeros(num_envs, np.int64)  # (B,)

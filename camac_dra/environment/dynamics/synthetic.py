@@ -34,6 +34,7 @@ class SyntheticDynamics(Queues):
         """Prepare the generator; ``constraints`` give the fair shares that the demand is scaled with."""
         super().__init__(problem, constraints, num_envs)
         settings, length = self.settings, self.episode_length
+        self.steps_per_day = settings.day_length
         expected_burst = 1.0 + settings.burst_probability * (settings.burst_size - 1.0)
         self._scale = settings.load * constraints.fair_share / expected_burst  # (N, R)
         if constraints.access is not None:

@@ -299,9 +299,8 @@ class EnvironmentConfig(ForeignProblem):
         if self.factory is not None:
             return self
         changed: dict[str, Any] = {"dynamics": self.dynamics.held_out()}
-        evaluation = self.dynamics.replay and self.dynamics.replay.evaluation
-        if self.dynamics.kind == "replay" and evaluation and evaluation.episode_length:
-            changed["max_episode_length"] = evaluation.episode_length
+        if (length := self.dynamics.evaluation_length) is not None:
+            changed["max_episode_length"] = length
             changed["horizon"] = self.horizon or self.max_episode_length
         return self.model_copy(update=changed)
 

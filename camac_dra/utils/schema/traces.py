@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from datetime import date
 from typing import Annotated, Any, Literal, TypeVar
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from pydantic import AfterValidator, BeforeValidator, Field
 
@@ -34,6 +35,7 @@ KINDS: dict[str, str] = {
     "supply_chain": "camac_dra.environment.scenarios.supply_chain.SupplyChain",
     "edge": "camac_dra.environment.scenarios.edge.Edge",
     "iot": "camac_dra.environment.scenarios.iot.Iot",
+    "gpu_carbon": "camac_dra.environment.scenarios.gpu_carbon.GpuCarbon",
 }
 _OWN_SECTION = ("synthetic", "replay", "sessions")
 
@@ -49,6 +51,14 @@ def _day(text: str) -> str:
     raise ValueError(f"must be a day as YYYY-MM-DD, got {text!r}")
 
 
+def _timezone(name: str) -> str:
+    try:
+        ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        raise ValueError(f"must be a time zone such as Europe/Berlin or UTC, got {name!r}") from None
+    return name
+
+
 def _rising(given: list[float]) -> list[float]:
     if given[0] > given[1]:
         raise ValueError(f"must be [low, high] with low <= high, got {given}")
@@ -62,6 +72,7 @@ def _number(hour: Any) -> Any:
 
 Hour = Annotated[int, Field(ge=0, le=23), BeforeValidator(_number)]
 Day = Annotated[str, AfterValidator(_day)]
+Timezone = Annotated[str, AfterValidator(_timezone)]
 Range = Annotated[list[Positive], Field(min_length=2, max_length=2), AfterValidator(_rising)]
 
 
@@ -130,6 +141,11 @@ class ReplayConfig(Section):
     order: Order = setting("random", "random starts, or consecutive stretches, one per environment copy")
     day_length: Positive | None = setting(
         None, "steps in the cycle whose phase agents see; null: a day if timestamps are dates, otherwise none"
+    )
+    timezone: Timezone | None = setting(
+        None,
+        "time zone of the trace's clock, such as Europe/Berlin, in which agents on a real plant read the "
+        "time of day; null: the timestamps' offset, or else the zone of the machine that runs deploy",
     )
     evaluation: ReplayEvaluation | None = setting(None, "trace to evaluate on; null: as in training")
 
@@ -257,6 +273,21 @@ class DynamicsConfig(Section):
         sessions = self.sessions and self.sessions.held_out()
         options = {**self.training_options, **self.options.get("evaluation", {})}
         return self.model_copy(update={"replay": replay, "sessions": sessions, "options": options})
+
+    @property
+    def evaluation_length(self) -> int | None:
+        """Steps of a held-out episode; None: as in training."""
+        if self.kind == "gpu_carbon":
+            length = self.options.get("evaluation", {}).get("episode_length")
+            return length if isinstance(length, int) and length > 0 else None  # the scenario checks it
+        evaluation = self.replay.evaluation if self.kind == "replay" and self.replay else None
+        return None if evaluation is None else evaluation.episode_length
+
+    @property
+    def has_price_trace(self) -> bool:
+        """Whether queued work pays a recorded price."""
+        replayed = self.kind == "replay" and self.replay is not None and self.replay.price is not None
+        return replayed or self.kind == "gpu_carbon"
 
     @property
     def training_options(self) -> dict[str, Any]:

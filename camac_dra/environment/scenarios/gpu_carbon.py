@@ -1,0 +1,114 @@
+"""Real GPU teams whose work costs the marginal carbon of the hour in which it runs.
+
+The demand (three weeks of May 2020) is shorter than the carbon trace (May to August), so an episode draws whole
+days of demand at random, while carbon comes in its recorded order. Training draws from the even days and
+evaluation from the odd ones.
+
+Axes: B parallel environments, N agents, R resources (one), D days.
+"""
+
+from __future__ import annotations
+
+import math
+from functools import cache
+from pathlib import Path
+from typing import Annotated, Literal
+from zoneinfo import ZoneInfo
+
+import numpy as np
+import pandas as pd
+from pydantic import Field
+
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.dynamics import World
+from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
+from camac_dra.utils.errors import ConfigurationError, check_one_of
+from camac_dra.utils.schema.base import Count, Positive, Section, setting
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+_DATA = Path(__file__).parents[1] / "data"
+_HOURS = 24
+_DAYS = 123  # from 1 May to 31 August
+_TONNES_PER_WATT_HOUR = 1e-6  # at 1 kg of CO2 per kWh
+
+
+class GpuCarbonSettings(Section):
+    """The carbon period and the pool of demand days."""
+
+    year: Literal[2019, 2021] = setting(2021, "year of the carbon trace")
+    first_day: Annotated[int, Field(ge=0, lt=_DAYS)] = setting(0, "start of the period, in days after 1 May")
+    days: Annotated[int, Field(ge=1, le=_DAYS)] = setting(31, "length of the period")
+    demand_days: Literal["even", "odd"] = setting("even", "the half of the demand's days to draw from")
+    watts: Positive = setting(400.0, "power of a busy GPU; only reports use it")
+    episode_length: Count | None = setting(None, "under `evaluation`: steps of a held-out episode")
+
+
+@cache
+def demand_by_day() -> tuple[list[str], np.ndarray]:
+    """Return the agents' names, as ``init`` gives them, and the GPU-hours that arrived (D, 24, N)."""
+    rows = pd.read_csv(_DATA / "gpu_teams" / "demand.csv", parse_dates=["time"])
+    rows["agent"] = rows["team"] + " / " + rows["jobs"]
+    table = rows.pivot_table("gpus", "time", "agent").asfreq("h").fillna(0.0)
+    days = table.to_numpy().reshape(-1, _HOURS, table.shape[1])
+    return table.columns.tolist(), days[days.any(axis=(1, 2))]  # one day is missing in the source
+
+
+@cache
+def hourly_carbon(year: int) -> np.ndarray:
+    """Return the marginal emission rate in kg of CO2 per kWh, by local hour from midnight on 1 May."""
+    rows = pd.read_csv(_DATA / "ev_acn" / f"emissions_{year}.csv.gz", parse_dates=["time"], index_col="time")
+    return rows["price"].resample("h").mean().to_numpy()[: _DAYS * _HOURS]
+
+
+class GpuCarbon(Queues):
+    """Hourly GPU demand under California's marginal carbon; episodes start at midnight."""
+
+    settings: GpuCarbonSettings
+
+    Settings = GpuCarbonSettings
+    step_seconds = 3600.0
+    steps_per_day = _HOURS
+    timezone = ZoneInfo("America/Los_Angeles")
+
+    def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
+        """Load the data.
+
+        Raises:
+            ConfigurationError: an agent is not in the data, or the period is too short for an episode.
+        """
+        super().__init__(problem, constraints, num_envs)
+        settings = self.settings
+        problem.must_have("with dynamics.kind 'gpu_carbon'", num_resources=1)
+        names, days = demand_by_day()
+        for name in problem.agent_ids:
+            check_one_of("environment.agent_names: each", name, names, ConfigurationError)
+        columns = [names.index(name) for name in problem.agent_ids]
+        self._days = days[int(settings.demand_days == "odd") :: 2, :, columns]  # (D, 24, N)
+        self._carbon = hourly_carbon(settings.year)[settings.first_day * _HOURS :][: settings.days * _HOURS]
+        self.trace_length = len(self._carbon)
+        if self.episode_length > self.trace_length:
+            raise ConfigurationError(
+                "environment.dynamics.options: first_day and days must leave room for an episode of "
+                f"{self.episode_length} hours before September, got {self.trace_length} hours"
+            )
+        self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR)
+        self._starts = np.zeros(num_envs, int)  # (B,) hours into the period
+        self._drawn = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
+
+    def begin(self, rng: np.random.Generator, episode: int) -> World:
+        """Draw each episode's first day of carbon, and its days of demand."""
+        spare_days = (len(self._carbon) - self.episode_length) // _HOURS
+        self._starts = _HOURS * rng.integers(spare_days + 1, size=self.num_envs)
+        self._drawn = rng.integers(len(self._days), size=self._drawn.shape)
+        return super().begin(rng, episode)
+
+    def draw(self, rng: np.random.Generator, time: int) -> Draw:
+        """Return the arrivals and the carbon of hour ``time``."""
+        day, hour = divmod(time, _HOURS)
+        carbon = self._carbon.take(self._starts + time, mode="clip")  # (B,)
+        return Draw(self._days[self._drawn[:, day], hour, :, None], carbon[:, None])
+
+    def clock(self, time: int) -> tuple[float, float]:
+        """Return sine and cosine of the local time of day."""
+        angle = 2.0 * math.pi * time / _HOURS
+        return math.sin(angle), math.cos(angle)
