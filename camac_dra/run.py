@@ -28,7 +28,6 @@ from camac_dra.utils.command_line import (
     BENCHMARK,
     CLEAN,
     CLUSTER,
-    COLUMNS,
     CONFIG,
     DEPLOY,
     EVALUATE,
@@ -115,23 +114,11 @@ def _local(path: str) -> str:
 
 
 def _init(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    from camac_dra.planning.inputs import Source, columns_of, settings_of
-    from camac_dra.tables import Columns, read_demand
-    from camac_dra.tables.configuration import CORRECTIONS, NewFiles, close_calls, read_and_ask
-
     refuse_settings(known, overrides)
-    path = Path(known.file)
-    new = NewFiles.of(path, known.output)
-    columns = Columns(**{role: getattr(known, role) for role in (*COLUMNS, "decimal", "sheet")})
-    source = Source(known.file, columns, known.quotas, known.patience, known.worth)
-    asks, read = sys.stdin.isatty() and sys.stdout.isatty(), columns_of(source)
-    demand = read_and_ask(path, read, input) if asks else read_demand(path, read)
-    said = settings_of(demand, source)
-    new.write(demand, path, said)
-    print(*demand.notes, *close_calls(demand, path, columns, source.said()), CORRECTIONS, sep="\n")
-    if "resource_limits" not in said:
-        print(f"Capacities in {new.path} are guessed: put what there really is. Then train and compare:")
-    print(_command("--config", new.path))
+    from camac_dra.planning.init_command import init
+
+    in_terminal = sys.stdin.isatty() and sys.stdout.isatty()
+    print(*init(vars(known), input if in_terminal else None), sep="\n")
     return 0
 
 

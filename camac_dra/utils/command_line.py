@@ -281,7 +281,17 @@ _SAID = {
     "--patience": option("TIMES", "how long work can wait: 4h, or by team or kind: large=12h,small=1h"),
     "--worth": option("NUMBERS", "what work in time is worth, by team or kind: research=1,web=4"),
 }
-INIT = {**_DEMAND, **_SAID, "--output": place("FILE", "of the configuration; without it, DEMAND.yaml here")}
+INIT = {
+    **_DEMAND,
+    **_SAID,
+    "--price": place(
+        "FILE", "table of time and price: a tariff, carbon, a spot price; a day or week repeats"
+    ),
+    "--price_column": option("COLUMN", "with the price, by name or number, if that is not clear"),
+    "--price_time": option("COLUMN", "with the time of a price, as --time takes it, if that is not clear"),
+    "--timezone": option("ZONE", "of times without an offset from UTC, such as Europe/Berlin"),
+    "--output": place("FILE", "of the configuration; without it, DEMAND.yaml here"),
+}
 PLAN = {
     **_DEMAND,
     **_SAID,
