@@ -39,6 +39,7 @@ class PlantState:
     weights: np.ndarray  # (N,) value of a served unit
     menu: np.ndarray | None = None  # (N, L, R) what each level asks for, where levels choose among plans
     pending: np.ndarray | None = None  # (N, R) what waits to be served; None: as ``askable``
+    price_known: bool = True  # False: the price shown is an old one, and no reason to hold work back
 
     def __post_init__(self) -> None:
         """Raise `PlantError` where an amount is NaN or negative. An observation that is costs its agent."""

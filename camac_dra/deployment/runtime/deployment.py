@@ -209,7 +209,7 @@ class Deployment:
                 worth -= float(outcome.rewards.sum())
             else:
                 outcome = self._call(partial(self.plant.apply, grants), Effect)
-            entry = replace(entry, used=outcome.used, limits=outcome.limits)
+            entry = replace(entry, used=outcome.used, limits=outcome.limits, effect=outcome)
         finally:  # also if the plant fails
             self._record(entry)
         duration = time.monotonic() - begun

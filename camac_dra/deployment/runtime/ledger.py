@@ -18,7 +18,7 @@ from pathlib import Path
 import numpy as np
 from ray.util import metrics
 
-from camac_dra.coordination.plant import PlantState
+from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decided
 from camac_dra.environment.groups import Groups
 from camac_dra.utils.file_handler import output_errors
@@ -45,6 +45,7 @@ class Entry:
     used: np.ndarray | None = None  # (N, R), see `Effect`
     limits: np.ndarray | None = None  # (N, R), see `Effect`
     time: datetime = field(default_factory=lambda: datetime.now(UTC))
+    effect: Effect | None = None  # None: the plant failed
 
     @property
     def wanted(self) -> np.ndarray:
