@@ -47,6 +47,7 @@ EXAMPLES = {
         "large=12h,small=1h",
     )
 }
+EXAMPLE_ZONES = {"gpu_teams": "America/Los_Angeles"}  # assumed: that of the carbon data in the package
 
 
 @dataclass(frozen=True)

@@ -103,7 +103,7 @@ class Plan:
         if source.worth is None and len(self.case.teams) > 1:
             found.append(
                 "All work is worth the same (see --worth), so agents that learn would put urgent "
-                "work first too: there is nothing to gain from learning."
+                "work first too. Learning can pay if a price changes over time: see init --price."
             )
         found.append("Any work can use any unit, and can be paused for more urgent work.")
         return found

@@ -66,6 +66,7 @@ class Column:
     local: bool = True  # whether times say no offset from UTC
     unit: float | None = None  # that numbers are written with: 1024 for Ki, 1 for kWh
     unclear: str = ""  # a cell that may mean two things
+    utc_offset: float = 0.0  # seconds by which times are ahead of UTC, unless they are local
 
     @property
     def distinct(self) -> int:
@@ -229,6 +230,7 @@ def _read_times(column: Column, *, day_first: bool | None) -> None:
             return
         column.kind, column.values = Kind.TIME, found.seconds
         column.local, column.unclear = found.local, found.unclear
+        column.utc_offset = found.utc_offset
         if ends is not None and moments.are_moments(ends) > _MOST:
             column.until = moments.read_moments(ends, day_first=day_first).seconds
     elif moments.are_lengths(usual) > _MOST:

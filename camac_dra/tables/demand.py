@@ -36,6 +36,7 @@ class Demand:
     )  # (T,) steps of which nothing is known
     quotas: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # by who asks, and resource
     first_month: np.datetime64 | None = None  # where times are months since this one
+    utc_offset: float | None = None  # seconds by which dates are ahead of UTC; None: the table does not say
 
     def trace(self) -> pd.DataFrame:
         """Return the rows of a demand trace; of each step at least one, so that there are no gaps."""

@@ -97,6 +97,7 @@ class Moments:
     seconds: np.ndarray  # (D,) since 1970, on the clock of the place
     local: bool = True  # whether no offset from UTC is said
     unclear: str = ""  # a text of which day and month may be the other way round; months come first
+    utc_offset: float = 0.0  # seconds by which that clock is ahead of UTC, unless it is local
 
 
 def respelt(texts: pa.Array) -> pa.Array:
@@ -157,7 +158,8 @@ def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
     if share(texts, _ISO) == 1.0 and (stamps := _stamps(texts, None)) is not None:
         return Moments(stamps)
     if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _stamps(texts, "UTC")) is not None:
-        return Moments(stamps + _ahead(str(texts[0])[19:].lstrip(".0123456789")), local=False)
+        offset = _ahead(str(texts[0])[19:].lstrip(".0123456789"))
+        return Moments(stamps + offset, local=False, utc_offset=offset)
     found = parts(texts, _MOMENT)
     place, different = pd.factorize(found["day"])
     clock = np.where(found["h"] == "", 0.0, _clock(found))
@@ -167,7 +169,8 @@ def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
     seconds, says = days[place] + clock, np.isfinite(ahead)
     if not says.any():
         return Moments(seconds, unclear=unclear)
-    return Moments(seconds - ahead + ahead[says.argmax()], local=False, unclear=unclear)
+    offset = float(ahead[says.argmax()])
+    return Moments(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:

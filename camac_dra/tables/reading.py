@@ -109,6 +109,7 @@ def _read(path: str | Path, columns: Columns) -> Demand:
     gaps = grid.gaps(number.sum(axis=(1, 2)) == 0, amounts.sum(axis=(1, 2)))
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
     demand.first_month = grid.first_month
+    demand.utc_offset = roles.when.utc_offset if grid.dates and not roles.when.local else None
     demand.notes = [
         *summary(demand, roles, grid.form, rows.end if grid.form in _LASTING else ()),
         *table.notes,

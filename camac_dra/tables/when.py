@@ -48,6 +48,7 @@ class When:
     began: Sequence[str] = ()  # the columns from which durations are measured
     note: str = ""
     rival: str = ""  # a different time that fits nearly as well, as --time takes it
+    utc_offset: float = 0.0  # seconds by which dates are ahead of UTC, unless they are local
 
     def says(self, topic: str) -> bool:
         """Whether one of the headings has a word of a topic."""
@@ -105,7 +106,9 @@ def _of_column(column: Column, *, sure: bool, plain: bool) -> When | None:
     """Return the time in a single column; with ``sure``, any number is one."""
     if column.kind is Kind.TIME:
         lasts = None if column.until is None else column.rows(column.until - column.values)
-        return When([column.name], column.rows(), 3.0, local=column.local, lasts=lasts)
+        return When(
+            [column.name], column.rows(), 3.0, local=column.local, lasts=lasts, utc_offset=column.utc_offset
+        )
     if column.kind is Kind.CLOCK and column.filled == 1 and column.distinct > 1:
         midnights = np.diff(column.rows()) < 0
         if midnights.mean() > _MIDNIGHTS:  # out of order, or lengths of time

@@ -1,0 +1,50 @@
+"""Settings that follow from patience and prices, so that a configuration needs no editing.
+
+N agents, R resources with a price.
+"""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from camac_dra.tables import Demand
+from camac_dra.tables.configuration import Costs, Schedule
+from camac_dra.tables.price_alignment import Prices
+from camac_dra.tables.tariffs import WEEK
+from camac_dra.utils.errors import TraceError
+
+_MAX_EPISODE = 700  # steps, unless patience needs more
+_PATIENCES = 4  # in an episode, so that its end affects few deadlines
+_TRAINING_STEPS = 13_000
+_MIN_EPISODES = 40
+_LOSS_COST = 9  # with the value that is forgone, late work costs ten average units
+_LATE_PRICES = 2.0  # least cost of late work, in highest prices
+
+
+def schedule_for(demand: Demand, patience: int) -> Schedule:
+    """Return the training of agents that bid by slack; ``patience`` is the longest, in steps."""
+    training = demand.first_held_out
+    length = demand.episode_length
+    if demand.step_seconds is not None and training * demand.step_seconds >= 2 * WEEK:
+        length = round(WEEK / demand.step_seconds)
+    length = min(max(min(length, _MAX_EPISODE), _PATIENCES * patience), training)
+    return Schedule(length, max(_MIN_EPISODES, round(_TRAINING_STEPS / length)), [32], 0.003)
+
+
+def costs_for(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
+    """Return values (N,) and the cost of lateness on the scale of the prices in the training time.
+
+    Raises:
+        TraceError: no price in the training time is above 0.
+    """
+    training = prices.values[: demand.first_held_out]  # (steps, R)
+    mean = float(f"{training.mean():.4g}")
+    if mean <= 0.0:
+        raise TraceError(
+            f"--price: must have a price above 0 in the training time, {demand.times[0]} to "
+            f"{demand.times[len(training) - 1]}, got only zero or negative prices"
+        )
+    weights = [float(f"{weight:.6g}") for weight in mean * worth / worth.min()]
+    return Costs(weights, max(_LOSS_COST, math.ceil(_LATE_PRICES * training.max() / mean - 1.0)), mean)
