@@ -54,6 +54,9 @@ class Heuristic(RequestPolicy):
         """Say what it needs that ``problem`` does not have; None: it can decide."""
         return None
 
+    def tune(self, training: EnvironmentConfig) -> None:
+        """Fit settings or forecasts to the ``training`` problem; most heuristics have none."""
+
     def field(self, env: VectorEnvironment) -> Any:
         """Return the environment's dynamics, for a heuristic that knows them.
 

@@ -10,6 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import stakes
 from camac_dra.models.checkpoints import (
     FOLDER,
@@ -24,6 +25,7 @@ from camac_dra.models.team import Team
 from camac_dra.training.environments import prove
 from camac_dra.training.evaluation.comparison import Comparison, judge, selection_seed
 from camac_dra.training.evaluation.foreign import ForeignVerdict
+from camac_dra.training.evaluation.rivals import Rivals
 from camac_dra.training.progress import Display, EventWriter, as_text
 from camac_dra.training.ray_session import ray_session
 from camac_dra.training.run_directory import (
@@ -193,15 +195,22 @@ class Experiment:
         """Train to the end; see `TrainingLoop.run`."""
         return self.loop.run()
 
-    def judge(self, heuristics: Sequence[str]) -> Comparison | ForeignVerdict:
+    def judge(
+        self,
+        heuristics: Sequence[str],
+        *,
+        learning: RequestPolicy | None = None,
+        rivals: Rivals | None = None,
+    ) -> Comparison | ForeignVerdict:
         """Compare the best policy with heuristics and the optimum, or in somebody else's environment with
         random actions and the baselines, and write the result into the run's folder.
 
         The episodes are those of ``evaluation_seed``, which neither training nor the choice of the best saw.
+        ``learning`` and ``rivals`` are as in `comparison.judge`.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
-        verdict = judge(policy, self.config, heuristics, self.run.path)
+        verdict = judge(policy, self.config, heuristics, self.run.path, learning=learning, rivals=rivals)
         FileHandler.save({"checkpoint": best.name, **verdict.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(verdict.table()))
         if self.config.training.report:

@@ -44,6 +44,7 @@ class Outlook:
     leaving: np.ndarray | None = None  # (T, N) bool: what waits at the end of the period is lost
     service_yield: np.ndarray | None = None  # (T, N, R) in (0, 1]
     most_waiting: np.ndarray | None = None  # (T, N, R) at the end of the period, where patience ends
+    leftover_price: np.ndarray | None = None  # (R,) at which the last backlog counts as served; None: never
 
 
 class Planner:
@@ -112,10 +113,14 @@ class Planner:
             waits = np.minimum(waits, young)
         if outlook.leaving is not None:
             waits = np.where(outlook.leaving[..., None], 0.0, waits)
+        holding = weights * config.holding_cost * length
+        if outlook.leftover_price is not None:
+            later = outlook.leftover_price.reshape(self._bundled[1:]) / (self._unit * config.num_resources)
+            holding[-1] -= weights[-1] - (later * used[-1]).sum(axis=2)
         data = {
             "arrivals": size,
             "worth": weights - (price * used).sum(axis=3),
-            "holding": weights * config.holding_cost * length,
+            "holding": holding,
             "losing": weights * config.loss_cost,
             "backlog_limit": waits,
             "service_limit": _least_ratio(self._limit, used) * length,
@@ -158,9 +163,11 @@ def best_plan(
     weights: np.ndarray,
     draws: Sequence[Draw],
     most_waiting: np.ndarray | None = None,
+    leftover_price: np.ndarray | None = None,
 ) -> Plan:
     """Return the optimum for agents of these ``weights`` (B, N) who know all ``draws`` in advance, where no
-    more than ``most_waiting`` (T, B, N, R) is young enough to wait on; None: all is.
+    more than ``most_waiting`` (T, B, N, R) is young enough to wait on; None: all is. With a
+    ``leftover_price`` (B, R), work that still waits at the end counts as served at that price.
 
     It is a certified upper bound of what any policy can earn, and the optimum itself but for one freedom that
     no policy has: the planner may turn demand away before a queue is full, and so saves the cost of holding
@@ -196,6 +203,7 @@ def best_plan(
                 leaving=None if leaving is None else leaving[:, b, agents],
                 service_yield=None if gain is None else gain[cells],
                 most_waiting=None if most_waiting is None else most_waiting[cells],
+                leftover_price=None if leftover_price is None else leftover_price[b, resources],
             )
             with pace.step():
                 grants[cells], earned = planner.solve(outlook)

@@ -6,7 +6,7 @@ Axes, always in this order: B parallel copies, N agents, R resources, K capacity
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import tzinfo
 from functools import cached_property
 
@@ -15,6 +15,7 @@ import numpy as np
 from camac_dra.environment.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.patience_heuristics import PATIENCE_HEURISTICS
+from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.patience import most_waiting, with_new, young
 from camac_dra.environment.state import Draw
 from camac_dra.utils.errors import ConfigurationError
@@ -43,6 +44,7 @@ class Queues(Dynamics):
         timezone: the zone of that clock; None: the data do not say.
         trace_length: steps of recorded time that episodes are cut from; None: nothing is recorded.
         cost_unit: the unit in which costs are reported.
+        assumptions: sentences for reports that say which parts of the problem are real and which assumed.
     """
 
     has_patience = True
@@ -52,6 +54,7 @@ class Queues(Dynamics):
     timezone: tzinfo | None = None
     trace_length: int | None = None
     cost_unit = CostUnit()
+    assumptions: tuple[str, ...] = ()
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Prepare the limits."""
@@ -129,15 +132,25 @@ class Queues(Dynamics):
             return None
         return requests if draw.service_yield is None else requests * draw.service_yield
 
-    def plan(self, weights: np.ndarray, draws: Sequence[Draw]) -> Plan:
-        """Return the optimum, a sparse linear programme."""
+    def plan(
+        self, weights: np.ndarray, draws: Sequence[Draw], leftover_price: np.ndarray | None = None
+    ) -> Plan:
+        """Return the optimum, a sparse linear programme; on a price trace, that of pooled agents.
+
+        With a ``leftover_price`` (B, R), work that still waits at the end counts as served at that price.
+        """
         from camac_dra.environment.dynamics.queue_plan import best_plan  # SciPy is slow to load
 
-        waits = None
-        if self.patience is not None:
-            arrivals, leaving = zip(*((draw.arrivals, draw.leaving) for draw in draws), strict=True)
-            waits = most_waiting(arrivals, self.patience, leaving)
-        return best_plan(self.problem, self.constraints, weights, draws, waits)
+        if not self.problem.dynamics.has_price_trace:
+            waits = _max_waiting(draws, self.patience)
+            return best_plan(self.problem, self.constraints, weights, draws, waits, leftover_price)
+        classes = AgentClasses.of(self.problem, self.constraints, self.patience, weights)
+        pooled = [replace(draw, arrivals=classes.pooled(draw.arrivals)) for draw in draws]
+        waits = _max_waiting(pooled, classes.patience)
+        plan = best_plan(self.problem, classes.constraints, classes.weights, pooled, waits, leftover_price)
+        if len(classes.members) == self.num_agents:
+            return Plan(plan.grants[:, :, classes.index], plan.bound)
+        return Plan(classes.split(plan.grants, np.stack([draw.arrivals for draw in draws])), plan.bound)
 
     def _served(
         self, pending: np.ndarray, grants: np.ndarray, service_yield: np.ndarray | None
@@ -150,3 +163,10 @@ class Queues(Dynamics):
         if service_yield is None and not self.problem.whole_units:
             return grants  # nobody may ask for more than serves all that is pending
         return np.minimum(grants if service_yield is None else grants * service_yield, pending)
+
+
+def _max_waiting(draws: Sequence[Draw], patience: np.ndarray | None) -> np.ndarray | None:
+    """Return `most_waiting` (T, B, N, R) of the draws; None without patience."""
+    if patience is None:
+        return None
+    return most_waiting([draw.arrivals for draw in draws], patience, [draw.leaving for draw in draws])

@@ -1,8 +1,8 @@
 """Real GPU teams whose work costs the marginal carbon of the hour in which it runs.
 
-The demand (three weeks of May 2020) is shorter than the carbon trace (May to August), so an episode draws whole
-days of demand at random, while carbon comes in its recorded order. Training draws from the even days and
-evaluation from the odd ones.
+The demand (three weeks of May 2020) is shorter than the carbon trace (May to August), so an episode draws
+whole days of demand at random, while carbon comes in its recorded order. Training draws from the even days
+and evaluation from the odd ones.
 
 Axes: B parallel environments, N agents, R resources (one), D days.
 """
@@ -92,6 +92,7 @@ class GpuCarbon(Queues):
                 f"{self.episode_length} hours before September, got {self.trace_length} hours"
             )
         self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR)
+        self.assumptions = (self._real(), self._assumed())
         self._starts = np.zeros(num_envs, int)  # (B,) hours into the period
         self._drawn = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)
 
@@ -112,3 +113,31 @@ class GpuCarbon(Queues):
         """Return sine and cosine of the local time of day."""
         angle = 2.0 * math.pi * time / _HOURS
         return math.sin(angle), math.cos(angle)
+
+    def _real(self) -> str:
+        """Return the sentence about the recorded data."""
+        teams = len({name.partition(" / ")[0] for name in self.problem.agent_ids})
+        weeks, rest = divmod(self.episode_length, 7 * _HOURS)
+        span = f"{self.episode_length} hours draw" if rest else f"{weeks} weeks draw"
+        span = "week draws" if (weeks, rest) == (1, 0) else span
+        days = "held-out" if self.settings.demand_days == "odd" else "training"
+        return (
+            f"Real: the GPU demand of {teams} team{'s' * (teams > 1)} and California's marginal carbon of "
+            f"{self.settings.year}, from different places; the {span} on {days} days of demand."
+        )
+
+    def _assumed(self) -> str:
+        """Return the sentence about the settings that no data support."""
+        deadlines = "jobs have no deadlines"
+        if self.patience is not None:
+            sizes = np.array([name.partition(" / ")[2] for name in self.problem.agent_ids])
+            within = (f"{size} jobs {_deadline(self.patience[sizes == size])}" for size in np.unique(sizes))
+            deadlines = " and ".join(within).replace("jobs", "jobs must run", 1)
+        return f"Assumed: {deadlines}; a busy GPU draws {self.settings.watts:g} W; work can be paused."
+
+
+def _deadline(hours: np.ndarray) -> str:
+    """Return the range of some agents' patience in words."""
+    if hours.max() == 1:
+        return "at once"
+    return f"within {' to '.join(map(str, sorted({hours.min(), hours.max()})))} hours"

@@ -9,6 +9,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.heuristic import Heuristic, RequestPolicy
 from camac_dra.models.heuristics.market_planner import MarketPlanner
 from camac_dra.models.heuristics.planners import CentralMyopic, RecedingHorizon
+from camac_dra.models.heuristics.price_rules import CheapHours, PriceRank
 from camac_dra.models.heuristics.rules import (
     AIMD,
     CongestionPrice,
@@ -18,7 +19,9 @@ from camac_dra.models.heuristics.rules import (
     RandomRequests,
     TunedAIMD,
 )
-from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.utils.errors import ConfigurationError, check_one_of
+from camac_dra.utils.schema import Config, EnvironmentConfig
 
 _CLASSES: tuple[type[Heuristic], ...] = (
     RandomRequests,
@@ -36,6 +39,11 @@ _CLASSES: tuple[type[Heuristic], ...] = (
 HEURISTICS: Mapping[str, Callable[[], Heuristic]] = MappingProxyType({kind.name: kind for kind in _CLASSES})
 """The general heuristics by name, from the simplest to the most informed; call one to make it."""
 
+PRICE_HEURISTICS: Mapping[str, type[Heuristic]] = MappingProxyType(
+    {kind.name: kind for kind in (CheapHours, PriceRank, TracePlanner)}
+)
+"""The heuristics for price traces by name; there they replace a general one of the same name."""
+
 
 def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
     """Return all heuristics that can decide on ``problem`` by name: general ones, then its field's own.
@@ -44,8 +52,23 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
     """
     field = dynamics_class(problem)
     amounts = field.num_choices is None and problem.mechanism != "highest_bid"
-    known = (*(_CLASSES if amounts else (RandomRequests,)), *field.heuristics)
+    known = (*(_CLASSES if amounts else (RandomRequests,)), *field.heuristics, *PRICE_HEURISTICS.values())
     return {kind.name: kind for kind in known if kind.lacks(problem) is None}
 
 
-__all__ = ["HEURISTICS", "Heuristic", "RequestPolicy", "heuristics_of"]
+def make_heuristic(name: str, config: Config) -> Heuristic:
+    """Return a heuristic that is ready to play held-out time, tuned on the training time if it needs that.
+
+    ``config`` is the whole configuration, not its `Config.held_out`.
+
+    Raises:
+        ConfigurationError: no heuristic of this name can decide on the problem.
+        OutOfTimeError: tuning takes longer than the time limit in force.
+    """
+    known = heuristics_of(config.environment.held_out())
+    heuristic = known[check_one_of("--policy:", name, known, ConfigurationError)]()
+    heuristic.tune(config.environment)
+    return heuristic
+
+
+__all__ = ["HEURISTICS", "PRICE_HEURISTICS", "Heuristic", "RequestPolicy", "heuristics_of", "make_heuristic"]

@@ -6,14 +6,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from rich.table import Table
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.heuristics import HEURISTICS, heuristics_of
+from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     Reference,
@@ -23,6 +23,9 @@ from camac_dra.training.evaluation.episodes import (
     summarise,
 )
 from camac_dra.training.evaluation.foreign import ForeignVerdict, foreign_measures, judge_foreign
+from camac_dra.training.evaluation.rivals import Rivals, play_rivals, usual_rivals
+from camac_dra.training.evaluation.savings import LEARNING, Savings
+from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.progress import table_of
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
 from camac_dra.utils.needs import refuse_excess, to_judge
@@ -51,6 +54,7 @@ class Comparison:
     seed: int
     left_out: dict[str, str] = field(default_factory=dict)  # methods that there was no time for, and why
     run: str = "RUN"  # folder of the run whose policy the first one is
+    savings: Savings | None = None  # on a price trace
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` part of ``metrics.json``, as specified and with the shares of the
@@ -75,14 +79,18 @@ class Comparison:
             "optimum_unknown_because": self.reference.unknown_because,
             "left_out": self.left_out,
             "rows": [row.to_dict() for row in self.rows.values()],
+            **({} if self.savings is None else {"savings": self.savings.to_dict()}),
         }
 
     def table(self) -> Table:
         """Return the comparison for people.
 
         Where it is about trained agents, it is said how they compare with the best simple rule, and what
-        follows.
+        follows. On a price trace it is the table of savings.
         """
+        if self.savings is not None:
+            unknown = [] if self.reference.optimum is not None else [_about_the_optimum(self.reference)]
+            return savings_table(self.savings, self.run, self.seed, [*unknown, *remarks(self)])
         headings, rows = self.cells()
         title = f"{self.num_episodes} held-out episodes, seed {self.seed}"
         caption = "\n".join([*_conclusion(self), notes(self)])
@@ -138,7 +146,13 @@ def compare(
 
 
 def judge(
-    policy: RequestPolicy, config: Config, heuristics: Sequence[str], run: object = "RUN"
+    policy: RequestPolicy,
+    config: Config,
+    heuristics: Sequence[str],
+    run: object = "RUN",
+    *,
+    learning: RequestPolicy | None = None,
+    rivals: Rivals | None = None,
 ) -> Comparison | ForeignVerdict:
     """Play the held-out episodes of a configuration with the policy and with what it is compared with.
 
@@ -147,45 +161,54 @@ def judge(
     heuristics what is left, in their order; who does not get done is left out. Commands that follow from it
     name the folder of the ``run``.
 
+    Agents that can learn online also play while they learn, within the same time limit and before the rivals.
+    ``learning`` plays that row in their place. ``rivals`` from `play_rivals` replace the ``heuristics``.
+
     Raises:
         ConfigurationError: so many episodes need more memory or time than there is.
     """
     refuse_excess(config, to_judge)
-    config, training = config.held_out(), config.training
-    problem, episodes, seed = config.environment, training.evaluation_episodes, training.evaluation_seed
+    held_out, training = config.held_out(), config.training
+    problem, episodes, seed = held_out.environment, training.evaluation_episodes, training.evaluation_seed
     if problem.factory is not None:
         assert isinstance(policy, JointPolicy)  # simple rules know the allocation problem only
         return judge_foreign(policy, problem, episodes, seed)
-    results, left_out = [evaluate(policy, config, episodes, seed)], {}
-    known = heuristics_of(problem)
-    with time_limit(training.evaluation_time_limit):
-        with time_limit(training.evaluation_time_limit / 2):
-            reference = reference_points(problem, episodes, seed)
-        for name in heuristics:
+    results, left_out = [evaluate(policy, held_out, episodes, seed)], {}
+    seconds = training.evaluation_time_limit
+    with time_limit(seconds):
+        if learning is not None:
             try:
-                refuse_late()
-                results.append(evaluate(known[name](), config, episodes, seed))
+                with time_limit(seconds / 2 if rivals is None else seconds):
+                    refuse_late()
+                    results.append(replace(evaluate(learning, held_out, episodes, seed), name=LEARNING))
             except OutOfTimeError as error:
-                left_out[name] = str(error)
-    rows = {result.name: summarise([result], reference) for result in results}
-    return Comparison(rows, reference, episodes, seed, left_out, str(run))
+                left_out[LEARNING] = str(error)
+        rivals = rivals or play_rivals(config, heuristics)
+    results += [result for result in rivals.results if result.name != policy.name]
+    rows = {result.name: summarise([result], rivals.reference) for result in results}
+    savings = None if rivals.at_once is None else Savings.of(results, rivals.at_once, rivals.reference)
+    return Comparison(rows, rivals.reference, episodes, seed, left_out | rivals.left_out, str(run), savings)
 
 
 def heuristics_for(config: Config, names: str | None = None) -> list[str]:
     """Return the heuristics of these names, separated by commas, or ``none``; without names, as for ``all``,
-    those that can decide on the held-out problem. In somebody else's environment there are none.
+    those that can decide on the held-out problem. In somebody else's environment there are none. On a price
+    trace, only ``all`` includes the general ones, which ignore the price.
 
     Raises:
         ConfigurationError: one of them cannot.
     """
     known = {} if config.environment.factory else heuristics_of(config.environment.held_out())
+    if names is None and known and config.environment.dynamics.has_price_trace:
+        return usual_rivals(config.environment.held_out())
     if names is None or names in ("all", "none"):
         return [] if names == "none" else list(known)
     chosen = list(dict.fromkeys(name.strip() for name in names.split(",")))
     for name in chosen:
         if name not in known:
             can = ", ".join(known) or "none: environment.baselines are compared with"
-            lack = HEURISTICS[name]().lacks(config.environment.held_out()) if name in HEURISTICS else None
+            kind = HEURISTICS.get(name) or PRICE_HEURISTICS.get(name)
+            lack = None if kind is None else kind().lacks(config.environment.held_out())
             raise ConfigurationError(
                 f"--heuristics: must be all, none, or some of those that can decide on this problem ({can}), "
                 f"got {name!r}{f', which {lack}' if lack else ''}.{did_you_mean(name, known)}"
@@ -300,7 +323,8 @@ def best_rule(comparison: Comparison) -> Row:
 
     Without any, the best of the others stands for it, and without others the first row.
     """
-    first, *rules = comparison.rows.values()
+    first, *others = comparison.rows.values()
+    rules = [row for row in others if row.name != LEARNING]
     simple = [row for row in rules if row.decides != "centrally" and row.told is None] or rules or [first]
     return max(simple, key=lambda row: row.measures["efficiency"])
 

@@ -6,6 +6,7 @@ Axes, always in this order: M runs of one method, E episodes.
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Any, Literal
@@ -24,6 +25,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.networks.communication import Listener
+from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.statistics import Interval, stratified_bootstrap_interval
@@ -34,6 +36,7 @@ _BOOTSTRAP_SEED = 0
 
 _LEAST = 0.1  # of the mean optimum: a share of less says nothing, and would drown all others
 _NUMBER = 8  # bytes
+_PACED_PARTS = 100  # of an episode, each with its part of a time limit: one slow step must not end a long one
 
 Decides = Literal["alone", "together", "centrally"]
 Watch = Callable[[EnvironmentState, StepResult, EnvironmentState], None]
@@ -59,6 +62,7 @@ class EvaluationResult(Method):
     """What became of one policy in E episodes."""
 
     episodes: dict[str, np.ndarray]  # (E,) each: the measures of `episode_measures`
+    ledger: Ledger | None = None  # on a price trace: the accounts of every step
 
     @property
     def efficiency(self) -> np.ndarray:
@@ -79,6 +83,7 @@ class Reference:
     optimum: np.ndarray | None  # (E,) clairvoyant efficiency; None: not known
     gap: float = 0.0  # share by which the optimum that can be attained may lie below ``optimum``
     unknown_because: str | None = None
+    ledger: Ledger | None = None  # on a price trace: the accounts of the plan that saves most
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -133,12 +138,18 @@ def evaluate(
     env.reset(seed)
     policy.begin(env)
     episodes: list[dict[str, float]] = []
-    pace = Pace(env.episode_length)
+    books = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
+    stride = math.ceil(env.episode_length / _PACED_PARTS)
+    pace = Pace(math.ceil(env.episode_length / stride))
     while not episodes:
         with pace.step():
-            before = env.state
-            result = env.step_requests(policy.requests(env))
-            watch(before, result, env.state)
+            for _ in range(min(stride, env.episode_length - env.state.time)):
+                before = env.state
+                result = env.step_requests(policy.requests(env))
+                watch(before, result, env.state)
+                if books is not None:
+                    books.add(before.price, result.info)
+                refuse_late()
         episodes = result.episodes
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
     _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])
@@ -146,6 +157,7 @@ def evaluate(
     return EvaluationResult(
         name=policy.name,
         episodes=measures,
+        ledger=None if books is None else books.ledger(),
         told=told,
         figures=tuple(env.dynamics.figures(env.state.world)),
         description=getattr(policy, "description", ""),
@@ -167,10 +179,12 @@ def reference_points(
         # Queues make one large programme of all steps, other fields a small one of each.
         each = 2.0 * SECONDS if issubclass(dynamics_class(section), Queues) else 0.1 * SECONDS
         refuse_late(cells * each)  # before gigabytes are recorded
-        solution = solve_oracle(record_episodes(section, num_episodes, seed))
+        recorded = record_episodes(section, num_episodes, seed)
+        solution = solve_oracle(recorded)
+        ledger = optimum_ledger(recorded) if section.dynamics.has_price_trace else None
     except (OracleError, OutOfTimeError) as error:
         return Reference(None, unknown_because=str(error))
-    return Reference(solution.efficiency, solution.gap)
+    return Reference(solution.efficiency, solution.gap, ledger=ledger)
 
 
 def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:

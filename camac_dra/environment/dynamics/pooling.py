@@ -1,0 +1,81 @@
+"""Agents that a planner cannot tell apart, pooled into one queue each.
+
+Pooling is exact for agents with equal patience, weight and groups and no limits of their own: a pooled queue
+is served oldest first, and work that arrived in the same step is served in proportion.
+
+Axes: T steps, B parallel environments, N agents, C classes of agents, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from camac_dra.environment.constraints import Constraints
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+
+@dataclass(frozen=True)
+class AgentClasses:
+    """A partition of the agents into classes, and the problem of the pooled queues."""
+
+    index: np.ndarray  # (N,) class of each agent
+    members: np.ndarray  # (C, N) 0/1
+    patience: np.ndarray | None  # (C,) steps
+    weights: np.ndarray  # (B, C)
+    constraints: Constraints  # of the classes, with the agents' unit
+
+    @classmethod
+    def of(
+        cls,
+        problem: EnvironmentConfig,
+        constraints: Constraints,
+        patience: np.ndarray | None,
+        weights: np.ndarray,
+    ) -> AgentClasses:
+        """Pool agents with ``patience`` (N,) and ``weights`` (B, N); if that is not exact, none are."""
+        agents = weights.shape[1]
+        traits = [weights, constraints.membership]
+        if patience is not None:
+            traits.append(patience[None])
+        if constraints.access is not None:
+            traits.append(constraints.access.T)
+        limited = problem.backlog_limit is not None or np.isfinite(constraints.agent_limit).any()
+        if limited or problem.coupling == "leontief":
+            traits.insert(0, np.arange(agents)[None])
+        _, first, index = np.unique(np.vstack(traits).T, axis=0, return_index=True, return_inverse=True)
+        index = index.ravel()
+        members = (index == np.arange(len(first))[:, None]).astype(float)
+        access = None if constraints.access is None else constraints.access[first]
+        membership = constraints.membership[:, first]
+        pooled = Constraints.build(membership, constraints.capacity, constraints.agent_limit[first], access)
+        pooled = replace(pooled, unit=constraints.unit, fair_share=members @ constraints.fair_share)
+        return cls(index, members, None if patience is None else patience[first], weights[:, first], pooled)
+
+    def pooled(self, amounts: np.ndarray) -> np.ndarray:
+        """Return the sums (..., C, R) of amounts (..., N, R)."""
+        return self.members @ amounts
+
+    def split(self, served: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
+        """Return the agents' parts (T, B, N, R) of what classes serve (T, B, C, R), given the ``arrivals``
+        (T, B, N, R) in queues that start empty.
+        """
+        came = np.concatenate([np.zeros_like(arrivals[:1]), arrivals.cumsum(axis=0)])  # (T + 1, B, N, R)
+        total = self.pooled(came)  # (T + 1, B, C, R)
+        start, end = np.zeros((2, *served.shape))  # of each step's service, in cumulative arrivals
+        position = np.zeros(served.shape[1:])
+        classes = np.arange(len(self.members))
+        for step, amount in enumerate(served):
+            if self.patience is not None:
+                expired = total[np.maximum(step + 1 - self.patience, 0), :, classes].swapaxes(0, 1)
+                position = np.maximum(position, expired)
+            start[step] = position
+            position = end[step] = np.minimum(position + amount, total[step + 1])
+        parts = np.zeros_like(arrivals)
+        for copy, agent, resource in np.ndindex(*arrivals.shape[1:]):
+            queue = (slice(None), copy, self.index[agent], resource)
+            own = (slice(None), copy, agent, resource)
+            before, after = np.interp([start[queue], end[queue]], total[queue], came[own])
+            parts[own] = np.maximum(after - before, 0.0)
+        return parts

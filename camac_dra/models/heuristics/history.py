@@ -1,0 +1,84 @@
+"""The training time of a problem with a price trace, for baselines that are tuned or forecast.
+
+Axes: T steps, N agents, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.dynamics.queues import Queues
+from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
+from camac_dra.environment.objective import drawn_weights
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+USUAL_DAY = 24  # steps, if neither a clock nor the prices show a cycle
+MAX_STEPS = 20_000  # of the training time that are used, the latest ones
+_MIN_CORRELATION = 0.2  # of prices one cycle apart
+
+
+@dataclass(frozen=True)
+class History:
+    """Recorded demand, prices and capacities, in their order."""
+
+    dynamics: Queues
+    weights: np.ndarray  # (1, N)
+    arrivals: np.ndarray  # (T, N, R)
+    price: np.ndarray  # (T, R)
+    capacity: np.ndarray  # (T, K, R)
+    day: int  # steps in the cycle of the prices
+    slots: np.ndarray  # (T,) step of the day
+
+    @classmethod
+    def of(cls, training: EnvironmentConfig) -> History:
+        """Record the whole trace that training episodes are cut from.
+
+        Raises:
+            TraceError: a trace file is missing or malformed.
+        """
+        constraints = Constraints.from_config(training)
+        dynamics = make_dynamics(training, constraints, 1)
+        assert isinstance(dynamics, Queues)  # as all with a price trace
+        length = dynamics.trace_length or training.max_episode_length
+        if length != training.max_episode_length:
+            dynamics = type(dynamics)(training.with_value("max_episode_length", length), constraints, 1)
+        rng = np.random.default_rng(0)
+        weights = drawn_weights(training, rng, 1)
+        dynamics.begin(rng, 0)
+        draws = [dynamics.draw(rng, step) for step in range(length)][-MAX_STEPS:]
+        price = np.concatenate([draw.price for draw in draws])
+        capacity = [constraints.capacity if draw.capacity is None else draw.capacity[0] for draw in draws]
+        day = steps_per_day(dynamics) or price_cycle(price)
+        # Without a clock, held-out time is taken to follow the training time.
+        times = range(length - len(draws), length) if dynamics.steps_per_day else range(-len(draws), 0)
+        slots = np.concatenate([slot_of_day(dynamics, time, day) for time in times])
+        arrivals = np.concatenate([draw.arrivals for draw in draws])
+        return cls(dynamics, weights, arrivals, price, np.stack(capacity), day, slots)
+
+
+def steps_per_day(dynamics: Dynamics) -> int | None:
+    """Return the whole steps in a day, at least 1; None if the dynamics have no clock."""
+    steps = getattr(dynamics, "steps_per_day", None)
+    return None if steps is None else max(round(steps), 1)
+
+
+def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
+    """Return the step of the day (B or 1,) at ``time``: by the clock, or else counted from the start."""
+    if steps_per_day(dynamics) is None:
+        return np.array([time % day])
+    angle = np.ravel(np.arctan2(*dynamics.clock(time)))
+    return np.floor(angle / (2.0 * np.pi) * day + 1e-6).astype(int) % day
+
+
+def price_cycle(price: np.ndarray) -> int:
+    """Return the lag at which prices (T, R) repeat best, beyond their first negative autocorrelation."""
+    centred = price.mean(axis=1) - price.mean()
+    correlation = np.correlate(centred, centred, "full")[len(centred) - 1 :][: len(centred) // 2 + 1]
+    negative = np.flatnonzero(correlation < 0.0)
+    if not len(negative):
+        return USUAL_DAY
+    lag = int(negative[0] + correlation[negative[0] :].argmax())
+    return lag if correlation[lag] > _MIN_CORRELATION * correlation[0] else USUAL_DAY

@@ -1,0 +1,176 @@
+"""Rules that defer work to cheap steps of a price trace, tuned by grid search on the training time.
+
+Axes: T steps, B parallel environments, G settings of a grid, N agents, C classes of agents, R resources,
+P steps of patience, W steps in a window of prices.
+"""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+from itertools import product
+
+import numpy as np
+
+from camac_dra.environment.agreement import PerfectAgreement
+from camac_dra.environment.dynamics.pooling import AgentClasses
+from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.objective import Objective
+from camac_dra.environment.patience import with_new, young
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.heuristics.history import History
+from camac_dra.models.heuristics.urgent_first import UrgentFirst
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.time_limit import refuse_late
+
+NEEDS_PRICE = "needs a price trace: environment.dynamics.replay.price"
+_WINDOW_DAYS = 2
+_QUANTILES = np.linspace(0.05, 1.0, 20)  # of the training's prices, tried as thresholds
+_PATIENT_RANKS = (0.0, 0.15, 0.3, 0.45, 0.6, 1.0)
+_URGENT_RANKS = (0.45, 0.6, 0.75, 0.9, 1.0)
+_TIE = 1e-9  # relative difference of two scores that is rounding
+
+
+class PriceRule(Heuristic):
+    """Runs the work whose slack the price allows, most urgent first. Call `tune` before it plays.
+
+    Attributes:
+        settings: the chosen row of the grid; None before tuning.
+    """
+
+    agreement = PerfectAgreement()
+    settings: np.ndarray | None = None
+
+    @classmethod
+    def lacks(cls, problem: EnvironmentConfig) -> str | None:
+        """Report a problem without a price trace."""
+        return None if problem.dynamics.has_price_trace else NEEDS_PRICE
+
+    @abstractmethod
+    def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
+        """Return the settings (G, ...) to try for training prices (T, R); of equals, the last one wins."""
+
+    @abstractmethod
+    def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
+        """Return the most slack (G or B, R) with which work runs now.
+
+        ``settings`` are (G or 1, ...); the ``window`` (W, B or 1, R) ends with the present price.
+        """
+
+    def tune(self, training: EnvironmentConfig) -> None:
+        """Choose the settings that earn most in the training time, and keep its last prices."""
+        history = History.of(training)
+        price = _signal(history.price, training)
+        self._window_length = _WINDOW_DAYS * history.day
+        self._last_prices = price[-self._window_length :]
+        dynamics = history.dynamics
+        grid = self.grid(price, UrgentFirst(training, dynamics.constraints, dynamics.patience).num_slacks)
+        scores = self.scores(grid, history)
+        self.settings = grid[np.flatnonzero(scores >= scores.max() - _TIE * np.abs(scores).max())[-1]]
+
+    def scores(self, grid: np.ndarray, history: History) -> np.ndarray:
+        """Return the objective (G,) of all settings in one pass; work left over counts at the mean price."""
+        dynamics, problem = history.dynamics, history.dynamics.problem
+        classes = AgentClasses.of(problem, dynamics.constraints, dynamics.patience, history.weights)
+        service = UrgentFirst(problem, classes.constraints, classes.patience)
+        signal = _signal(history.price, problem)[:, None]  # (T, 1, R)
+        arrivals = classes.pooled(history.arrivals)  # (T, C, R)
+        waiting, served, paid, waited = np.zeros((4, len(grid), *arrivals.shape[1:]))  # (G, C, R)
+        recent = np.zeros((1, *arrivals.shape[1:], service.num_slacks + 1))
+        for step, price in enumerate(history.price):
+            refuse_late()
+            pending = waiting + arrivals[step]
+            recent = with_new(recent, arrivals[step][None])
+            window = signal[max(step + 1 - _WINDOW_DAYS * history.day, 0) : step + 1]
+            due = service.due(pending, recent)
+            wanted = _up_to(due, self.max_slack(grid, window, service.num_slacks))
+            grants = service.grants(due, wanted, history.capacity[step][None])
+            waiting = np.minimum(pending - grants, service.backlog_limit)
+            if classes.patience is not None:
+                waiting = np.minimum(waiting, young(recent, classes.patience))
+            served += grants
+            paid += price * grants
+            waited += waiting
+        objective = Objective.of(classes.weights, classes.constraints, problem)
+        lost = arrivals.sum(axis=0) - served - waiting
+        paid += history.price.mean(axis=0) * waiting
+        earned = objective.served * (served + waiting) - objective.price * paid
+        return (earned - objective.waiting * waited - objective.lost * lost).sum(axis=(1, 2))
+
+    def begin(self, env: VectorEnvironment) -> None:
+        """Start from the training's last prices.
+
+        Raises:
+            ConfigurationError: the rule has not been tuned.
+        """
+        if self.settings is None:
+            raise ConfigurationError(f"{self.name}: must be tuned first; create it with make_heuristic")
+        self._service = UrgentFirst(env.config, env.constraints, getattr(env.dynamics, "patience", None))
+        self._window = np.repeat(self._last_prices[:, None], env.num_envs, axis=1)  # (W, B, R)
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        """Return requests (B, N, R), which fit."""
+        assert self.settings is not None  # see `begin`
+        state = env.state
+        price = np.broadcast_to(_signal(state.price[:, 0], env.config), self._window.shape[1:])
+        self._window = np.concatenate([self._window, price[None]])[-self._window_length :]
+        slack = self.max_slack(self.settings[None], self._window, self._service.num_slacks)
+        due = self._service.due(state.pending, state.offer.recent)
+        return self._service.grants(due, _up_to(due, slack), state.capacity)
+
+
+class CheapHours(PriceRule):
+    """Settings: the slack up to which work always runs, and the price threshold of each resource."""
+
+    name = "cheap_hours"
+    description = "waits for a price below a tuned threshold, unless a deadline is near"
+
+    def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
+        """Return slacks as parts of the patience with quantiles of the prices (G, 1 + R)."""
+        thresholds = np.quantile(price, _QUANTILES, axis=0)
+        slacks = _slacks(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
+        at_once = [num_slacks - 1, *thresholds[-1]]
+        return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), at_once])
+
+    def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
+        """Return any slack at or below the threshold, and the short one above it."""
+        return np.where(window[-1] <= settings[:, 1:], num_slacks - 1, settings[:, :1]).astype(int)
+
+
+class PriceRank(PriceRule):
+    """Settings: the slack up to which work always runs, and the highest ranks at which the most patient and
+    the most urgent work runs. A price's rank is the share of the last two days that was cheaper.
+    """
+
+    name = "price_rank"
+    description = "waits for a price that ranks low in the last two days, less so as a deadline nears"
+
+    def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
+        """Return slacks as parts of the patience with pairs of ranks (G, 3)."""
+        rows = product(_slacks(num_slacks, (0.0, 1 / 6, 1 / 3)), _PATIENT_RANKS, _URGENT_RANKS)
+        return np.array([(slack, patient, urgent) for slack, patient, urgent in rows if patient <= urgent])
+
+    def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
+        """Return the most slack whose rank limit, linear from urgent to patient, admits the present price."""
+        rank = (window < window[-1]).mean(axis=0)  # (B or 1, R)
+        short, patient, urgent = settings.T[..., None]  # (G or 1, 1) each
+        limits = urgent + (patient - urgent) * np.linspace(0.0, 1.0, num_slacks)  # (G or 1, P)
+        admitted = (rank[..., None] <= limits[:, None]).sum(axis=2)
+        return np.maximum(admitted - 1, short).astype(int)
+
+
+def _slacks(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
+    """Return the distinct whole slacks that are these parts of the patience."""
+    return sorted({min(round(part * num_slacks), num_slacks - 1) for part in parts})
+
+
+def _signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
+    """Return the prices (..., R) that a rule reads: their mean if resources are only used together."""
+    if problem.coupling != "leontief":
+        return price
+    return np.broadcast_to(price.mean(axis=-1, keepdims=True), price.shape)
+
+
+def _up_to(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
+    """Return the work (B, N, R) in ``due`` (B, N, R, P) with at most this ``slack`` (B, R)."""
+    return np.take_along_axis(due, slack[:, None, :, None], axis=3)[..., 0]

@@ -1,0 +1,163 @@
+"""A central planner for price traces: model predictive control with last week's daily profile as forecast.
+
+Axes: H steps ahead, T periods, B parallel environments, N agents, C classes of agents, R resources,
+K capacity groups, D steps of a day.
+"""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+from scipy import sparse
+
+from camac_dra.environment.dynamics.pooling import AgentClasses
+from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.objective import Objective
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.heuristics.history import USUAL_DAY, History, slot_of_day, steps_per_day
+from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
+from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
+from camac_dra.utils.errors import OracleError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.time_limit import refuse_late, seconds_left
+
+_DAYS = 7  # in the profile
+_LOOK_AHEAD = 3  # times the longest patience
+_MAX_PERIODS = 36
+_HASTE = 1e-5  # cost of waiting a period, relative to the largest gain: ties go to the earlier step
+
+
+class DailyProfile:
+    """The mean of a quantity at each step of the day, over the last week."""
+
+    def __init__(self, day: int, num_envs: int, shape: tuple[int, ...]) -> None:
+        """Start without observations."""
+        self._values = np.zeros((num_envs, day, _DAYS, *shape))
+        self._counts = np.zeros((num_envs, day), int)
+        self._envs = np.arange(num_envs)
+
+    def add(self, slots: np.ndarray, values: np.ndarray) -> None:
+        """Record ``values`` (B or 1, ...) at the steps of the day ``slots`` (B or 1,)."""
+        self._values[self._envs, slots, self._counts[self._envs, slots] % _DAYS] = values
+        self._counts[self._envs, slots] += 1
+
+    def forecast(self, slots: np.ndarray, steps: int) -> np.ndarray:
+        """Return the means (H, B, ...) from ``slots`` on; the overall mean for steps not yet seen."""
+        sums = self._values.sum(axis=2)  # (B, D, ...)
+        counts = np.minimum(self._counts, _DAYS).reshape(*self._counts.shape, *(1,) * (sums.ndim - 2))
+        overall = sums.sum(axis=1, keepdims=True) / np.maximum(counts.sum(axis=1, keepdims=True), 1)
+        means = np.where(counts > 0, sums / np.maximum(counts, 1), overall)
+        return means[self._envs, (slots + np.arange(steps)[:, None]) % self._counts.shape[1]]
+
+
+class TracePlanner(Heuristic):
+    """Solves a linear programme at every step, expecting the mean price and demand of the last week at each
+    time of day, and this step's capacity. It is ``receding_horizon`` on problems with a price trace.
+
+    It looks three times the longest patience ahead (a day counts as the patience if there is none), in at
+    most 36 periods. The variables are the work that each class of agents serves and leaves waiting.
+    """
+
+    name = "receding_horizon"
+    description = "central: replans at every step, from last week's daily profile of price and demand"
+    central = True
+    _history: History | None = None
+
+    @classmethod
+    def lacks(cls, problem: EnvironmentConfig) -> str | None:
+        """Report a problem without a price trace."""
+        return None if problem.dynamics.has_price_trace else NEEDS_PRICE
+
+    def tune(self, training: EnvironmentConfig) -> None:
+        """Keep the training time, whose last week is the first forecast."""
+        self._history = History.of(training)
+
+    def begin(self, env: VectorEnvironment) -> None:
+        """Start from the training's last week, and build the programme's matrix."""
+        import scipy.optimize  # noqa: F401  # slow to load: not within the time of a decision
+
+        history, problem = self._history, env.config
+        patience = getattr(env.dynamics, "patience", None)
+        self._day = history.day if history else steps_per_day(env.dynamics) or USUAL_DAY
+        self._classes = classes = AgentClasses.of(problem, env.constraints, patience, env.state.weights)
+        self._service = UrgentFirst(problem, env.constraints, patience)
+        self._objective = Objective.of(classes.weights, classes.constraints, problem)
+        self._prices = DailyProfile(self._day, env.num_envs, (1, env.num_resources))
+        self._demand = DailyProfile(self._day, env.num_envs, (len(classes.members), env.num_resources))
+        if history is not None:
+            for step in range(len(history.slots))[-_DAYS * self._day :]:
+                self._prices.add(history.slots[step], history.price[step])
+                self._demand.add(history.slots[step], classes.pooled(history.arrivals[step]))
+        self._steps = _LOOK_AHEAD * (self._day if patience is None else int(patience.max()))
+        stride = math.ceil((self._steps - 1) / (_MAX_PERIODS - 1))
+        self._starts = np.array([0, *range(1, self._steps, stride)])  # (T,)
+        self._lengths = np.diff(self._starts, append=self._steps)[:, None, None, None]
+        self._matrix = self._constraint_matrix(env)
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        """Return requests (B, N, R), which fit."""
+        state, classes = env.state, self._classes
+        slots = slot_of_day(env.dynamics, state.time, self._day)
+        price, arrivals = (profile.forecast(slots, self._steps) for profile in (self._prices, self._demand))
+        self._prices.add(slots, state.price[:, :1])
+        self._demand.add(slots, classes.pooled(np.maximum(state.pending - state.backlog, 0.0)))
+        price[0] = state.price[:, :1]
+        arrivals[0] = classes.pooled(state.pending)
+        due = self._service.due(state.pending, state.offer.recent)
+        served = self._solve(price, arrivals, self._max_waiting(arrivals, due), state.capacity)
+        return self._service.grants(due, split_by_slack(due, served, classes.members), state.capacity)
+
+    def _constraint_matrix(self, env: VectorEnvironment) -> sparse.csc_array:
+        """Return the rows ``served + waiting - waiting before <= arrivals`` and ``load <= capacity``."""
+        membership = self._classes.constraints.membership  # (K, C)
+        queues = env.num_envs * membership.shape[1] * env.num_resources
+        same = sparse.eye_array(len(self._starts) * queues)
+        before = sparse.eye_array(len(self._starts) * queues, k=-queues)
+        load = sparse.kron(membership, sparse.eye_array(env.num_resources))
+        loads = sparse.kron(sparse.eye_array(len(self._starts) * env.num_envs), load)
+        return sparse.csc_array(sparse.block_array([[same, same - before], [loads, None]]))
+
+    def _max_waiting(self, arrivals: np.ndarray, due: np.ndarray) -> np.ndarray:
+        """Return the most work (T, B, C, R) that can wait on after each period."""
+        classes = self._classes
+        limit = self._service.backlog_limit[classes.members.argmax(axis=1)]  # (C, R) finite only if unpooled
+        ends = self._starts + self._lengths.ravel() - 1  # (T,)
+        came = arrivals.cumsum(axis=0)  # (H, B, C, R)
+        if classes.patience is None:
+            return np.minimum(came[ends], limit)
+        expired = classes.pooled(np.moveaxis(due, 3, 0))[np.minimum(ends, due.shape[3] - 1)]
+        oldest = (ends[:, None] + 1 - classes.patience)[:, None, :, None]  # step whose arrivals are due
+        later = np.take_along_axis(came, np.maximum(oldest, 0), axis=0)
+        return np.clip(came[ends] - np.where(oldest > 0, later, expired), 0.0, limit)
+
+    def _solve(
+        self, price: np.ndarray, arrivals: np.ndarray, max_waiting: np.ndarray, capacity: np.ndarray
+    ) -> np.ndarray:
+        """Return the first step (B, C, R) of the best plan; work left over counts at the mean price.
+
+        Raises:
+            OutOfTimeError: the time limit in force is over.
+            OracleError: the solver found no plan.
+        """
+        from scipy.optimize import Bounds, LinearConstraint, milp  # half the overhead of `linprog`
+
+        objective, lengths = self._objective, self._lengths
+        saved = objective.served + objective.lost  # by a unit that is not lost
+        serving = saved - objective.price * np.add.reduceat(price, self._starts) / lengths  # (T, B, C, R)
+        scale = max(float(np.abs(serving).max()), 1e-12)
+        waiting = -objective.waiting * lengths - _HASTE * scale
+        waiting[-1] += saved - objective.price * price.mean(axis=0)
+        max_served = np.broadcast_to(self._classes.constraints.agent_limit * lengths, serving.shape)
+        room = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths
+        limits = np.concatenate([np.add.reduceat(arrivals, self._starts).ravel(), room.ravel()])
+        found = milp(
+            np.concatenate([serving.ravel(), waiting.ravel()]) / -scale,
+            constraints=LinearConstraint(self._matrix, ub=limits),
+            bounds=Bounds(0.0, np.concatenate([max_served.ravel(), max_waiting.ravel()])),
+            options={"presolve": False, "time_limit": min(max(seconds_left(), 0.0), 1e9)},
+        )
+        refuse_late()
+        if found.x is None:
+            raise OracleError(f"{self.name}: the linear programme must have a solution, got: {found.message}")
+        return np.maximum(found.x[: serving[0].size], 0.0).reshape(serving.shape[1:])

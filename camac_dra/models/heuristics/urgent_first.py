@@ -1,0 +1,82 @@
+"""Service of queues in the order of their slack, for baselines that defer work to cheaper steps.
+
+Axes: B parallel environments, N agents, R resources, K capacity groups, P steps of patience.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from camac_dra.environment.allocation.filling import proportional
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.groups import SMALLEST
+from camac_dra.environment.patience import Pools
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+
+class UrgentFirst:
+    """Grants the work with the least slack first, as far as the groups' capacities go.
+
+    Attributes:
+        num_slacks: P; 2 without patience, where work has no slack if it would overflow its queue.
+        backlog_limit: (N, R) in the resources' units, infinite if there is none.
+    """
+
+    def __init__(
+        self, problem: EnvironmentConfig, constraints: Constraints, patience: np.ndarray | None
+    ) -> None:
+        """Prepare for agents with ``patience`` (N,) in steps."""
+        self._constraints = constraints
+        self._pools = Pools(constraints.groups)
+        self._coupled = problem.coupling == "leontief"
+        shares = np.inf if problem.backlog_limit is None else problem.backlog_limit
+        self.backlog_limit = shares * constraints.fair_share
+        self.num_slacks = 2 if patience is None else int(patience.max())
+        self._newest = None  # (N, P) the latest steps whose arrivals have more slack than 0, 1, ...
+        if patience is not None:
+            self._newest = np.maximum(patience[:, None] - 1 - np.arange(self.num_slacks), 0)
+
+    def due(self, pending: np.ndarray, recent: np.ndarray | None) -> np.ndarray:
+        """Return the work (B, N, R, P) with at most 0, 1, ... steps of slack.
+
+        Args:
+            pending: (B, N, R).
+            recent: (B or 1, N, R, P + 1) as in `Offer`; None without patience.
+        """
+        overflow = np.maximum(pending - self.backlog_limit, 0.0)
+        if recent is None or self._newest is None:
+            return np.stack([overflow, pending], axis=-1)
+        later = np.take_along_axis(recent, self._newest[None, :, None], axis=3)
+        return np.maximum(pending[..., None] - later, overflow[..., None])
+
+    def grants(self, due: np.ndarray, wanted: np.ndarray, capacity: np.ndarray) -> np.ndarray:
+        """Return the part (B, N, R) of ``wanted`` (B, N, R) that fits ``capacity`` (B or 1, K, R)."""
+        groups = self._constraints.groups
+        grants = np.minimum(wanted, self._constraints.agent_limit)
+        capacity = np.broadcast_to(capacity, (len(grants), *capacity.shape[1:]))
+        for resource in np.flatnonzero((groups.load(grants) > capacity).any(axis=(0, 1))):
+            capped = np.minimum(due[:, :, resource], grants[:, :, resource, None])
+            grants[:, :, resource] = self._fitted(capped, capacity[:, :, resource])
+        if self._coupled:  # a bundle runs at the pace of its scarcest resource
+            pending = due[..., -1]
+            share = np.where(pending > 0.0, grants / np.maximum(pending, SMALLEST), 1.0)
+            grants = share.min(axis=2, keepdims=True) * pending
+        return proportional(grants, capacity, groups)
+
+    def _fitted(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
+        """Return the service (B, N) of one resource's work (B, N, P) with the groups' units (B, K)."""
+        first = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
+        copies, agents = np.ogrid[: due.shape[0], : due.shape[1]]
+        return self._pools.served(lambda place: first[copies, agents, place], due.shape[2], units)[0]
+
+
+def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) -> np.ndarray:
+    """Return the agents' parts (B, N, R) of their classes' ``amounts`` (B, C, R), least slack first.
+
+    ``due`` (B, N, R, P) is as from `UrgentFirst.due`, and ``members`` (C, N) is 0/1.
+    """
+    work = np.diff(due, axis=3, prepend=0.0)
+    pooled = np.einsum("cn,bnrp->bcrp", members, work)
+    taken = np.clip(amounts[..., None] - (pooled.cumsum(axis=3) - pooled), 0.0, pooled)
+    share = taken / np.maximum(pooled, SMALLEST)
+    return (work * share[:, members.argmax(axis=0)]).sum(axis=3)

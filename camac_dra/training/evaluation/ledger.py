@@ -1,0 +1,99 @@
+"""Step-by-step accounts of episodes on a price trace.
+
+Work that joins the backlog is booked as if it ran at the episode's mean price, and refunded when it leaves.
+So no policy, and no week, looks good by postponing work.
+
+Axes: T steps, E episodes, N agents, R resources.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.environment.dynamics.queues import CostUnit, Queues
+from camac_dra.environment.dynamics_api import Dynamics
+from camac_dra.environment.objective import Objective
+from camac_dra.environment.oracle import Episodes
+
+
+@dataclass(frozen=True)
+class Ledger:
+    """The accounts of one policy, summed over agents."""
+
+    objective: np.ndarray  # (T, E) the efficiency objective, with the backlog booked
+    cost: np.ndarray  # (T, E) in ``unit``, with the backlog and late work booked at the mean price
+    served: np.ndarray  # (T, E) in units of value
+    late: np.ndarray  # (T, E) in units of value
+    use: np.ndarray  # (T, R) grants in the first episode
+    price: np.ndarray  # (T, R) in the first episode
+    unit: CostUnit
+    steps_per_day: float | None
+    assumptions: tuple[str, ...]
+
+    @property
+    def on_time(self) -> float:
+        """The share of finished work that was not late."""
+        finished = float(self.served.sum() + self.late.sum())
+        return 1.0 - float(self.late.sum()) / finished if finished > 0.0 else 1.0
+
+
+class Bookkeeper:
+    """Collects a `Ledger` while episodes are played."""
+
+    def __init__(self, dynamics: Dynamics, weights: np.ndarray) -> None:
+        """Open the accounts of agents with these ``weights`` (E, N)."""
+        assert isinstance(dynamics, Queues)  # as all with a price trace
+        self._dynamics = dynamics
+        self._worth = Objective.of(weights, dynamics.constraints, dynamics.problem).served  # (E, N, R)
+        self._steps: list[tuple[np.ndarray, ...]] = []
+
+    def add(self, price: np.ndarray, step: Mapping[str, np.ndarray]) -> None:
+        """Book a step at ``price`` (E or 1, 1, R), from arrays as in `StepResult.info`."""
+        amounts = (step[name].sum(axis=1) for name in ("grants", "served", "lost", "backlog"))
+        backlog_worth = (self._worth * step["backlog"]).sum(axis=(1, 2))
+        self._steps.append((price[:, 0], step["values"].sum(axis=1), backlog_worth, *amounts))
+
+    def ledger(self) -> Ledger:
+        """Return the accounts of the steps so far."""
+        columns = map(np.stack, zip(*self._steps, strict=True))
+        price, values, backlog_worth, grants, served, lost, backlog = columns
+        dynamics, mean_price = self._dynamics, price.mean(axis=0)
+        per_unit = 1.0 / dynamics.constraints.unit  # (R,)
+        booked = backlog_worth - (mean_price * backlog) @ per_unit / len(per_unit)  # (T, E)
+        unserved = lost + np.diff(backlog, axis=0, prepend=0.0)
+        return Ledger(
+            objective=values + np.diff(booked, axis=0, prepend=0.0),
+            cost=dynamics.cost_unit.factor * (price * grants + mean_price * unserved).sum(axis=2),
+            served=served @ per_unit,
+            late=lost @ per_unit,
+            use=grants[:, 0],
+            price=price[:, 0],
+            unit=dynamics.cost_unit,
+            steps_per_day=dynamics.steps_per_day,
+            assumptions=dynamics.assumptions,
+        )
+
+
+def optimum_ledger(episodes: Episodes) -> Ledger:
+    """Return the accounts of the clairvoyant plan that is best with the backlog booked.
+
+    Raises:
+        OutOfTimeError: it takes longer than the time limit in force.
+        OracleError: it cannot be computed.
+    """
+    dynamics, weights, world = episodes.dynamics, episodes.weights, episodes.world
+    assert isinstance(dynamics, Queues)  # as all with a price trace
+    mean_price = np.mean([draw.price for draw in episodes.draws], axis=0)  # (E, R)
+    plan = dynamics.plan(weights, episodes.draws, mean_price)
+    objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
+    books = Bookkeeper(dynamics, weights)
+    for draw, planned in zip(episodes.draws, plan.grants, strict=True):
+        price = draw.price[:, None]
+        grants = np.minimum(planned, dynamics.offer(world, draw).most)
+        world, outcome = dynamics.settle(world, draw, grants)
+        amounts = {"served": outcome.served, "lost": outcome.lost, "backlog": outcome.waiting}
+        books.add(price, {"grants": grants, "values": objective.values(price, grants, outcome), **amounts})
+    return books.ledger()

@@ -1,0 +1,70 @@
+"""The heuristics and the optimum on the held-out episodes; they need no trained policy."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from camac_dra.environment.dynamics.patience_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
+from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic, heuristics_of, make_heuristic
+from camac_dra.models.heuristics.rules import GreedyAgreed
+from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, evaluate, reference_points
+from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.time_limit import refuse_late, time_limit
+
+
+@dataclass(frozen=True)
+class Rivals:
+    """The results that a policy is compared with; they can be pickled."""
+
+    results: list[EvaluationResult]
+    reference: Reference
+    left_out: dict[str, str]  # heuristics that there was no time for, and the reason
+    at_once: EvaluationResult | None = None  # on a price trace: the baseline of savings
+
+
+def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
+    """Tune the named heuristics on the training time, play the held-out episodes, and solve the optimum.
+
+    ``config`` is the whole configuration. The optimum gets at most half of ``evaluation_time_limit``, and the
+    heuristics the rest, in their order. On a price trace, running at once is played first, named or not.
+    """
+    held_out, training = config.held_out(), config.training
+    problem, episodes, seed = held_out.environment, training.evaluation_episodes, training.evaluation_seed
+    results: list[EvaluationResult] = []
+    left_out: dict[str, str] = {}
+    at_once = None
+    with time_limit(training.evaluation_time_limit):
+        if problem.dynamics.has_price_trace:
+            baseline = at_once_rule(problem)
+            try:
+                at_once = evaluate(baseline(), held_out, episodes, seed)
+            except OutOfTimeError as error:
+                left_out[baseline.name] = str(error)
+        with time_limit(training.evaluation_time_limit / 2):
+            reference = reference_points(problem, episodes, seed)
+        for name in names:
+            if at_once is not None and name == at_once.name:
+                results.append(at_once)
+                continue
+            try:
+                refuse_late()
+                results.append(evaluate(make_heuristic(name, config), held_out, episodes, seed))
+            except OutOfTimeError as error:
+                left_out[name] = str(error)
+    return Rivals(results, reference, left_out, at_once)
+
+
+def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
+    """Return the rule that runs all work as early as it fits."""
+    return GreedyAgreed if problem.patience is None else LeastSlack
+
+
+def usual_rivals(problem: EnvironmentConfig) -> list[str]:
+    """Return the heuristics that are informative on a price trace, the fastest first."""
+    names = [at_once_rule(problem).name, FixedQuotas.name, QuotasLent.name]
+    if len(set(problem.weights or ())) > 1:
+        names.append(WorthFirst.name)
+    known = heuristics_of(problem)
+    return [name for name in (*names, *PRICE_HEURISTICS) if name in known]

@@ -1,0 +1,167 @@
+"""Savings over running all work at once, in total and week by week.
+
+Axes: T steps, E episodes, W periods (weeks, days or steps).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+
+from camac_dra.models.acting import JointPolicy
+from camac_dra.training.evaluation.episodes import EvaluationResult, Reference
+from camac_dra.training.evaluation.ledger import Ledger
+
+TRAINED = JointPolicy.name
+LEARNING = "learning"
+OPTIMUM = "optimum"
+_MIN_WEEKS = 3  # for a breakdown by week
+_MIN_DAYS = 2  # for one by day
+_PARTS = 12  # of a shorter time, or of one without a clock
+_NOTHING = 1e-6  # of the cost of running at once: a smaller saving is rounding
+_LABELS = {
+    TRAINED: "agents, frozen",
+    LEARNING: "agents that keep learning",
+    OPTIMUM: "perfect foresight",
+    "cheap_hours": "tuned threshold",
+    "price_rank": "tuned price rank",
+    "receding_horizon": "central planner",
+    "fixed_quotas": "fixed quotas",
+    "quotas_lent": "quotas, idle ones lent",
+    "worth_first": "valuable work first",
+}
+
+
+@dataclass(frozen=True)
+class Saving:
+    """One policy against running at once, per episode; a ratio is NaN if its denominator is not positive."""
+
+    name: str
+    label: str  # in plain words
+    description: str
+    ledger: Ledger
+    gain: float  # in the objective
+    share: float  # of the optimum's gain
+    cost: float  # in the ledger's unit
+    less: float  # share of the cost of running at once that is saved
+    share_by_period: np.ndarray  # (W,)
+    cost_by_period: np.ndarray  # (W,)
+    less_by_period: np.ndarray  # (W,)
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the figures as plain values, with None for NaN."""
+        periods = {"share": self.share_by_period, "cost": self.cost_by_period, "less": self.less_by_period}
+        return {
+            "name": self.name,
+            "label": self.label,
+            "gain": self.gain,
+            "share": _plain(self.share),
+            "cost": self.cost,
+            "less": _plain(self.less),
+            "on_time": self.ledger.on_time,
+            "by_period": {name: [*map(_plain, values)] for name, values in periods.items()},
+        }
+
+
+@dataclass(frozen=True)
+class Savings:
+    """All policies of a comparison on a price trace."""
+
+    rows: dict[str, Saving]  # at once, frozen agents, rules and planners, learning agents, the optimum
+    subject: Saving  # the agents that keep learning, or else the evaluated policy
+    period: str  # "week", "day" or "period"
+    period_steps: int  # the last period may be shorter
+    tolerance: float  # gains that differ by less are equal
+
+    @classmethod
+    def of(
+        cls, results: Sequence[EvaluationResult], at_once: EvaluationResult, reference: Reference
+    ) -> Savings:
+        """Return the savings of ``results``, the first of which is the evaluated policy."""
+        baseline, optimum = at_once.ledger, reference.ledger
+        assert baseline is not None  # on a price trace
+        period, steps = _period(baseline)
+        starts = np.arange(0, len(baseline.cost), steps)
+        tolerance = _NOTHING * float(np.abs(baseline.objective).mean(axis=1).sum())
+
+        def by_period(values: np.ndarray) -> np.ndarray:
+            return np.add.reduceat(values.mean(axis=1), starts)
+
+        usual_cost = by_period(baseline.cost)
+        possible = by_period((optimum or baseline).objective - baseline.objective)
+
+        def saving(name: str, description: str, ledger: Ledger) -> Saving:
+            gain = by_period(ledger.objective - baseline.objective)
+            cost = by_period(ledger.cost)
+            return Saving(
+                name=name,
+                label="everything at once" if name == at_once.name else _LABELS.get(name, name),
+                description=description,
+                ledger=ledger,
+                gain=float(gain.sum()),
+                share=float(_ratio(gain.sum(), possible.sum(), tolerance)),
+                cost=float(cost.sum()),
+                less=float(_ratio((usual_cost - cost).sum(), usual_cost.sum())),
+                share_by_period=_ratio(gain, possible, tolerance),
+                cost_by_period=cost,
+                less_by_period=_ratio(usual_cost - cost, usual_cost),
+            )
+
+        ordered = [at_once, *sorted(results, key=lambda result: result.name == LEARNING)]
+        rows = {one.name: saving(one.name, one.description, one.ledger) for one in ordered if one.ledger}
+        if optimum is not None:
+            rows[OPTIMUM] = saving(OPTIMUM, "knows all demand and prices in advance", optimum)
+        return cls(rows, rows.get(LEARNING, rows[results[0].name]), period, steps, tolerance)
+
+    @property
+    def at_once(self) -> Saving:
+        """The baseline."""
+        return next(iter(self.rows.values()))
+
+    @property
+    def best_rival(self) -> Saving | None:
+        """The best of all rules and planners besides the subject, by the objective; the first of equals."""
+        others = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
+        rivals = [row for row in self.rows.values() if row.name not in others]
+        best = max((row.gain for row in rivals), default=0.0)
+        return next((row for row in rivals if row.gain >= best - self.tolerance), None)
+
+    @property
+    def nothing_to_save(self) -> bool:
+        """Whether the optimum is known to do no better than running at once."""
+        return OPTIMUM in self.rows and self.rows[OPTIMUM].gain <= self.tolerance
+
+    def to_dict(self) -> dict[str, Any]:
+        """Return the ``savings`` part of ``comparison.json``."""
+        unit, rival = self.at_once.ledger.unit, self.best_rival
+        return {
+            "unit": unit.name,
+            "quantity": unit.subject,
+            "baseline": self.at_once.name,
+            "best_rival": None if rival is None else rival.name,
+            "period": self.period,
+            "period_steps": self.period_steps,
+            "rows": [row.to_dict() for row in self.rows.values()],
+        }
+
+
+def _period(ledger: Ledger) -> tuple[str, int]:
+    """Return the name and the steps of the periods into which an episode is divided."""
+    steps, day = len(ledger.cost), ledger.steps_per_day
+    if day is not None and steps >= _MIN_WEEKS * 7 * day and 7 * day >= 1.0:
+        return "week", round(7 * day)
+    if day is not None and steps >= _MIN_DAYS * day and day >= 1.0:
+        return "day", round(day)
+    return "period", -(-steps // _PARTS)
+
+
+def _ratio(part: np.ndarray, whole: np.ndarray, least: float = 0.0) -> np.ndarray:
+    """Return ``part / whole``, and NaN if the whole is not above ``least``."""
+    return np.divide(part, whole, out=np.full(np.shape(part), np.nan), where=whole > least)
+
+
+def _plain(value: float) -> float | None:
+    return None if np.isnan(value) else float(value)

@@ -1,0 +1,148 @@
+"""Savings in words: the table for a terminal of 80 columns, and the conclusion that the report shares."""
+
+from __future__ import annotations
+
+import math
+import shlex
+from collections.abc import Sequence
+
+from rich.table import Table
+
+from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
+from camac_dra.training.progress import table_of
+
+AS_GOOD = 0.005  # of the optimum's saving: a smaller difference is a tie
+BOOKING = (
+    "Saving: share of the optimum's saving over running everything at once, with lateness charged. Work that "
+    "is late, or still waits at the end, is booked at the mean price."
+)
+_MORE_LATE = 0.001  # of all work, from which on extra lateness is pointed out
+
+
+def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str]) -> Table:
+    """Return the table with the conclusion and the ``remarks`` below it."""
+    headings, rows = cells(savings)
+    # A command that the terminal wraps would be pasted as two.
+    command = "python -m camac_dra.run deploy"
+    advice = [line.replace(f" {command} --", f"\n  {command} \\\n    --") for line in cautions(savings, run)]
+    caption = "\n".join([conclusion(savings), *advice, "", BOOKING, *remarks])
+    title = f"{span(savings)}, seed {seed}"
+    return table_of(headings, rows, full_name(savings.subject), title=title, caption=caption)
+
+
+def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
+    """Return the headings, and a row of cells for each policy."""
+    unit = savings.at_once.ledger.unit
+    largest = max(abs(row.cost) for row in savings.rows.values())
+    decimals = max(0, 3 - math.floor(math.log10(largest))) if largest > 0.0 else 0
+    rows = [
+        [
+            full_name(row),
+            percent(row.share),
+            f"{row.cost:,.{decimals}f}",
+            percent(row.less),
+            percent(row.ledger.on_time, 2),
+        ]
+        for row in savings.rows.values()
+    ]
+    return ["who decides", "saving", unit.name or unit.subject, "less", "on time"], rows
+
+
+def full_name(row: Saving) -> str:
+    """Return a policy's label with the name that commands and JSON use."""
+    return row.name if row.label == row.name else f"{row.label} ({row.name})"
+
+
+def percent(share: float, decimals: int = 1) -> str:
+    """Return a share in per cent, without a negative zero; a dash for NaN."""
+    return "–" if math.isnan(share) else f"{round(100 * share, decimals) + 0.0:.{decimals}f} %"
+
+
+def span(savings: Savings) -> str:
+    """Return the length of the held-out time, such as ``12 held-out weeks``."""
+    ledger = savings.at_once.ledger
+    steps, episodes = ledger.cost.shape
+    count, unit = steps, "step"
+    if savings.period != "period" and steps % savings.period_steps == 0:
+        count, unit = steps // savings.period_steps, savings.period
+    elif ledger.steps_per_day and steps % ledger.steps_per_day == 0:
+        count, unit = round(steps / ledger.steps_per_day), "day"
+    unit += "s" * (count != 1)
+    if episodes == 1:
+        return f"{count:,} held-out {unit}"
+    return f"{episodes} held-out episodes of {count:,} {unit} (means)"
+
+
+def noun(row: Saving) -> str:
+    """Return a policy as the subject of a sentence, in lower case."""
+    agents = {TRAINED: "the frozen agents", LEARNING: "the agents that keep learning"}
+    if row.name in agents:
+        return agents[row.name]
+    return row.name if row.label == row.name else f"the rule {row.name}"
+
+
+def is_agents(row: Saving) -> bool:
+    """Return whether the row is that of trained agents."""
+    return row.name in (TRAINED, LEARNING)
+
+
+def standing(savings: Savings, row: Saving) -> int:
+    """Return 1 if a policy beats the best rule or planner, 0 if they tie, and -1 if it loses."""
+    rival = savings.best_rival or row
+    scale = savings.rows.get(OPTIMUM, rival).gain
+    lead = row.gain - rival.gain
+    return 0 if abs(lead) <= max(AS_GOOD * abs(scale), savings.tolerance) else 1 if lead > 0.0 else -1
+
+
+def cost_change(row: Saving) -> str:
+    """Return the change in cost, such as ``14.0 % less CO2``."""
+    quantity = row.ledger.unit.subject
+    if math.isnan(row.less):
+        return f"{row.cost:.4g} in {quantity}"
+    return f"{percent(abs(row.less))} {'less' if row.less > -5e-4 else 'more'} {quantity}"
+
+
+def conclusion(savings: Savings) -> str:
+    """Return how the subject compares with the best of all rules and planners."""
+    row, rival = savings.subject, savings.best_rival
+    subject = noun(row).replace("the ", "The ", 1)
+    ending = "" if is_agents(row) else "s"
+    on_time = f"{percent(row.ledger.on_time, 2)} of the work on time"
+    result = f"{subject} cause{ending} {cost_change(row)}, with {on_time}."
+    if savings.nothing_to_save:
+        return f"There is nothing to save: perfect foresight does no better than running at once. {result}"
+    if rival is None:
+        return result
+    best = f"the best {'' if is_agents(row) else 'other '}rule or planner, {rival.name}"
+    rank = standing(savings, row)
+    if math.isnan(row.share):
+        verdict = ("as good as", "better than", "worse than")[rank]
+        return f"{result} With lateness charged, that is {verdict} {best} ({cost_change(rival)})."
+    points = f"{100 * abs(row.share - rival.share):.1f} points"
+    verdict = ("as much as", f"{points} more than", f"{points} less than")[rank]
+    reached = f"That is {percent(row.share)} of the optimum's saving, {verdict} {best}"
+    frozen = ""
+    if row.name == LEARNING and TRAINED in savings.rows:
+        frozen = f" Frozen after training, they reach {percent(savings.rows[TRAINED].share)}."
+    return f"{result} {reached} ({percent(rival.share)}).{frozen}"
+
+
+def cautions(savings: Savings, run: str) -> list[str]:
+    """Return the findings that speak against the agents, with the command for a rule that is as good."""
+    row, rival, found = savings.subject, savings.best_rival, []
+    if savings.at_once.ledger.on_time - row.ledger.on_time >= _MORE_LATE:
+        usual = percent(savings.at_once.ledger.on_time, 2)
+        found.append(f"More work is late than when everything runs at once, which has {usual} on time.")
+    if savings.nothing_to_save:
+        found.append("Waiting pays only if the price varies and work can wait (environment.patience).")
+    if not is_agents(row) or rival is None:
+        return found
+    frozen = savings.rows.get(TRAINED, row)
+    if frozen.gain > row.gain + savings.tolerance:
+        found.append("The frozen agents do better than those that keep learning.")
+    rank = max(standing(savings, row), standing(savings, frozen))
+    if rank <= 0:
+        command = shlex.join(["deploy", "--checkpoint", run, "--policy", rival.name])
+        verdict = "better" if rank else "as good"
+        found.append(f"{rival.name} is {verdict} here. To run it: python -m camac_dra.run {command}")
+    return found

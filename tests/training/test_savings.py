@@ -1,0 +1,125 @@
+"""Savings on a price trace: hand-computed figures, the conclusion, and the report."""
+
+from __future__ import annotations
+
+import json
+import pickle
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from camac_dra.environment.heuristic import Heuristic
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.training.evaluation.comparison import Comparison, best_rule, heuristics_for, judge
+from camac_dra.training.evaluation.rivals import play_rivals
+from camac_dra.training.progress import as_text
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.schema import Config
+from tests.priced import priced
+
+
+class Scripted(Heuristic):
+    """Asks for the given amounts, in a cycle."""
+
+    description = "a script"
+
+    def __init__(self, name: str, *amounts: float) -> None:
+        self.name = name
+        self._amounts = amounts
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        return np.full_like(env.state.pending, self._amounts[env.state.time % len(self._amounts)])
+
+
+@pytest.fixture
+def config(tmp_path: Path) -> Config:
+    """Two held-out days with 4 units an hour, at 3 and 1 in turn: 384 at once, 192 at best."""
+    return priced(tmp_path, [3.0, 1.0] * 48, np.full((96, 1), 4.0), 48)
+
+
+def compared(config: Config, *amounts: float, names: str | None = "none", **options: Any) -> Comparison:
+    found = judge(Scripted("trained", *amounts), config, heuristics_for(config, names), **options)
+    assert isinstance(found, Comparison)
+    return found
+
+
+def figures(comparison: Comparison, name: str) -> dict[str, Any]:
+    rows = json.loads(json.dumps(comparison.to_dict(), allow_nan=False))["savings"]["rows"]
+    return next(row for row in rows if row["name"] == name)
+
+
+def words(comparison: Comparison) -> str:
+    return " ".join(as_text(comparison.table()).split())
+
+
+def test_figures_in_total_and_day_by_day(config: Config) -> None:
+    comparison = compared(config, 1.0, 7.0)  # 1 * 3 + 7 * 1 in every two hours
+    row = figures(comparison, "trained")
+    assert [row[key] for key in ("cost", "less", "share", "on_time")] == pytest.approx([240, 0.375, 0.75, 1])
+    assert row["by_period"]["cost"] == pytest.approx([120.0, 120.0])
+    assert row["by_period"]["share"] == pytest.approx([0.75, 0.75])
+    assert figures(comparison, "least_slack")["cost"] == pytest.approx(384.0)
+    assert figures(comparison, "optimum")["cost"] == pytest.approx(192.0)
+    assert list(comparison.rows) == ["trained"]
+
+
+def test_not_working_saves_nothing(config: Config) -> None:
+    row = figures(compared(config, 0.0), "trained")
+    assert (row["cost"], row["less"], row["on_time"]) == pytest.approx((384.0, 0.0, 0.0))
+    # 188 late units lose their worth of 2, nine times that, and no price of 2: 18 each, against 192.
+    assert row["share"] == pytest.approx(-188 * 18 / 192)
+
+
+def test_the_table_has_all_rivals_and_admits_a_loss(config: Config) -> None:
+    comparison = compared(config, 4.0, names=None, learning=Scripted("learning", 1.0, 7.0))
+    assert comparison.savings is not None
+    rules = ["cheap_hours", "price_rank", "receding_horizon"]
+    assert list(comparison.savings.rows) == ["least_slack", "trained", *rules, "learning", "optimum"]
+    assert max(map(len, as_text(comparison.table()).splitlines())) <= 80
+    text = words(comparison)
+    assert "agents that keep learning (learning) 75.0 % 240.0 37.5 % 100.00 %" in text
+    assert "25.0 points less than the best rule or planner, cheap_hours (100.0 %)" in text
+    assert "--policy cheap_hours" in text
+
+
+def test_a_planner_counts_as_a_rival(config: Config) -> None:
+    assert "less than the best rule or planner, receding_horizon" in words(
+        compared(config, 1.0, 7.0, names="receding_horizon")
+    )
+
+
+@pytest.mark.parametrize("price", [0.0, 1.0, 3.0])
+def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> None:
+    comparison = compared(priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24), 4.0, names=None)
+    assert figures(comparison, "trained")["share"] is None
+    assert "There is nothing to save" in words(comparison)
+
+
+def test_rivals_can_be_played_elsewhere(config: Config) -> None:
+    rivals = pickle.loads(pickle.dumps(play_rivals(config, ["price_rank"])))
+    here = compared(config, 4.0, names="price_rank")
+    assert compared(config, 4.0, rivals=rivals).to_dict() == here.to_dict()
+
+
+def test_the_learning_row_is_subject_to_the_time_limit(config: Config) -> None:
+    hurried = config.with_value("training.evaluation_time_limit", 0.0)
+    comparison = compared(hurried, 4.0, learning=Scripted("learning", 4.0))
+    assert list(comparison.rows) == ["trained"]
+    assert "learning is left out" in words(comparison)
+
+
+def test_learning_agents_are_no_rule_without_a_price() -> None:
+    config = build_config({"environment": {"num_agents": 2, "max_episode_length": 5}})
+    config = config.with_value("training.evaluation_episodes", 1)
+    comparison = compared(config, 0.0, names="greedy", learning=Scripted("learning", 0.5))
+    assert list(comparison.rows) == ["trained", "learning", "greedy"]
+    assert best_rule(comparison).name == "greedy"
+    assert "savings" not in comparison.to_dict()
+
+
+def test_general_heuristics_stay_available_by_name(config: Config) -> None:
+    assert heuristics_for(config) == ["least_slack", "cheap_hours", "price_rank", "receding_horizon"]
+    assert heuristics_for(config, "myopic") == ["myopic"]
+    assert "greedy" in heuristics_for(config, "all")
