@@ -11,13 +11,18 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Any
+from typing import Any, ClassVar, cast
 
 import numpy as np
 
-from camac_dra.environment.dynamics import Offer, Outcome, World, make_dynamics
-from camac_dra.environment.dynamics.queues import Draw, Queues
+from camac_dra.coordination.live_price import LivePrice, PriceSource
+from camac_dra.coordination.measured_queues import MeasuredQueues
+from camac_dra.coordination.training_clock import TrainingClock
+from camac_dra.environment.dynamics import make_dynamics
+from camac_dra.environment.dynamics.queues import Draw
+from camac_dra.environment.patience import young
 from camac_dra.environment.settings import environment_section
+from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import MakeDynamics, VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError, PlantError, check_array, check_each
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -66,6 +71,9 @@ class Effect:
     episodes: list[dict[str, float]] = field(default_factory=list)  # measures, where an episode ended
     used: np.ndarray | None = None  # (N, R) what each used or held, where that is measured
     limits: np.ndarray | None = None  # (N, R) that were set, where they may differ from the grants
+    # With patience, (N, R) each, in `Constraints.unit`, so that resources add up. No work counts twice.
+    on_time: np.ndarray | None = None  # work served by its deadline
+    late: np.ndarray | None = None  # work whose deadline passed in this step, or that was dropped
 
     @property
     def conflict(self) -> bool:
@@ -90,11 +98,16 @@ class Plant(ABC):
         self,
         config: EnvironmentConfig | Mapping[str, Any],
         dynamics: MakeDynamics = make_dynamics,
+        *,
+        endless: bool = False,
     ) -> None:
-        """Model the problem ``config``, the `environment` section or a whole configuration."""
+        """Model the problem ``config``, the `environment` section or a whole configuration.
+
+        An ``endless`` plant has no episodes.
+        """
         # Agents agree before they come here, and credit matters to training only, and costs time.
         section = environment_section(config).model_copy(update={"credit": "individual", "agreement": None})
-        self.env = VectorEnvironment(section, num_envs=1, dynamics=dynamics)
+        self.env = VectorEnvironment(section, num_envs=1, dynamics=dynamics, endless=endless)
         self._step = 0
         self._asked: np.ndarray | None = None  # (N, R) what `allocate` was last asked for
         self._granted: np.ndarray | None = None  # (N, R) what it answered
@@ -163,9 +176,11 @@ class Plant(ABC):
         as_allocated = self._granted is not None and np.array_equal(grants, self._granted)
         requests = self._asked if as_allocated and self._asked is not None else grants
         self._asked = self._granted = None
+        before = self.env.state
         result = self.env.step_requests(requests[None])
         self._step += 1
         info = result.info
+        on_time, late = self._timeliness(before, info)
         return Effect(
             rewards=info["values"][0].copy(),
             grants=info["grants"][0].copy(),
@@ -173,7 +188,20 @@ class Plant(ABC):
             demand=info["pending"][0].copy(),
             load=info["load"][0].copy(),
             episodes=result.episodes,
+            on_time=on_time,
+            late=late,
         )
+
+    def _timeliness(
+        self, before: EnvironmentState, info: Mapping[str, np.ndarray]
+    ) -> tuple[np.ndarray, np.ndarray] | tuple[None, None]:
+        """Return a step's `Effect.on_time` and `Effect.late`."""
+        patience = getattr(self.env.dynamics, "patience", None)
+        if patience is None or before.offer.recent is None:
+            return None, None
+        overdue = np.maximum(before.pending - young(before.offer.recent, patience + 1), 0.0)
+        unit = self.env.constraints.unit
+        return np.maximum(info["served"] - overdue, 0.0)[0] / unit, info["lost"][0] / unit
 
 
 class SimulatedPlant(Plant):
@@ -202,7 +230,7 @@ class Measurement:
     demand: np.ndarray  # (N, R) what is pending, in the resources' units
     used: np.ndarray | None = None  # (N, R) since the last one; for the shadow. None: what queues shrank by
     capacity: np.ndarray | None = None  # (K, R)
-    price: np.ndarray | None = None  # (R,) per `Constraints.unit`
+    price: np.ndarray | None = None  # (R,) in the unit of the training's prices; may be negative
     present: np.ndarray | None = None  # (N,) bool
 
 
@@ -212,9 +240,17 @@ class MeasuredPlant(Plant):
     Each step sets the grants, waits for the rest of ``interval``, and measures. Queues, observations and
     limits are those that policies were trained with. Times of measurement are regular: a step that took
     longer than the interval is followed by the next one at once. In the shadow nothing is ever set.
+    There are no episodes: waiting work keeps its age for as long as the plant runs.
 
-    Raises `PlantError` where a measurement is not finite, negative, or of the wrong shape.
+    Raises `PlantError` if a measurement is not finite, negative, or of the wrong shape. After the first
+    measurement, a bad price raises nothing: see `PlantState.price_known` and `incidents`.
+
+    Attributes:
+        training_clock: the step length and time zone of the training.
+        demand_includes_usage: whether demand includes running work, as with pods, or is a queue.
     """
+
+    demand_includes_usage: ClassVar[bool] = False
 
     def __init__(
         self,
@@ -223,24 +259,54 @@ class MeasuredPlant(Plant):
         *,
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
+        wall_clock: Callable[[], float] = time.time,
     ) -> None:
         """Model the plant by ``config`` and take its first measurement.
 
         Args:
-            config: names, nominal capacities, groups, topology; `dynamics` does not act.
+            config: names, nominal capacities, groups, topology; `dynamics` gives only the clock.
             interval: seconds per step, 0 or more.
             clock, sleep: the time, in seconds.
+            wall_clock: the Unix time, for the time of day and for prices.
         """
         if not 0.0 <= interval < math.inf:
             raise PlantError(f"interval must be a finite number of seconds, zero or more, got {interval}")
         section = environment_section(config)
         self.interval = interval
+        self.training_clock = TrainingClock.of(section)
+        queues = partial(MeasuredQueues, self.training_clock, interval)
         # What is asked for is a message; only what is granted is used.
-        super().__init__(section.with_value("contention", 0.0), partial(_MeasuredQueues, self))
+        super().__init__(section.with_value("contention", 0.0), queues, endless=True)
+        self._measured_queues = cast(MeasuredQueues, self.env.dynamics)
         self._clock, self._sleep = clock, sleep
-        self._measurement = self._take()
-        self.env.reset(0)
+        self._wall_clock = wall_clock
+        self._price_source: PriceSource | None = None
+        self._measurement = self._take(first=True)
+        self._reset_model()
         self._next = clock() + interval
+
+    @property
+    def reports_price(self) -> bool:
+        """Whether the plant's own last measurement had a price."""
+        return self._measurement.price is not None
+
+    def set_price_source(self, source: PriceSource) -> None:
+        """Take prices from ``source`` instead of the measurements; call it before the first step."""
+        self._price_source = source
+        self._reset_model()
+
+    def set_interval(self, seconds: float) -> None:
+        """Make steps this long; call it before the first step. Deadlines keep their number of steps."""
+        self._next += seconds - self.interval
+        self.interval = self._measured_queues.interval = seconds
+
+    def observe(self) -> PlantState:
+        """Return the state, and whether its price is current."""
+        return replace(super().observe(), price_known=self._live_price.known)
+
+    def incidents(self) -> dict[str, int]:
+        """Return the number of measurements without a usable price, by kind of fault."""
+        return dict(self._live_price.incidents)
 
     @abstractmethod
     def measure(self) -> Measurement:
@@ -254,7 +320,11 @@ class MeasuredPlant(Plant):
         """Set the grants, wait for the end of the step, measure."""
         self.actuate(grants)
         self._finish()
-        return replace(self._advance(grants), used=self._measurement.used)
+        self._measured_queues.served = self._work_done(grants)
+        try:
+            return replace(self._advance(grants), used=self._measurement.used)
+        finally:
+            self._measured_queues.served = None
 
     def watch(self) -> Effect:
         """Wait for the end of the step and measure."""
@@ -271,56 +341,58 @@ class MeasuredPlant(Plant):
         self._sleep(max(0.0, self._next - self._clock()))
         self._measurement = self._take()
         self._next = max(self._next, self._clock()) + self.interval
+        self._publish_measurement()
 
-    def _take(self) -> Measurement:
-        """Measure, and check every amount."""
-        got, groups = self.measure(), self.env.constraints.capacity.shape
-        cells = (self.env.num_agents, self.env.num_resources)
-        shapes = {"used": cells, "capacity": groups, "price": groups[1:], "present": cells[:1]}
-        given = {name: value for name in shapes if (value := getattr(got, name)) is not None}
-        checked = {name: _checked(f"measured {name}", value, shapes[name]) for name, value in given.items()}
-        return Measurement(_checked("measured demand", got.demand, cells), **checked)
+    def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
+        """Return the work (1, N, R) done in the step just measured; None: usage is not measured.
 
+        An unused grant serves nothing while the work is still reported, so that work keeps its age.
+        """
+        used = self._measurement.used
+        if used is None:
+            return None
+        waiting = self._measurement.demand
+        if self.demand_includes_usage:
+            waiting = np.maximum(waiting - used, 0.0)
+        return np.minimum(np.maximum(used, grants - waiting), self.env.state.pending)
 
-class _MeasuredQueues(Queues):
-    """Queues as they are measured: new demand is what is pending beyond what waited."""
+    def _reset_model(self) -> None:
+        """Start the model from the last measurement."""
+        self._live_price = LivePrice(self.env.config)
+        self._publish_measurement(first=True)
+        self.env.reset(0)
 
-    def __init__(self, plant: MeasuredPlant, *problem: Any) -> None:
-        super().__init__(*problem)
-        self._plant, self.step_seconds = plant, plant.interval or None
-
-    def draw(self, rng: np.random.Generator, time: int) -> Draw:
-        """Return the last measurement, in which ``arrivals`` are all that is pending."""
-        measured = self._plant._measurement
-        price = np.zeros(self.num_resources) if measured.price is None else measured.price
-        demand, present = measured.demand[None], None  # (1, N, R)
+    def _publish_measurement(self, *, first: bool = False) -> None:
+        """Hand the last measurement to the model, with the price and the time."""
+        measured = self._measurement
+        now = self._wall_clock()
+        reading = measured.price if self._price_source is None else self._price_source(now)
+        if reading is not None or not first or not self._live_price.expected:  # a source may yet be set
+            self._live_price.update(reading)
+        demand = measured.demand[None]  # (1, N, R)
+        present = None
         if measured.present is not None:
             present = measured.present[None].astype(bool)  # (1, N)
             demand = demand * present[..., None]
         capacity = None if measured.capacity is None else measured.capacity[None]
-        return Draw(demand, price[None], capacity, present)
+        self._measured_queues.measured = Draw(demand, self._live_price.value[None], capacity, present)
+        self._measured_queues.timestamp = now
 
-    def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents ask for what was measured."""
-        return super().offer(world, _beyond(world, draw))
-
-    def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Serve what was measured."""
-        return super().settle(world, _beyond(world, draw), grants)
-
-    def clock(self, time: int) -> tuple[float, float]:
-        """Return the phase of the day in wall-clock time."""
-        angle = 2.0 * np.pi * (_now() % 86_400.0) / 86_400.0
-        return float(np.sin(angle)), float(np.cos(angle))
-
-
-def _beyond(world: World, draw: Draw) -> Draw:
-    """Return what is new of the measured demand: less than nothing where demand was withdrawn."""
-    return replace(draw, arrivals=draw.arrivals - world["waiting"])
-
-
-def _now() -> float:
-    return time.time()
+    def _take(self, *, first: bool = False) -> Measurement:
+        """Measure, and check every amount; a bad price is NaN, or an error in the ``first`` measurement."""
+        got, groups = self.measure(), self.env.constraints.capacity.shape
+        cells = (self.env.num_agents, self.env.num_resources)
+        shapes = {"used": cells, "capacity": groups, "present": cells[:1]}
+        given = {name: value for name in shapes if (value := getattr(got, name)) is not None}
+        checked = {name: _checked(f"measured {name}", value, shapes[name]) for name, value in given.items()}
+        if got.price is not None:
+            try:
+                checked["price"] = _checked("measured price", got.price, groups[1:])
+            except PlantError:
+                if first:
+                    raise
+                checked["price"] = np.full(groups[1:], np.nan)
+        return Measurement(_checked("measured demand", got.demand, cells), **checked)
 
 
 def _checked(name: str, given: Any, shape: tuple[int, ...]) -> np.ndarray:

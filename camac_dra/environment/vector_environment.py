@@ -39,6 +39,8 @@ from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, E
 
 MakeDynamics = Callable[[EnvironmentConfig, Constraints, int], Dynamics]
 
+_ENDLESS = 2**40  # steps: 35 years at a thousand a second
+
 
 class VectorEnvironment:
     """B copies of the allocation problem in lockstep: arrays in, arrays out.
@@ -66,6 +68,7 @@ class VectorEnvironment:
         autoreset: bool = True,
         dynamics: MakeDynamics = make_dynamics,
         alike: int = 1,
+        endless: bool = False,
     ) -> None:
         """Build ``num_envs`` copies; they are ready to step after ``reset``.
 
@@ -80,6 +83,8 @@ class VectorEnvironment:
                 that ``config`` names.
             alike: batches of ``num_envs / alike`` copies, one after the other, that meet the same episodes,
                 so that policies can be compared while they play side by side.
+            endless: the episode never ends, as on a real plant, and ``dynamics`` must last as long. Memory
+                stays constant, so `get_state` is refused. Agents see the episode as half over at all times.
 
         Raises:
             ConfigurationError: a setting, ``num_envs`` or ``seed`` is wrong.
@@ -95,7 +100,8 @@ class VectorEnvironment:
         self._for_all = partial(repeated, copies=alike, num_envs=num_envs // alike)
         self.num_agents, self.num_resources = self.config.num_agents, self.config.num_resources
         self.agent_ids, self.resource_ids = self.config.agent_ids, self.config.resource_ids
-        self.episode_length = self.config.max_episode_length
+        self.endless = endless
+        self.episode_length = _ENDLESS if endless else self.config.max_episode_length
         self.agreement = agreement
         if agreement is None and self.config.agreement is not None:
             self.agreement = AGREEMENTS[self.config.agreement]
@@ -106,9 +112,10 @@ class VectorEnvironment:
         self.dynamics = dynamics(self.config, self.constraints, num_envs // alike)
         self._preferences = Preferences(self.config, num_envs)
         extra = self._preferences.num_features
-        self._observer = make_observer(
-            self.config, self.constraints, self.topology, self.dynamics, num_envs, extra
-        )
+        shown = self.config
+        if endless:  # the middle of an episode is furthest from its empty start and from the rush at its end
+            shown = shown.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
+        self._observer = make_observer(shown, self.constraints, self.topology, self.dynamics, num_envs, extra)
         self._reader = RequestReader(self.config, self.constraints, num_envs)
         self._contest = Contest(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
@@ -210,7 +217,8 @@ class VectorEnvironment:
         """
         self._refuse_if_over()
         requests = self.requests_from_actions(actions)
-        self._log.note("step", actions)
+        if not self.endless:
+            self._log.note("step", actions)
         return self._advance(requests)
 
     def step_requests(self, requests: np.ndarray) -> StepResult:
@@ -222,7 +230,8 @@ class VectorEnvironment:
         """
         self._refuse_if_over()
         asked = self._reader.from_amounts(requests, self.state)
-        self._log.note("step_requests", asked)
+        if not self.endless:
+            self._log.note("step_requests", asked)
         return self._advance(asked)
 
     def measures(self) -> list[dict[str, float]]:
@@ -285,8 +294,10 @@ class VectorEnvironment:
         """Return everything the future depends on, as a nested dict of arrays, numbers and strings.
 
         Raises:
-            ActionError: no episode was begun.
+            ActionError: no episode was begun, or it is endless.
         """
+        if self.endless:
+            raise ActionError("get_state: an endless environment keeps no log of its steps to save")
         if not hasattr(self, "state"):
             raise ActionError("get_state: no episode was begun; call reset() first")
         return {"size": np.array(self._size), **self._log.saved()}

@@ -9,7 +9,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from camac_dra.coordination.plant import PlantState
+from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime import ledger
 from camac_dra.deployment.runtime.decision import Answer, assemble
 from camac_dra.environment.groups import Groups
@@ -117,3 +117,27 @@ def test_a_full_disk_leaves_no_half_row(tmp_path, monkeypatch):
         patch.setattr(Path, "open", lambda path, mode, buffering: Full(path, mode))
         log.add(entry([1.0] * 3))
     assert log.path.read_bytes() == before
+
+
+def with_deadlines(decision, on_time, late):
+    grants = decision.grants
+    effect = Effect(np.zeros(3), grants, grants, grants, np.zeros((1, 1)), on_time=on_time, late=late)
+    return replace(decision, effect=effect)
+
+
+@pytest.mark.parametrize(
+    ("decision", "why"),
+    [
+        (entry([4.0, 2.0, 0.0]), ledger.USED_UP),
+        (entry([4.0, 1.0, 0.0]), ledger.ASKED_LESS),
+        (entry([3.0, None, 2.0], dead=[1]), "it was held to its fair share, since its process was dead"),
+        (replace(entry([4.0, 2.0, 0.0]), used=column(4, 0, 0)), ledger.ROUNDED),
+    ],
+)
+def test_with_patience_only_agents_with_late_work_are_named(decision, why):
+    shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
+    shortfalls.add(with_deadlines(entry([0.0, 0.25, 0.0]), column(0, 0.25, 0), column(0, 0, 1e-15)))
+    assert shortfalls.worst() == []  # all of them waited on purpose
+    shortfalls.add(with_deadlines(decision, column(4, 0.125, 0), column(0, 0.125, 0)))
+    shortfalls.add(entry([0.0, 0.0, 0.0]))  # the plant failed
+    assert shortfalls.worst() == [ledger.Shortfall("b", "gpu", 0.75, why)]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -11,6 +12,7 @@ from camac_dra.coordination.agreement import Toll
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime import telemetry as module
 from camac_dra.deployment.runtime.decision import Decided
+from camac_dra.deployment.runtime.ledger import NOT_IN_CHARGE, USED_UP, Shortfall
 from camac_dra.deployment.runtime.telemetry import Telemetry, format_summary
 
 
@@ -67,3 +69,32 @@ def test_without_decisions_there_are_no_figures() -> None:
     summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
     assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
     assert "not in time" not in format_summary(summary)
+
+
+@pytest.mark.parametrize(
+    ("shadow", "line", "why"),
+    [(False, "99.9% of the work", USED_UP), (True, "99.9% of the work, as the plant ran it", NOT_IN_CHARGE)],
+)
+def test_with_patience_the_share_on_time_is_reported(shadow: bool, line: str, why: str) -> None:
+    telemetry = Telemetry(["cpu"], ["a", "b"], shadow=shadow)
+    nothing = np.zeros((2, 1))
+    shares = []
+    for on_time, late in [(0.0, 0.0), (9_999.0, 0.0), (0.0, 1.0)]:
+        effect = replace(outcome([0.0, 0.0]), on_time=nothing + on_time, late=nothing + late)
+        shares.append(telemetry.add(Decided(nothing), nothing, effect, 0.1, 0.1, False)["allocation/on_time"])
+    assert shares == [1.0, 1.0, 0.9999]
+    summary = telemetry.summary(1.0, 0, [], {}, [Shortfall("b", "cpu", 0.75, USED_UP)])
+    assert summary.on_time == 0.9999
+    lines = module.described(summary)
+    assert lines["On time"] == line
+    assert lines["Got least"] == f"b: 75% of its cpu work on time; late mostly because {why}"
+
+
+def test_without_patience_there_is_no_share_on_time() -> None:
+    telemetry = Telemetry(["cpu"], ["a", "b"])
+    nothing = np.zeros((2, 1))
+    assert "allocation/on_time" not in telemetry.add(
+        Decided(nothing), nothing, outcome([1.0, 1.0]), 0, 0, False
+    )
+    assert summary_of(telemetry).on_time is None
+    assert "On time" not in format_summary(summary_of(telemetry))

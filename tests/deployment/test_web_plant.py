@@ -202,3 +202,24 @@ def test_which_addresses_have_a_proxy(monkeypatch: pytest.MonkeyPatch, url: str,
     monkeypatch.setenv("HTTPS_PROXY", "http://secure.example")
     monkeypatch.setenv("NO_PROXY", "inside.example, 10.0.0.0/8")
     assert proxy_for(url) == proxy
+
+
+@pytest.mark.parametrize(("price", "shown"), [(0.5, [0.5, 0.5]), ({"gpu": -2}, [0.0, -2.0])])
+def test_a_price_is_one_number_or_given_by_resource(price: Any, shown: list[float]) -> None:
+    with serving(lambda request: request.reply({**IDLE, "price": price})) as url:
+        assert WebPlant(url, problem(cpu=8.0, gpu=4.0), 0.0).env.state.price.ravel().tolist() == shown
+
+
+@pytest.mark.parametrize(
+    "bad", ["low", True, {}, {"GPU": 1}, {"gpu": None}, [1], pytest.param(10**400, id="huge")]
+)
+def test_a_malformed_price_is_refused_at_the_start_and_counted_later(bad: Any) -> None:
+    state = {**IDLE, "price": 0.5}
+    with serving(lambda request: request.reply(state)) as url:
+        plant = WebPlant(url, problem(gpu=4.0), 0.0)
+        state["price"] = bad
+        plant.watch()
+        assert (plant.env.state.price.item(), plant.observe().price_known) == (0.5, False)
+        assert plant.incidents() == {"the price was unreadable": 1}
+        with pytest.raises(PlantError, match=r"/state: price must be a number, .* \(gpu\)"):
+            WebPlant(url, problem(gpu=4.0), 0.0)

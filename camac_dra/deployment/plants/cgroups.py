@@ -53,6 +53,8 @@ class _Counters(NamedTuple):
 class CgroupPlant(MeasuredPlant):
     """Control groups as agents. Limits that they already have stay as upper bounds, and are put back."""
 
+    demand_includes_usage = True
+
     def __init__(self, folder: str, config: EnvironmentConfig, interval: float) -> None:
         """Take charge of the groups below ``folder``.
 

@@ -5,7 +5,8 @@ The state has amounts by agent and resource, in the units of ``resource_limits``
 
     {"demand": {"team_a": {"cpu": 3.5, "gpu": 1}, ...},    # what is pending now; left out: 0
      "used": {...},                                        # since the last GET, for --shadow; optional
-     "capacity": {"cpu": 400, "gpu": 40}}                  # of the pool now; optional
+     "capacity": {"cpu": 400, "gpu": 40},                  # of the pool now; optional
+     "price": 0.21}                                        # now, or by resource: {"gpu": 0.21}; optional
 
 Grants look like ``{"grants": {"team_a": {"cpu": 3.5, "gpu": 1}, ...}}`` and hold until the next ones. The
 service must accept the same grants twice. The environment variable PLANT_TOKEN is sent as a bearer token.
@@ -14,11 +15,12 @@ service must accept the same grants twice. The environment variable PLANT_TOKEN 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import Any
 
 import numpy as np
 
+from camac_dra.coordination.live_price import base_price
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
 from camac_dra.deployment.plants.http_client import Client, plant_token
 from camac_dra.utils.errors import PlantError, did_you_mean
@@ -33,7 +35,10 @@ class WebPlant(MeasuredPlant):
         self._client = Client(url)
         self._url = self._client.url
         self._agents, self._resources = config.agent_ids, config.resource_ids
+        self._base_price = base_price(config)
+        self._started = False
         super().__init__(config, interval)
+        self._started = True
 
     def measure(self) -> Measurement:
         """Read the state."""
@@ -51,6 +56,7 @@ class WebPlant(MeasuredPlant):
             self._amounts("demand", state["demand"]),
             used=None if used is None else self._amounts("used", used),
             capacity=pool,
+            price=self._price(state.get("price")),
         )
 
     def actuate(self, grants: np.ndarray) -> None:
@@ -70,6 +76,22 @@ class WebPlant(MeasuredPlant):
             raise PlantError(f"{answer.url}: must answer, got {answer.status} {answer.reason}{hint}")
         # Any reply acknowledges grants, except a page: that is a proxy's login form, or the wrong service.
         return answer.json() if method == "GET" or answer.body.lstrip().startswith(b"<") else None
+
+    def _price(self, given: Any) -> np.ndarray | None:
+        """Return the price (R,); a malformed one raises `PlantError` at the start, and is NaN later."""
+        if given is None:
+            return None
+        by_resource = given if isinstance(given, Mapping) else dict.fromkeys(self._resources, given)
+        known = by_resource and set(by_resource) <= set(self._resources)
+        if known and not any(isinstance(price, bool) for price in by_resource.values()):
+            with suppress(OverflowError, TypeError, ValueError):
+                return np.array([float(by_resource.get(name, self._base_price)) for name in self._resources])
+        if self._started:
+            return np.full(len(self._resources), np.nan)
+        raise PlantError(
+            f"{self._url}/state: price must be a number, or numbers by resource "
+            f"({', '.join(self._resources[:5])}), got {given!r:.80}"
+        )
 
     def _amounts(self, what: str, given: Mapping[str, Any]) -> np.ndarray:
         """Return amounts (N, R) that are given by agent and resource."""

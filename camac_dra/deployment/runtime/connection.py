@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import logging
+import math
+from contextlib import ExitStack
 
-from camac_dra.coordination.plant import Plant, SimulatedPlant
+from camac_dra.coordination.plant import MeasuredPlant, Plant, SimulatedPlant
+from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.deployment.plants import PLANTS
+from camac_dra.deployment.plants.price_file import PriceFile
 from camac_dra.deployment.runtime.plant_thread import PlantThread
 from camac_dra.utils.config_loader import import_callable
 from camac_dra.utils.errors import ConfigurationError, PlantError
@@ -16,23 +20,116 @@ _log = logging.getLogger(__name__)
 
 
 def open_plant(
-    path: str | None, environment: EnvironmentConfig, seed: int, interval: float, *, shadow: bool
+    path: str | None,
+    environment: EnvironmentConfig,
+    seed: int,
+    interval: float,
+    *,
+    shadow: bool,
+    price_file: str | None = None,
+    baseline: bool = False,
 ) -> Plant:
-    """Return the simulated plant, a known kind of real one, or the user's own."""
+    """Return the simulated plant, a known kind of real one, or the user's own.
+
+    Args:
+        interval: seconds per step; for agents that bid by slack, 0 means the training's step.
+        price_file: the path of a `PriceFile`, which replaces the plant's own price.
+        baseline: a rule decides instead of trained agents, so a missing price is only a warning.
+
+    Raises:
+        ConfigurationError: the plant cannot be opened, or its price is wrong or missing.
+    """
+    prices = None if price_file is None else _open_prices(price_file, path, environment)
     if path is None:
         return SimulatedPlant(environment, seed)
-    kind, colon, where = path.partition(":")
-    if colon:
-        if kind not in PLANTS:
-            known = ", ".join(f"{name}:..." for name in PLANTS)
-            raise ConfigurationError(f"--plant: must be {known}, or a dotted path, got {path!r}")
-        try:
-            real = PLANTS[kind](where, environment, interval)
-            if not shadow:
-                real.check_writable()
-            return real
-        except PlantError as error:
-            raise ConfigurationError(f"--plant: {error}") from None
+    named = ":" in path
+    plant = _named_plant(path, environment, interval) if named else _own_plant(path, environment, seed)
+    with ExitStack() as on_error:
+        on_error.callback(close_plant, plant, [])
+        if isinstance(plant, MeasuredPlant):
+            _connect_price(plant, prices, baseline)
+            if environment.observation_type == "slack":
+                _match_training_step(plant, interval)
+        elif prices is not None:
+            raise ConfigurationError(
+                f"--price: needs a MeasuredPlant, got {type(plant).__name__} from {path}"
+            )
+        if named and not shadow:
+            try:
+                plant.check_writable()
+            except PlantError as error:
+                raise ConfigurationError(f"--plant: {error}") from None
+        on_error.pop_all()
+    return plant
+
+
+def _open_prices(price_file: str, plant: str | None, environment: EnvironmentConfig) -> PriceFile:
+    """Return the file of ``--price``; raise `ConfigurationError` if it is unreadable or has no use."""
+    if plant is None:
+        raise ConfigurationError(
+            "--price: needs --plant. Without a plant, deploy plays held-out time at its recorded prices"
+        )
+    if not environment.dynamics.has_price_trace:
+        raise ConfigurationError(
+            "--price: this problem has no price trace, so its agents have not learned to follow one: "
+            "leave --price out, or train on a problem made by `init --price FILE`"
+        )
+    return PriceFile(price_file, environment, TrainingClock.of(environment))
+
+
+def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
+    """Give the plant the file's prices; without a file, check that it has the price its agents need."""
+    environment = plant.env.config
+    if prices is not None:
+        plant.set_price_source(prices.read)
+    elif environment.dynamics.has_price_trace and not plant.reports_price:
+        remedy = 'add --price FILE, or have the plant report one ("price" in the answer of an HTTP plant)'
+        if environment.observation_type == "slack" and not baseline:
+            raise ConfigurationError(
+                f"--plant: reports no price, and these agents were trained to follow one: {remedy}"
+            )
+        _log.warning("This problem has a price trace, but the plant reports no price: %s", remedy)
+
+
+def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
+    """Pace the plant by the training's step if no interval is set; warn about any other interval."""
+    training = plant.training_clock
+    seconds = max(plant.interval, interval)
+    if training.step_seconds is None:
+        if training.error is not None:
+            _log.warning(
+                "The training's step length and time zone are unknown (%s). Deadlines count in decisions: "
+                "set --interval to the training's step",
+                training.error,
+            )
+    elif seconds == 0.0:
+        plant.set_interval(training.step_seconds)
+    elif not math.isclose(seconds, training.step_seconds):
+        _log.warning(
+            "--interval: a step lasts %g s here and %g s in training. Deadlines count in decisions, so they "
+            "are %.3g times as long as in training: leave --interval out to keep them",
+            seconds,
+            training.step_seconds,
+            seconds / training.step_seconds,
+        )
+
+
+def _named_plant(path: str, environment: EnvironmentConfig, interval: float) -> Plant:
+    """Return one of `PLANTS`."""
+    kind, _, where = path.partition(":")
+    if kind not in PLANTS:
+        known = ", ".join(f"{name}:..." for name in PLANTS)
+        raise ConfigurationError(f"--plant: must be {known}, or a dotted path, got {path!r}")
+    if interval == 0.0 and environment.observation_type == "slack":  # control groups refuse 0
+        interval = TrainingClock.of(environment).step_seconds or 0.0
+    try:
+        return PLANTS[kind](where, environment, interval)
+    except PlantError as error:
+        raise ConfigurationError(f"--plant: {error}") from None
+
+
+def _own_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
+    """Return the plant that the function at a dotted path makes."""
     make, call = import_callable(path, "--plant"), f"--plant: {path}(environment, seed)"
     try:
         plant = make(environment, seed)
@@ -62,10 +159,15 @@ def _shown(error: Exception) -> str:
 
 
 def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: bool) -> str:
-    """Return a sentence on the pace of decisions and their effect on the plant."""
+    """Return a sentence on the pace of decisions, their time zone and their effect on the plant."""
     if path is None:
         meanwhile = ", where everybody gets a fair share" if shadow else ""
         return f"Without --plant, this plays held-out episodes{meanwhile}: nothing real is changed"
     seconds = max(plant.interval, interval)
     pace = f"One decision every {seconds:g} s" if seconds else "No pause between decisions"
-    return f"{pace} (--interval SECONDS)" + "; in the shadow, nothing is written" * shadow
+    zone = (
+        f"; the time of day is in {plant.training_clock.zone_name}"
+        if isinstance(plant, MeasuredPlant)
+        else ""
+    )
+    return f"{pace} (--interval SECONDS){zone}" + "; in the shadow, nothing is written" * shadow

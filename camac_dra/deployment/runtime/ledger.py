@@ -31,7 +31,9 @@ OLDER_FILES = 7
 EXPORT_SECONDS = 5.0  # between updates of the gauges; Ray exports them every 10 s
 USED_UP, ASKED_LESS = "the capacity was used up", "it asked for less, though there was room"
 ROUNDED = "the plant could not use all of its grant, as with pods that do not fit"
+NOT_IN_CHARGE = "the plant did not run it in time; the agents only watched"
 _FULL = 1.0 - 1e-6
+_NEGLIGIBLE = 1e-6  # fair shares of work: rounding errors stay far below
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,39 +71,60 @@ class Entry:
 
 @dataclass(frozen=True)
 class Shortfall:
-    """An agent that got less than it wanted."""
+    """An agent that got less than it wanted; with patience, an agent with late work."""
 
     agent: str
     resource: str  # that it lacked most
-    share: float  # of what it wanted of that resource that it got: the mean over decisions
+    share: float  # of what it wanted of that resource that it got, the mean over decisions; or on time
     why: str  # what cost it most
 
 
 class Shortfalls:
-    """Adds up who got least, and why."""
+    """Adds up each agent's unmet demand by cause. With patience only late work counts: waiting is allowed."""
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str], groups: Groups) -> None:
         self._agents, self._resources, self._groups = agents, resources, groups
-        self._wants = np.zeros((len(agents), len(resources)))  # how often each agent wanted some
+        self._wants = np.zeros((len(agents), len(resources)))  # decisions with demand; or work due
         self._scarce = np.zeros_like(self._wants)  # how often there was too little
         self._missed: defaultdict[str, np.ndarray] = defaultdict(
             lambda: np.zeros_like(self._wants)
         )  # by reason
+        self._has_deadlines = False
 
     def add(self, entry: Entry) -> None:
         """Count a decision."""
-        wanted, by = entry.wanted, entry.decided.by
+        effect = entry.effect
+        if effect is not None and effect.on_time is not None and effect.late is not None:
+            self._has_deadlines = True
+            self._add_late_work(entry, effect.on_time, effect.late)
+        elif not self._has_deadlines:
+            self._add_unmet_demand(entry)
+
+    def _add_unmet_demand(self, entry: Entry) -> None:
+        """Count the share of its demand that each agent did not get."""
+        wanted = entry.wanted
 
         def lacking(amounts: np.ndarray) -> np.ndarray:
             return (1.0 - np.divide(amounts, wanted, out=np.ones(wanted.shape), where=wanted > 0.0)).clip(0.0)
 
         missed = lacking(entry.got)
-        denied = np.minimum(missed, lacking(entry.grants))
+        self._wants += wanted > 0.0
+        self._attribute(entry, missed, np.minimum(missed, lacking(entry.grants)))
+
+    def _add_late_work(self, entry: Entry, on_time: np.ndarray, late: np.ndarray) -> None:
+        """Count late work (N, R), and blame the decision at its deadline."""
+        self._wants += on_time + late
+        if late.any():
+            got = entry.got if entry.used is None else np.minimum(entry.got, entry.used)
+            self._attribute(entry, late, late * (got >= _FULL * entry.grants))
+
+    def _attribute(self, entry: Entry, missed: np.ndarray, denied: np.ndarray) -> None:
+        """Add ``missed`` (N, R) by cause: the part ``denied`` by the decision, the rest by the plant."""
+        by = entry.decided.by
         full = self._groups.load(entry.grants[None]) >= _FULL * entry.state.capacity  # (1, K, R)
         scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
             entry.grants < _FULL * entry.decided.requests
         )  # (N, R)
-        self._wants += wanted > 0.0
         self._scarce += scarce
         for who in set(by.tolist()) - {ABSENT}:
             own = denied * (by == who)[:, None]
@@ -125,7 +148,7 @@ class Shortfalls:
         if not self._missed:
             return []
         reasons, missed = list(self._missed), np.array(list(self._missed.values()))  # (reasons, N, R)
-        shares = 1.0 - missed.sum(axis=0) / np.maximum(self._wants, 1.0)  # (N, R)
+        shares = 1.0 - missed.sum(axis=0) / np.maximum(self._wants, _NEGLIGIBLE)  # (N, R)
         lacked = np.lexsort((-self._scarce, shares.round(6)))[:, 0]  # (N,) of equals, the scarcest
         agents = np.argsort(shares.min(axis=1), kind="stable")[:count]
         return [

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict, deque
 from collections.abc import Collection, Sequence
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
 
 import numpy as np
 
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime.decision import LATE, Decided
-from camac_dra.deployment.runtime.ledger import Shortfall
+from camac_dra.deployment.runtime.ledger import NOT_IN_CHARGE, Shortfall
 from camac_dra.environment.measures import jain_index
 
 _KEPT = 100_000  # decisions and episodes that the summary is of: deployments have no end
@@ -50,9 +51,14 @@ class Summary:
     waiting: dict[str, dict[str, float]]  # demand that was not served at the end of a decision, likewise
     shadow_gain: float  # what the agents' grants would have earned more per decision, in that step alone
     bus: dict[str, Any]  # statistics of the message bus
-    episodes: list[dict[str, float]]  # measures of those that ended, where the plant has episodes
+    episodes: list[
+        dict[str, float]
+    ]  # measures of those that ended, on a simulated plant; a real one has none
     late_decisions: int  # in which an answer came too late
     got_least: Sequence[Shortfall]
+    on_time: float | None = (
+        None  # share of the served or overdue work that met its deadline; None: no patience
+    )
 
 
 class Telemetry:
@@ -78,6 +84,8 @@ class Telemetry:
         self._sums: defaultdict[str, float] = defaultdict(float)  # of the figures of all decisions
         self._served: np.ndarray | float = 0.0  # (N,) of each step's demand, in shares
         self._wanted: np.ndarray | float = 0.0  # (N,) what was served or lost for good counts as wanted
+        self._on_time_work = 0.0
+        self._late_work: float | None = None  # None: work has no deadlines
 
     def add(
         self,
@@ -118,7 +126,19 @@ class Telemetry:
         }
         for name, figure in figures.items():
             self._sums[name] += figure
+        if outcome.on_time is not None and outcome.late is not None:
+            self._on_time_work += float(outcome.on_time.sum())
+            self._late_work = (self._late_work or 0.0) + float(outcome.late.sum())
+        if (on_time := self.on_time()) is not None:
+            figures["allocation/on_time"] = on_time
         return {**figures, "allocation/jain": self.jain()}
+
+    def on_time(self) -> float | None:
+        """Return the share of work that has met its deadline so far; None without patience."""
+        if self._late_work is None:
+            return None
+        due = self._on_time_work + self._late_work
+        return round(self._on_time_work / due, 9) if due > 0.0 else 1.0  # sums leave rounding errors
 
     def jain(self) -> float:
         """Return Jain's index of the agents' service ratios so far."""
@@ -136,6 +156,8 @@ class Telemetry:
     ) -> Summary:
         """Return the figures of everything so far."""
         sums, each = self._sums, max(self.decisions, 1)
+        if self._shadow and self._late_work is not None:
+            got_least = [replace(one, why=NOT_IN_CHARGE) for one in got_least]
         return Summary(
             shadow=self._shadow,
             decisions=self.decisions,
@@ -163,6 +185,7 @@ class Telemetry:
             episodes=list(self._episodes),
             late_decisions=self._late,
             got_least=got_least,
+            on_time=self.on_time(),
         )
 
     def _by_agent(self, amounts: np.ndarray) -> dict[str, dict[str, float]]:
@@ -210,12 +233,26 @@ def described(summary: Summary) -> dict[str, str]:
     if summary.episodes:
         efficiency = np.mean([episode["efficiency"] for episode in summary.episodes])
         lines["Episodes"] = f"{len(summary.episodes)}, mean efficiency {efficiency:.1f}"
+    if summary.on_time is not None:
+        whose = ", as the plant ran it" * summary.shadow
+        lines["On time"] = f"{_share_on_time(summary.on_time)} of the work{whose}"
     if summary.got_least:
-        lines["Got least"] = "\n".join(
-            f"{one.agent}: {one.share:.0%} of the {one.resource} it wanted, mostly because {one.why}"
-            for one in summary.got_least
-        )
+        has_deadlines = summary.on_time is not None
+        lines["Got least"] = "\n".join(_shortfall(one, has_deadlines) for one in summary.got_least)
     return lines
+
+
+def _shortfall(one: Shortfall, has_deadlines: bool) -> str:
+    """Return an agent's line under "Got least"."""
+    if has_deadlines:
+        share = _share_on_time(one.share)
+        return f"{one.agent}: {share} of its {one.resource} work on time; late mostly because {one.why}"
+    return f"{one.agent}: {one.share:.0%} of the {one.resource} it wanted, mostly because {one.why}"
+
+
+def _share_on_time(share: float) -> str:
+    """Return a percentage, rounded down so that late work never reads as 100%."""
+    return f"{math.floor(1000.0 * share + 1e-3) / 10.0:g}%"
 
 
 def format_summary(summary: Summary) -> str:

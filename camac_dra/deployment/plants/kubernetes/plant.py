@@ -51,6 +51,8 @@ class KubernetesPlant(MeasuredPlant):
     The quotas are removed by `close`, or by a guard process if this one is killed.
     """
 
+    demand_includes_usage = True
+
     def __init__(self, url: str, config: EnvironmentConfig, interval: float) -> None:
         """Take the first measurement; nothing is written yet.
 
@@ -135,8 +137,8 @@ class KubernetesPlant(MeasuredPlant):
         return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
-        """Return how many pods above a quota were evicted or stayed, by namespace."""
-        return dict(self._evictor.incidents)
+        """Return how many pods above a quota were evicted or stayed, by namespace, and price faults."""
+        return super().incidents() | dict(self._evictor.incidents)
 
     def close(self) -> None:
         """Remove our limits; raise `PlantError` if that fails and is left to the guard."""

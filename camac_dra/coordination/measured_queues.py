@@ -1,0 +1,97 @@
+"""The model of a real plant's queues: amounts are measured, and ages follow from their changes.
+
+Axes: N agents, R resources, P steps of patience. Arrays have a first axis of one environment.
+"""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+import numpy as np
+
+from camac_dra.coordination.training_clock import TrainingClock
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.dynamics import Offer, Outcome, World
+from camac_dra.environment.dynamics.queues import Draw, Queues
+from camac_dra.environment.patience import with_new, young
+from camac_dra.utils.schema.base import SECONDS
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.traces import DynamicsConfig
+
+
+class MeasuredQueues(Queues):
+    """Queues as they are measured: new demand is the pending demand beyond the backlog.
+
+    With patience, work never looks younger than it may be. Overdue work stays at the head of its queue, and
+    is ``lost`` only in the step in which its deadline passes. Withdrawn demand is taken from the newest work.
+
+    Attributes:
+        interval: seconds between measurements.
+        measured: the last measurement, in which ``arrivals`` are all pending demand.
+        timestamp: its Unix time.
+        served: (1, N, R) work done in the step being settled, if that was measured; None: as granted.
+    """
+
+    def __init__(
+        self,
+        training: TrainingClock,
+        interval: float,
+        problem: EnvironmentConfig,
+        constraints: Constraints,
+        num_envs: int,
+    ) -> None:
+        """Show the ``training``'s clock; for agents that bid by slack, deadlines count in its steps too."""
+        # The options of the problem's own dynamics are not those of this class.
+        super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
+        self.problem = problem
+        self.interval = interval
+        trained_step = training.step_seconds if problem.observation_type == "slack" else None
+        self.step_seconds = trained_step or interval or None
+        self.steps_per_day = training.steps_per_day
+        if self.steps_per_day is None and training.error is not None and interval:
+            self.steps_per_day = SECONDS["d"] / interval
+        self.timezone = training.timezone
+        self.measured: Draw
+        self.timestamp = 0.0
+        self.served: np.ndarray | None = None
+        self._training = training
+        self._time = 0
+
+    def draw(self, rng: np.random.Generator, time: int) -> Draw:
+        """Return the last measurement."""
+        self._time = time
+        return self.measured
+
+    def offer(self, world: World, draw: Draw) -> Offer:
+        """Let agents ask for the measured demand."""
+        return super().offer(*_reconciled(world, draw))
+
+    def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
+        """Serve the measured demand, oldest first."""
+        pending = draw.arrivals
+        world, draw = _reconciled(world, draw)
+        if self.patience is None:
+            return super().settle(world, draw, grants)
+        served = self._served(pending, grants if self.served is None else self.served, None)
+        waiting = np.maximum(pending - served, 0.0)
+        recent = with_new(world["recent"], draw.arrivals)
+        overdue = np.maximum(waiting - young(recent, self.patience), 0.0)
+        counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)  # in an earlier step
+        outcome = Outcome(draw.arrivals, served, waiting, overdue - counted)
+        return {"waiting": waiting, "recent": recent}, outcome
+
+    def clock(self, time: int) -> tuple[float, float]:
+        """Return sine and cosine of the time of day in the training's zone."""
+        timestamp = self.timestamp + (time - self._time) * self.interval
+        angle = 2.0 * math.pi * self._training.day_fraction(timestamp)
+        return math.sin(angle), math.cos(angle)
+
+
+def _reconciled(world: World, draw: Draw) -> tuple[World, Draw]:
+    """Return the world without withdrawn work's ages, and the new demand, negative if some was withdrawn."""
+    arrivals = draw.arrivals - world["waiting"]
+    if "recent" in world:
+        withdrawn = np.maximum(-arrivals, 0.0)
+        world = {**world, "recent": np.maximum(world["recent"] - withdrawn[..., None], 0.0)}
+    return world, replace(draw, arrivals=arrivals)

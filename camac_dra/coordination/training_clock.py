@@ -1,0 +1,68 @@
+"""The step length and the time of day that agents were trained with."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import UTC, datetime, tzinfo
+from zoneinfo import ZoneInfo
+
+import numpy as np
+
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.environment.dynamics.queues import Queues
+from camac_dra.environment.dynamics.trace_files import Trace, ahead_of_utc
+from camac_dra.utils.schema.base import SECONDS
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+
+@dataclass(frozen=True, slots=True)
+class TrainingClock:
+    """The clock of a problem's own dynamics, which a real plant shows too."""
+
+    step_seconds: float | None = None  # None: unknown
+    steps_per_day: float | None = None  # None: no daily cycle, or unknown
+    timezone: tzinfo | None = UTC  # None: this machine's local zone
+    error: str | None = None  # the reason if the training's data could not be read
+
+    @classmethod
+    def of(cls, problem: EnvironmentConfig) -> TrainingClock:
+        """Read the problem's data; if they are not on this machine, use its settings alone."""
+        try:
+            kind = dynamics_class(problem)
+            if not issubclass(kind, Queues):
+                return cls()
+            queues = kind(problem, Constraints.from_config(problem), 1)
+        except Exception as error:  # noqa: BLE001 - a user's own dynamics may raise anything
+            replay = problem.dynamics.replay
+            if replay is None:
+                return cls(error=str(error))
+            zone = UTC if replay.timezone is None else ZoneInfo(replay.timezone)
+            return cls(None, replay.day_length, zone, str(error))
+        return cls(queues.step_seconds, queues.steps_per_day, _zone(queues))
+
+    @property
+    def zone_name(self) -> str:
+        """The time zone, for messages."""
+        if self.timezone is None:
+            return f"this machine's time zone ({datetime.now().astimezone().tzname()})"
+        return str(self.timezone)
+
+    def day_fraction(self, timestamp: float) -> float:
+        """Return the share of the local day that has passed at a Unix time."""
+        local = datetime.fromtimestamp(timestamp, self.timezone)
+        midnight = local.replace(hour=0, minute=0, second=0, microsecond=0)
+        return (local - midnight).total_seconds() / SECONDS["d"]
+
+
+def _zone(queues: Queues) -> tzinfo | None:
+    """Return the zone of the training's clock: None for dates without a zone, and UTC without dates."""
+    if queues.trace_length is None or queues.step_seconds is None:
+        return queues.timezone or UTC
+    dynamics = queues.problem.dynamics
+    if dynamics.kind == "replay" and dynamics.replay is not None and dynamics.replay.timezone is None:
+        # Traces read dates without an offset as UTC, so only the text tells the two apart.
+        times = next(Trace(dynamics.replay.demand, ("timestamp",)).parts()).text("timestamp")
+        if np.isnan(ahead_of_utc(times[:1].astype(str).to_series())[0]):
+            return None
+    return queues.timezone

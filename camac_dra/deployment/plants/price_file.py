@@ -1,0 +1,137 @@
+"""The file of ``deploy --price``: one number, or a table of time and price. It is reread when it changes.
+
+Axes: R resources.
+"""
+
+from __future__ import annotations
+
+import math
+from datetime import UTC, datetime
+from pathlib import Path
+
+import numpy as np
+
+from camac_dra.coordination.live_price import Fault, NoPrice, base_price
+from camac_dra.coordination.training_clock import TrainingClock
+from camac_dra.tables.prices import PriceOptions, PriceSeries, PriceTable, read_prices
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+STALE_STEPS = 3  # of the training, after which a number that was not rewritten is out of date
+_USUAL_STEP = 3600.0  # seconds, if the training's step is unknown
+_NUMBER_BYTES = 256  # a longer file is a table
+_MONDAY = 4 * 86_400.0  # the first one of 1970: weekly tariffs begin on a Monday
+_RENAME = "To avoid half-written files, write a new one and rename it"
+
+
+class PriceFile:
+    """A `PriceSource` that reads a file.
+
+    A table gives the mean price of the coming step, as in training. Times without an offset from UTC are in
+    the training's zone. A tariff without dates repeats; dated prices never do, since old ones are stale.
+    """
+
+    def __init__(self, path: str, problem: EnvironmentConfig, training: TrainingClock) -> None:
+        """Read the file; raise `ConfigurationError` if it is missing or unreadable."""
+        self._path = Path(path).absolute()
+        self._problem = problem
+        self._training = training
+        self._max_age = STALE_STEPS * (training.step_seconds or _USUAL_STEP)
+        self._version: tuple[int, ...] | None = None
+        self._modified = 0.0
+        self._content: float | PriceTable | NoPrice
+        self._refresh()
+        if isinstance(self._content, NoPrice):
+            raise ConfigurationError(self._content.message)
+
+    def read(self, now: float) -> np.ndarray | NoPrice:
+        """Return the price (R,) at a Unix time, or the reason why there is none."""
+        self._refresh()
+        content = self._content
+        if isinstance(content, NoPrice):
+            return content
+        if isinstance(content, PriceTable):
+            return self._look_up(content, now)
+        if (age := now - self._modified) > self._max_age:
+            return self._fault(
+                Fault.STALE,
+                f"must be rewritten at least every {self._max_age / 60:g} min, even with the same number, "
+                f"got a file that is {age / 60:.0f} min old: check the job that writes it",
+            )
+        return np.full(self._problem.num_resources, content)
+
+    def _look_up(self, table: PriceTable, now: float) -> np.ndarray | NoPrice:
+        """Return a table's price (R,) for the step that begins at a Unix time."""
+        local = datetime.fromtimestamp(now, self._training.timezone)
+        time = local.replace(tzinfo=UTC).timestamp() if table.utc_offset is None else now + table.utc_offset
+        prices = dict.fromkeys(self._problem.resource_ids, base_price(self._problem))
+        for series in table.series:
+            price = _mean_price(series, time, self._training.step_seconds or 1.0, table.cycle)
+            if price is None:
+                return self._fault(
+                    Fault.STALE,
+                    f"must have a price for now, {local:%Y-%m-%d %H:%M} in {self._training.zone_name}, got "
+                    "none: add current rows, and write their offset from UTC if they are in another zone",
+                )
+            prices |= dict.fromkeys(series.resources, price)
+        return np.array(list(prices.values()))
+
+    def _refresh(self) -> None:
+        """Read the file again if it has changed."""
+        try:
+            status = self._path.stat()
+            version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
+            if version != self._version:
+                self._version = version
+                self._modified = status.st_mtime
+                self._content = self._parse()
+        except OSError as error:
+            self._version = None
+            fault = Fault.MISSING if isinstance(error, FileNotFoundError) else Fault.UNREADABLE
+            rule = "must be a readable file with one number, or with a table of time and price"
+            self._content = self._fault(fault, f"{rule}, got: {error.strerror or error}")
+
+    def _parse(self) -> float | PriceTable | NoPrice:
+        """Return the file's number or table."""
+        with self._path.open("rb") as file:
+            start = file.read(_NUMBER_BYTES + 1)
+        text = start.decode("utf-8-sig", errors="replace").strip()
+        if len(start) > _NUMBER_BYTES or len(text.splitlines()) > 1:
+            return self._parse_table()
+        try:
+            number = float(text)
+        except ValueError:
+            number = math.nan
+        if math.isfinite(number):
+            return number
+        rule = f"must hold one number such as 0.21, or a table of time and price, got {text[:40]!r}"
+        return self._fault(Fault.UNREADABLE, f"{rule}. {_RENAME}")
+
+    def _parse_table(self) -> PriceTable | NoPrice:
+        """Return the file's table, which must have dates or times of day."""
+        try:
+            table = read_prices(PriceOptions(str(self._path)), self._problem.resource_ids)
+        except Exception as error:  # noqa: BLE001 - a half-written archive or workbook can raise anything
+            reason = str(error).removeprefix(f"{self._path}: ").rstrip(".")
+            advice = "deploy has no such option, so keep only the time and the price in the file"
+            if "--price_" in reason:
+                return self._fault(Fault.UNREADABLE, f"{reason} ({advice})")
+            return self._fault(Fault.UNREADABLE, f"{reason}. {_RENAME}")
+        if not table.dated and table.cycle is None:
+            rule = f"must have dates or times of day, got plain numbers in {table.time_columns[0]!r}"
+            return self._fault(Fault.UNREADABLE, rule)
+        return table
+
+    def _fault(self, fault: Fault, rule: str) -> NoPrice:
+        return NoPrice(fault, f"--price: {self._path}: {rule}")
+
+
+def _mean_price(series: PriceSeries, time: float, seconds: float, cycle: float | None) -> float | None:
+    """Return the mean of the known prices in the ``seconds`` from ``time``; None if ``time`` has no price."""
+    begins = np.array([[time]])
+    if cycle is not None:  # a price or the step may reach into the next cycle
+        begins = (begins - _MONDAY) % cycle + cycle * np.array([[-1.0], [0.0], [1.0]])
+    if not ((series.starts <= begins) & (begins < series.ends)).any():
+        return None
+    overlaps = np.minimum(series.ends, begins + seconds) - np.maximum(series.starts, begins)
+    return float(np.average(series.values, weights=overlaps.clip(0.0).sum(axis=0)))

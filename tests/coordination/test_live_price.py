@@ -1,0 +1,51 @@
+"""The price of a real plant: bad readings are counted, and never stop it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.live_price import Fault
+from tests.coordination.priced_plants import Service, traced
+from tests.coordination.small_plants import problem
+
+
+@pytest.mark.parametrize(
+    ("bad", "fault", "advice"),
+    [
+        (None, Fault.MISSING, "--price FILE"),
+        ([np.nan], Fault.UNREADABLE, "finite number"),
+        ([1.0, 2.0], Fault.UNREADABLE, "for each resource"),
+        ("cheap", Fault.UNREADABLE, "finite number"),
+        ([50.5], Fault.ABSURD, "within ±50, got [50.5]"),
+        ([-50.5], Fault.ABSURD, "unit of the training"),
+    ],
+)
+def test_a_bad_price_keeps_the_last_good_one_and_warns_once(tmp_path, caplog, bad, fault, advice) -> None:
+    plant = Service(traced(tmp_path), price=[-0.25])
+    assert plant.shown_price == (-0.25, True)
+    plant.price = bad
+    for _ in range(3):
+        plant.step()
+        assert plant.shown_price == (-0.25, False)
+    assert not plant.observe().of(np.array([1])).price_known
+    plant.price = [50.0]
+    plant.step()
+    assert plant.shown_price == (50.0, True)
+    assert plant.incidents() == {fault.value: 3}
+    (warning,) = caplog.messages
+    assert advice in warning
+
+
+def test_before_the_first_good_price_the_mean_weight_is_shown(tmp_path: Path) -> None:
+    assert Service(traced(tmp_path), price=[210.0]).shown_price == (0.5, False)
+    assert Service(traced(tmp_path, slack=True)).shown_price == (0.5, False)
+
+
+def test_other_agents_see_a_price_of_zero_on_a_plant_without_one(tmp_path: Path) -> None:
+    for section in (traced(tmp_path), problem(gpu=10.0)):
+        plant = Service(section)
+        plant.step()
+        assert (plant.shown_price, plant.incidents()) == ((0.0, True), {})

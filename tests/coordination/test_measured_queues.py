@@ -1,0 +1,145 @@
+"""A real plant's model: the ages of work, the clock, and a run without episodes."""
+
+from __future__ import annotations
+
+import math
+import time
+from pathlib import Path
+
+import numpy as np
+import pytest
+
+from camac_dra.coordination.plant import Effect, SimulatedPlant
+from camac_dra.environment.observation import OVER, PARTIAL_PER_RESOURCE
+from camac_dra.environment.patience import due_within
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ActionError
+from tests.coordination.priced_plants import HOUR, Service, traced
+from tests.coordination.small_plants import problem
+
+FAIR_SHARE = 5.0
+
+
+def due(plant: Service) -> list[float]:
+    """Return agent a's work with at most 0, 1 and 2 steps of slack."""
+    state = plant.env.state
+    found = due_within(state.pending, state.offer.recent, plant.env.dynamics.patience, np.arange(3))
+    return found[0, 0, :, 0].tolist()
+
+
+def timeliness(effect: Effect) -> tuple[float, float]:
+    """Return agent a's GPUs that were on time and late."""
+    return round(effect.on_time[0, 0] * FAIR_SHARE, 9), round(effect.late[0, 0] * FAIR_SHARE, 9)
+
+
+def hour_shown(plant: Service, ahead: int = 0) -> float:
+    sine, cosine = plant.env.dynamics.clock(plant.env.state.time + ahead)
+    return round(math.atan2(sine, cosine) / math.tau * 24.0 % 24.0, 6)
+
+
+def test_overdue_work_stays_most_urgent_and_is_late_once(tmp_path: Path) -> None:
+    plant = Service(traced(tmp_path), pending=4.0)
+    seen = [(timeliness(plant.step()), due(plant)) for _ in range(9)]  # beyond two episodes
+    assert seen[:3] == [((0, 0), [0, 4, 4]), ((0, 0), [4, 4, 4]), ((0, 4), [4, 4, 4])]
+    assert seen[3:] == [((0, 0), [4, 4, 4])] * 6
+    plant.step(then=7.0)
+    assert due(plant) == [4, 4, 7]
+    assert timeliness(plant.step(5.0)) == (1, 0)  # the overdue work goes first
+    assert due(plant) == [0, 2, 2]
+
+
+def test_withdrawn_demand_makes_no_work_look_younger(tmp_path: Path) -> None:
+    plant = Service(traced(tmp_path), pending=4.0)
+    plant.step(then=7.0)
+    assert due(plant) == [0, 4, 7]
+    plant.step(then=5.0)
+    assert due(plant) == [4, 5, 5]
+    assert timeliness(plant.step(4.0, then=0.0)) == (4, 0)
+    plant.step(then=2.0)
+    assert due(plant) == [0, 0, 2]
+
+
+def test_a_backlog_limit_does_not_renew_patience(tmp_path: Path) -> None:
+    plant = Service(traced(tmp_path, backlog_limit=1.0), pending=9.0)
+    assert [timeliness(plant.step()) for _ in range(4)] == [(0, 0), (0, 0), (0, 9), (0, 0)]
+
+
+@pytest.mark.parametrize(
+    ("includes_usage", "grant", "used", "then", "expected"),
+    [
+        (False, 4.0, 1.0, 3.0, (1, 3)),  # granted, but still in the queue
+        (False, 4.0, 1.0, 0.0, (4, 0)),  # it needed less than it said
+        (True, 4.0, 1.0, 1.0, (4, 0)),  # three pods ended, and one still runs
+        (True, 4.0, 1.0, 4.0, (1, 3)),  # three pods did not fit
+        (True, 0.0, 4.0, 4.0, (4, 0)),  # running pods outlast their grant
+    ],
+)
+def test_measured_usage_decides_which_work_was_done(tmp_path, includes_usage, grant, used, then, expected):
+    plant = Service(traced(tmp_path, patience=1), pending=4.0)
+    plant.demand_includes_usage = includes_usage
+    plant.used = used
+    assert timeliness(plant.step(grant, then)) == expected
+
+
+def test_a_real_plant_has_no_episodes_and_keeps_no_log(tmp_path: Path) -> None:
+    plant = Service(traced(tmp_path), pending=1.0)
+    for _ in range(10):
+        assert plant.step().episodes == []
+        assert plant.observe().observations[0, PARTIAL_PER_RESOURCE + OVER] == 0.5
+    assert plant.env.state.time == 10
+    assert plant.env._log.saved()["calls"] == {}
+    with pytest.raises(ActionError, match="get_state: an endless"):
+        plant.env.get_state()
+
+
+def test_the_simulated_plant_reports_dropped_work_as_late(tmp_path: Path) -> None:
+    plant = SimulatedPlant(traced(tmp_path), 0)  # one GPU arrives in each step
+    grants = [np.array([[amount], [0.0]]) for amount in (0.0, 0.0, 0.25, 2.0)]
+    assert [timeliness(plant.apply(one)) for one in grants] == [(0, 0), (0, 0), (0.25, 0.75), (2, 0)]
+    assert Service(problem(gpu=10.0)).step().late is None
+
+
+def test_the_clock_shows_the_trainings_zone(tmp_path: Path) -> None:
+    plant = Service(traced(tmp_path, replay={"timezone": "America/Los_Angeles"}))
+    assert (hour_shown(plant), hour_shown(plant, ahead=2)) == (5.0, 7.0)  # summer time
+    plant.step()
+    assert (hour_shown(plant), plant.env.dynamics.steps_per_day) == (6.0, 24.0)
+
+
+def test_a_trace_without_a_zone_is_local_and_no_trace_is_utc(tmp_path, monkeypatch) -> None:
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("TZ", "JST-9")
+            time.tzset()
+            plant = Service(traced(tmp_path))
+            assert hour_shown(plant) == 21.0
+            assert plant.training_clock.zone_name == "this machine's time zone (JST)"
+            assert hour_shown(Service(problem(gpu=10.0))) == 12.0
+            section = traced(tmp_path)
+            for file in tmp_path.glob("*.csv"):
+                file.write_text(file.read_text().replace(":00,", ":00Z,"))
+            assert hour_shown(Service(section)) == 12.0
+    finally:
+        time.tzset()
+
+
+def test_the_main_problem_runs_on_a_real_plant() -> None:
+    two = {"agent_names": ["vc3sl / large", "vc3sl / small"], "patience": 12, "weights": [0.2, 0.2]}
+    main = build_config(Path(__file__).parents[2] / "rllib_configs" / "gpu_carbon.yaml", {}).environment
+    plant = Service(main.held_out().model_copy(update={**two, "num_agents": 2}), price=[0.3])
+    plant.step()
+    assert (hour_shown(plant), plant.env.dynamics.steps_per_day) == (6.0, 24)
+    assert plant.shown_price == (0.3, True)
+
+
+@pytest.mark.parametrize(("slack", "steps"), [(True, 3), (False, 6)])
+def test_only_slack_agents_count_patience_in_the_trainings_steps(tmp_path, slack: bool, steps: int) -> None:
+    assert Service(traced(tmp_path, slack=slack), HOUR / 2).env.dynamics.patience.tolist() == [steps, steps]
+
+
+def test_a_trace_that_is_not_on_this_machine_is_not_needed(tmp_path: Path) -> None:
+    section = traced(tmp_path, replay={"timezone": "Asia/Tokyo"})
+    (tmp_path / "demand.csv").unlink()
+    plant = Service(section, HOUR / 2, pending=2.0)
+    assert timeliness(plant.step(2.0)) == (2, 0)
+    assert (hour_shown(plant), plant.env.dynamics.steps_per_day) == (21.5, 48.0)

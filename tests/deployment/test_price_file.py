@@ -1,0 +1,120 @@
+"""The file of ``deploy --price``, on a virtual clock."""
+
+from __future__ import annotations
+
+import gzip
+import os
+from pathlib import Path
+from zoneinfo import ZoneInfo
+
+import pytest
+
+from camac_dra.coordination.live_price import Fault
+from camac_dra.coordination.training_clock import TrainingClock
+from camac_dra.deployment.plants import price_file
+from camac_dra.deployment.plants.price_file import PriceFile
+from camac_dra.utils.errors import ConfigurationError
+from tests.coordination.priced_plants import HOUR, NOON, Service, traced
+from tests.coordination.small_plants import problem
+
+BERLIN = TrainingClock(HOUR, 24.0, ZoneInfo("Europe/Berlin"))  # NOON is Monday, 14:00 there
+DAY = "time,price\n" + "".join(f"2024-07-01T{hour:02}:00:00,{hour - 15}\n" for hour in range(24))
+
+
+def written(path: Path, text: str, modified: float = NOON) -> str:
+    path.write_text(text)
+    os.utime(path, (modified, modified))
+    return str(path)
+
+
+def opened(folder: Path, text: str) -> PriceFile:
+    return PriceFile(written(folder / "price.csv", text), problem(gpu=1.0), BERLIN)
+
+
+def test_a_plant_follows_its_file_through_every_fault(tmp_path: Path, caplog) -> None:
+    path = tmp_path / "now.txt"
+    plant = Service(traced(tmp_path), price=[9.0])
+    plant.set_price_source(PriceFile(written(path, "-0.25\n"), plant.env.config, plant.training_clock).read)
+    seen = []
+    for _ in range(5):
+        plant.step()
+        seen.append(plant.shown_price)
+    assert seen == [(-0.25, True)] * 3 + [(-0.25, False)] * 2
+    for text, shown in [
+        ("0.75", (0.75, True)),
+        ("", (0.75, False)),
+        ("nan", (0.75, False)),
+        ("time,price\n2024-0", (0.75, False)),
+        ("750", (0.75, False)),
+        (None, (0.75, False)),
+        ("0.125", (0.125, True)),
+    ]:
+        if text is None:
+            path.unlink()
+        else:
+            written(path, text, plant.now)
+        plant.step()
+        assert plant.shown_price == shown, text
+    counts = {Fault.STALE: 2, Fault.UNREADABLE: 3, Fault.ABSURD: 1, Fault.MISSING: 1}
+    assert plant.incidents() == {fault.value: count for fault, count in counts.items()}
+    assert len(caplog.messages) == 4
+    assert "at least every 180 min" in caplog.messages[0]
+
+
+@pytest.mark.parametrize(
+    ("table", "hours", "price"),
+    [
+        (DAY, 0.0, -1.0),
+        (DAY, 1.5, 0.5),  # the mean over the step
+        (DAY, 9.5, 8.0),  # of its known part
+        (DAY.replace(":00,", ":00Z,"), 0.0, -3.0),
+        (DAY.replace(":00,", ":00-07:00,"), 0.0, -10.0),
+        ("time,price\n07:00,3\n22:00,1\n", 24 * 30 + 7.5, 2.0),
+        ("time,price\n07:00,3\n22:00,1\n", 12.0, 1.0),  # past midnight
+        ("day,price\nMon-Fri,3\nSat-Sun,1\n", 24 * 6, 1.0),
+        ("day,price\nMon-Fri,3\nSat-Sun,1\n", 24 * 6 + 9.5, 2.0),
+    ],
+    ids=range(9),
+)
+def test_a_table_is_read_in_the_trainings_zone(tmp_path, table: str, hours: float, price: float) -> None:
+    assert opened(tmp_path, table).read(NOON + hours * HOUR).tolist() == [price]
+
+
+def test_yesterdays_prices_are_stale(tmp_path: Path) -> None:
+    reading = opened(tmp_path, DAY).read(NOON + 10 * HOUR)
+    assert reading.fault is Fault.STALE
+    assert "2024-07-02 00:00 in Europe/Berlin" in reading.message
+
+
+def test_a_table_may_price_only_some_resources(tmp_path: Path) -> None:
+    path = written(tmp_path / "price.csv", "time,resource,price\n07:00,gpu,3\n22:00,gpu,1\n")
+    assert PriceFile(path, problem(cpu=1.0, gpu=1.0), BERLIN).read(NOON).tolist() == [0.0, 3.0]
+
+
+def test_an_unchanged_table_is_not_parsed_again(tmp_path: Path, monkeypatch) -> None:
+    prices = opened(tmp_path, DAY)
+    monkeypatch.delattr(price_file, "read_prices")
+    assert prices.read(NOON).tolist() == [-1.0]
+
+
+def test_a_half_written_archive_is_a_fault(tmp_path: Path) -> None:
+    path = tmp_path / "price.csv.gz"
+    path.write_bytes(gzip.compress(DAY.encode()))
+    prices = PriceFile(str(path), problem(gpu=1.0), BERLIN)
+    assert prices.read(NOON).tolist() == [-1.0]
+    path.write_bytes(path.read_bytes()[:60])
+    assert prices.read(NOON).fault is Fault.UNREADABLE
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("0,21", "one number such as 0.21, .* got '0,21'"),
+        ("inf", "got 'inf'"),
+        ("step,price\n100,1\n101,2\n102,4\n", "must have dates or times of day"),
+        ("time,price a,price b\n07:00,3,4\n22:00,1,2\n", "keep only the time and the price"),
+    ],
+)
+def test_an_unreadable_file_is_refused_at_the_start(tmp_path: Path, text: str, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=f"--price: .*price.csv: .*{message}"):
+        opened(tmp_path, text)
