@@ -18,7 +18,8 @@ from camac_dra.tables.texts import floats, parts, share, some
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
 _NUMBER = (
-    r"^(?P<minus>[(−-]?)\s*[+$€£¥]?\s*(?P<digits>\d{1,3}(?:[.,'’\s]\d{3})+(?:[.,]\d+)?|\d+(?:[.,]\d*)?|[.,]\d+)"
+    r"^(?P<minus>[$€£¥]\s?[−-]|[(−-]?)\s*[+$€£¥]?\s*"
+    r"(?P<digits>\d{1,3}(?:[.,'’\s]\d{3})+(?:[.,]\d+)?|\d+(?:[.,]\d*)?|[.,]\d+)"
     r"(?P<power>[eE][+-]?\d+)?\s*(?P<unit>[^\s\d.,()+-]{0,8})\)?$"
 )
 _UNIT = r"^([KMGTP]i|[numµkKMGTP])?(B|b|bps|B/s|Wh|W|VA|Hz|%|EUR|USD|GBP|CHF|[$€£¥]|)$"
@@ -82,7 +83,9 @@ def may_be_thousands(texts: pa.Array) -> str:
 
 
 def respelt(heading: str, texts: pa.Array) -> pa.Array:
-    """Return texts with Slurm's units of memory, which are powers of 1024, in the usual spelling: 4Gi."""
+    """Return texts in the usual spelling: -2.50 for 2.50-, and 4Gi for Slurm's 4G, a power of 1024."""
+    if pc.any(pc.ends_with(texts, "-")).as_py():
+        texts = pc.replace_substring_regex(texts, r"^(\d[\d.,]*)-$", r"-\1")
     if not SLURM_MEMORY.search(heading):
         return texts
     texts = pc.replace_substring_regex(texts, r"^0[nc?]$", "0")

@@ -103,12 +103,12 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
             notes.append("The last time of the prices is 24:00: each time is taken as the end of its step.")
             starts = starts - np.nanmin(starts)
-        table.leave_out(np.isnan(starts), "no time of day in", clocks[0][0], option="--price_time COLUMN")
+        _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
     rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
     if day_column is None:
         return Cycle(names, DAY, rows, starts[rows], None if lasts is None else lasts[rows], notes)
     unnamed = np.array([not days[code] for code in day_column.codes])
-    table.leave_out(unnamed, "no day of the week in", day_column, option="--price_time COLUMN")
+    _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
     rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
     if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
         raise TraceError(
@@ -116,6 +116,17 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         )
     names = list(dict.fromkeys(names))
     return Cycle(names, WEEK, rows, day * DAY + starts[rows], None if lasts is None else lasts[rows], notes)
+
+
+def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
+    """Refuse rows (J,) with a number but no time: the price before would hold in their place."""
+    numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
+    rows = np.flatnonzero(unread & np.any(numbers, axis=0))
+    if len(rows):
+        code = int(column.codes[rows[0]])
+        got = repr(str(column.texts[code])) if code >= 0 else "an empty cell"
+        place = table.place_of(int(table.lines[rows[0]]))
+        raise TraceError(f"{table.name}, {place}: {column.name!r} must have {form}, got {got}")
 
 
 def _days_named(name: str) -> list[int]:

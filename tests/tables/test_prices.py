@@ -162,10 +162,11 @@ def test_a_day_in_a_row_and_a_tenth_in_all_are_the_limits(gap: int, steps: int, 
             aligned(lines, demand(steps))
 
 
-def test_negative_prices_count_as_zero() -> None:
-    prices = aligned(dated([-5, 0, 2] * 32))
-    assert values(prices) == [0.0, 0.0, 2.0] * 32
-    assert "savings are understated: 32 of 96" in said(prices)
+@pytest.mark.parametrize("negative", ["-5", "$-5.00", "5.00-", "(5)"])
+def test_negative_prices_count_as_zero(negative: str) -> None:
+    prices = aligned(dated([negative, 0, 1, 2, 3, 4] * 16))
+    assert values(prices) == [0, 0, 1, 2, 3, 4] * 16
+    assert "savings are understated: 16 of 96" in said(prices)
 
 
 @pytest.mark.parametrize(
@@ -220,6 +221,7 @@ def test_the_price_is_chosen(lines: list[str], options: dict[str, str], expected
         (["hours,price", "07:00-12:00,1", "12:00-19:00,2"], "50% of the demand's time has none"),
         (["step,price", *(f"{step},1" for step in range(96))], "plain numbers in 'step'"),
         (["date,price", "01/03/2024,1", "02/04/2024,2"], "--price_time dmy:date"),
+        (["day,price", "Mon-Fri,1", "weekend,2", "holiday,3"], "line 4: 'day' must have days .* 'holiday'"),
         (["hour,price", "0,low", "12,high"], "a column of numbers with the price"),
     ],
 )
