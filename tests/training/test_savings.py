@@ -6,6 +6,7 @@ import json
 import pickle
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import numpy as np
 import pytest
@@ -13,11 +14,13 @@ import pytest
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.comparison import Comparison, best_rule, heuristics_for, judge
+from camac_dra.training.evaluation.report import page_of
 from camac_dra.training.evaluation.rivals import play_rivals
 from camac_dra.training.progress import as_text
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.schema import Config
 from tests.priced import priced
+from tests.training.test_report import checked
 
 
 class Scripted(Heuristic):
@@ -123,3 +126,45 @@ def test_general_heuristics_stay_available_by_name(config: Config) -> None:
     assert heuristics_for(config) == ["least_slack", "cheap_hours", "price_rank", "receding_horizon"]
     assert heuristics_for(config, "myopic") == ["myopic"]
     assert "greedy" in heuristics_for(config, "all")
+
+
+def test_the_page_shows_use_then_savings_without_playing_again(
+    config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    comparison = compared(config, 4.0, names="price_rank", learning=Scripted("learning", 1.0, 7.0))
+    monkeypatch.setattr(VectorEnvironment, "reset", None)
+    page = page_of(config, Scripted("trained"), comparison, "t")
+    (finding,) = page.findings
+    assert finding.title == ["The rule price_rank does better.", "Learning agents: 37.5 % less cost."]
+    use, by_day, table = finding.sections
+    assert use.curves is not None
+    assert use.curves.backdrop is not None
+    assert [line.y[:2].tolist() for line in (*use.curves.lines, use.curves.backdrop)] == [
+        [1, 7],
+        [4, 4],
+        [3, 1],
+    ]
+    assert by_day.heading == "The agents are ahead in 0 of 2 days"
+    assert by_day.curves is not None
+    assert np.allclose([line.y for line in by_day.curves.lines], [[75, 75], [100, 100], [0, 0]])
+    assert table.heading == "1 of 3 alternatives does better"
+    checked(page.write(tmp_path / "report.html").read_text())
+    assert ElementTree.parse(tmp_path / "pictures" / "savings.svg").getroot().tag.endswith("svg")
+    assert "learning,2,0.75,120,0.375" in (tmp_path / "savings.csv").read_text()
+
+
+@pytest.mark.parametrize("price", [0.0, 1.0])
+def test_the_page_of_a_flat_price_praises_nothing(tmp_path: Path, price: float) -> None:
+    config = priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24)
+    page = page_of(config, Scripted("trained"), compared(config, 4.0), "t")
+    assert page.findings[0].title[0] == "There is nothing to save here."
+    assert "nan" not in page.text()
+
+
+def test_gpu_carbon_states_its_actual_assumptions() -> None:
+    config = build_config("gpu_carbon", {"environment.dynamics.options.watts": 700})
+    dynamics: Any = VectorEnvironment(config.held_out()).dynamics
+    real, assumed = dynamics.assumptions
+    assert "16 teams" in real
+    assert "12 weeks draw on held-out days" in real
+    assert "within 12 hours and small jobs at once; a busy GPU draws 700 W" in assumed

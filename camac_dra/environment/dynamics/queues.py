@@ -30,6 +30,7 @@ class CostUnit:
     name: str = ""  # such as "t CO2"; empty: that of the price table
     subject: str = "cost"  # the quantity that is saved, such as "CO2"
     factor: float = 1.0  # turns price times granted units, summed over steps, into this unit
+    price_unit: str = ""  # such as "kg/kWh"; empty: unknown
 
 
 class Queues(Dynamics):

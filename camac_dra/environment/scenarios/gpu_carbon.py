@@ -91,7 +91,7 @@ class GpuCarbon(Queues):
                 "environment.dynamics.options: first_day and days must leave room for an episode of "
                 f"{self.episode_length} hours before September, got {self.trace_length} hours"
             )
-        self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR)
+        self.cost_unit = CostUnit("t CO2", "CO2", settings.watts * _TONNES_PER_WATT_HOUR, "kg/kWh")
         self.assumptions = (self._real(), self._assumed())
         self._starts = np.zeros(num_envs, int)  # (B,) hours into the period
         self._drawn = np.zeros((num_envs, math.ceil(self.episode_length / _HOURS) + 1), int)  # (B, D)

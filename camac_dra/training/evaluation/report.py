@@ -17,7 +17,8 @@ from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.models.heuristics import heuristics_of
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.evaluation import savings_report
 from camac_dra.training.evaluation.comparison import (
     WORDS,
     Comparison,
@@ -31,6 +32,8 @@ from camac_dra.training.evaluation.comparison import (
 )
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.foreign import NOTES, ForeignVerdict, mean_interval
+from camac_dra.training.evaluation.savings import Savings
+from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
 from camac_dra.utils.config_loader import as_yaml
 from camac_dra.utils.page import (
     MOST_RESOURCES,
@@ -100,6 +103,8 @@ def page_of(
 ) -> Page:
     """Return the page of a comparison; where the field has queues, one episode is shown too.
 
+    A comparison with savings has kept all that is shown; otherwise that episode is played again.
+
     Args:
         config: that the comparison was made with.
         policy: that it is about.
@@ -112,9 +117,13 @@ def page_of(
     if isinstance(verdict, ForeignVerdict):
         return Page([_foreign(verdict, title, [*_learning(scores)])], (), commands, settings)
     problem, row, rival = config.environment.held_out(), verdict.rows[policy.name], best_rule(verdict)
+    if (savings := verdict.savings) is not None:
+        finding = _saved(verdict, savings, problem, title, scores)
+        assumed = savings.at_once.ledger.assumptions
+        return Page([finding], assumed, commands, settings, savings_report.tables(savings, problem))
     cells, sections, tables = problem.max_episode_length * problem.num_agents * problem.num_resources, [], {}
     if cells <= MOST_CELLS and rival is not row and issubclass(dynamics_class(problem), Queues):
-        rule = heuristics_of(problem)[rival.name]()
+        rule = make_heuristic(rival.name, config)
         before, after = (play_once(one, config.held_out(), verdict.seed) for one in (rule, policy))
         sections = [_shared(before, after, problem, one) for one in _scarcest(before)]
         tables = {EPISODE: _table(problem, before, after)} if cells <= MOST_ROWS else {}
@@ -129,6 +138,26 @@ def page_of(
         [_ranking(verdict, row), *sections, *_learning(scores)],
     )
     return Page([finding], (), commands, settings, tables)
+
+
+def _saved(
+    verdict: Comparison,
+    savings: Savings,
+    problem: EnvironmentConfig,
+    title: str,
+    scores: Sequence[tuple[int, float]],
+) -> Finding:
+    """Return the finding of a comparison on a price trace."""
+    unknown = verdict.reference.unknown_because
+    notes = [*([f"The optimum is not known: {unknown}"] if unknown else []), *remarks(verdict)]
+    return Finding(
+        f"{title}: {_subject(problem)}, in {span(savings)}",
+        savings_report.headline(savings),
+        savings_report.lead(savings),
+        [*cautions(savings, verdict.run), *([_ONE] if is_agents(savings.subject) else [])],
+        [*savings_report.facts(savings)],
+        [*savings_report.sections(savings, problem, notes), *_learning(scores)],
+    )
 
 
 def _subject(problem: EnvironmentConfig) -> str:
@@ -262,11 +291,13 @@ def _shared(before: Played, after: Played, problem: EnvironmentConfig, resource:
         for one, played in zip(got.values(), both.values(), strict=True)
     ]
     more = (ours - theirs) / max(ours, theirs, 1e-12)
-    change = "As much" if abs(more) <= _DIFFERENT else "More" if more > 0.0 else "Less"
-    drawn, what = (waits, "What waits for") if ours or theirs else (got, "Use of")
+    heading = f"{'More' if more > 0.0 else 'Less'} work waits for {name} than with {before.name}"
+    if abs(more) <= _DIFFERENT:
+        heading = f"As much work waits for {name} as with {before.name}"
+    drawn, what = (waits, "Work waiting for") if ours or theirs else (got, "Use of")
     first, last = drawn.values()
     return Section(
-        f"{change if ours or theirs else 'Nothing'} waits for {name}",
+        heading if ours or theirs else f"No work waits for {name}",
         [
             f"In one test run, {brief(ours, 3)} units wait at a time, with {before.name} {brief(theirs, 3)}. "
             f"Of all {name}, {used[1]:.0f} % is used, with {before.name} {used[0]:.0f} %."

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -30,6 +30,8 @@ OURS, BEFORE, OTHER = KINDS = (
 )  # the answer, what it is compared with, and all else
 MOST_RESOURCES, MOST_NAMES = 2, 20  # that reports show
 _POINTS, _FEWER = 240, 60  # of a line that are drawn, and of one in a table
+_WIDE = 5  # columns of a table that does not fit beside the words
+_FIGURE = 22  # characters of a cell with a number that stays in one line
 _SHORT = 12  # letters of a name that stays in one line
 _STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # between the numbers beside a picture, in powers of ten
 _FLAT = 0.1  # of the highest value: what differs by less looks flat
@@ -57,6 +59,7 @@ class Curves:
     marks: Sequence[
         tuple[float, str, str]
     ] = ()  # places on the x-axis in place of numbers: x, label and kind
+    backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
 
     def drawn(self, most: int = _POINTS) -> dict[str, Any]:
         """Return what the template draws; places are in per cent, from the left and from above."""
@@ -92,6 +95,7 @@ class Curves:
             ],
             "x": [(across(x), label, kind) for x, label, kind in marks],
             "y": [(down(y), self.down.format(y)) for y in _round_numbers(low, high)],
+            "backdrop": None if self.backdrop is None else _area(self.backdrop, across, most),
         }
 
 
@@ -132,6 +136,11 @@ class Section:
     words: Sequence[str] = ()
     curves: Curves | None = None
     table: Table | None = None
+
+    @property
+    def is_wide(self) -> bool:
+        """Whether its table needs the page's whole width, with the words above it."""
+        return self.table is not None and self.curves is None and len(self.table.headings) >= _WIDE
 
 
 @dataclass(frozen=True)
@@ -220,6 +229,8 @@ def _templates() -> Environment:
         lstrip_blocks=True,
     )
     pages.filters["breakable"] = _breakable
+    pages.filters["with_units"] = _with_units
+    pages.tests["figure"] = lambda cell: len(cell) <= _FIGURE and any(map(str.isdigit, cell))
     return pages
 
 
@@ -227,6 +238,25 @@ def _breakable(name: str) -> Markup:
     """Return a name that may go on in the next line after a sign between its words, if it is long."""
     text = str(escape(name))
     return Markup(re.sub("([_/])", r"\1<wbr>", text) if len(name) > _SHORT else text)
+
+
+def _with_units(text: str) -> Markup:
+    """Return text in which a number and its per cent sign stay in one line."""
+    return Markup(re.sub(r"-?[\d.,]*\d %", r'<span class="figure">\g<0></span>', str(escape(text))))
+
+
+def _area(line: Line, across: Callable[[Any], Any], most: int) -> dict[str, Any]:
+    """Return the outline and the axis of the area between a line and zero; places are in per cent."""
+    x, y, *_ = _finite(line, most)
+    low, high = float(y.min(initial=0.0)), float(y.max(initial=0.0))
+    top = high + 0.02 * ((high - low) or 1.0)
+
+    def down(value: Any) -> Any:
+        return np.round(100.0 * (top - value) / (top - low), 1)
+
+    outline = _pairs(across(np.concatenate([x[:1], x, x[-1:]])), down(np.pad(y, min(len(y), 1))))
+    axis = [(down(value), f"{value:,.6g}") for value in _round_numbers(low, high)]
+    return {"label": line.label, "points": outline, "y": axis}
 
 
 def _finite(line: Line, most: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:

@@ -1,0 +1,171 @@
+"""The report of a comparison on a price trace, from the ledgers that the comparison kept."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.models.heuristics.trace_planner import TracePlanner
+from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
+from camac_dra.training.evaluation.savings_text import (
+    BOOKING,
+    cells,
+    conclusion,
+    cost_change,
+    full_name,
+    is_agents,
+    noun,
+    percent,
+    standing,
+)
+from camac_dra.utils.page import Curves, Line, Section, Table, brief, dot
+from camac_dra.utils.reports import as_cell
+from camac_dra.utils.schema import EnvironmentConfig
+
+_DAYS_SHOWN = 4
+_STEPS_SHOWN = 96  # if there is no clock
+_MAX_MARKS = 6  # on the x-axis
+_SAME_PRICE = 0.005  # relative difference of mean prices that is not worth a heading
+
+
+def headline(savings: Savings) -> list[str]:
+    """Return the subject's result and that of the best rule or planner, the better one first."""
+    row, rival = savings.subject, savings.best_rival
+    if savings.nothing_to_save:
+        return ["There is nothing to save here.", "Running everything at once is optimal."]
+    subject = {LEARNING: "Learning agents", TRAINED: "Trained agents"}.get(row.name, row.name)
+    result = f"{subject}: {cost_change(row)}."
+    if rival is None:
+        return [result]
+    rank = standing(savings, row)
+    if rank > 0:
+        return [result, "No rule or planner does as well."]
+    other = "Running at once" if rival is savings.at_once else f"The rule {rival.name}"
+    other = "A central planner" if rival.name == TracePlanner.name else other
+    return [result, f"{other} does as well."] if rank == 0 else [f"{other} does better.", result]
+
+
+def lead(savings: Savings) -> str:
+    """Return the conclusion with the baseline of its figures."""
+    return f"{conclusion(savings)} The baseline is to run everything at once."
+
+
+def facts(savings: Savings) -> Iterator[tuple[str, str]]:
+    """Yield the subject's main figures and their meaning."""
+    row, unit = savings.subject, savings.subject.ledger.unit
+    if not math.isnan(row.share):
+        yield percent(row.share), "of the saving that perfect foresight achieves"
+    usual = f"{brief(savings.at_once.cost)} {unit.name}".strip()
+    yield f"{brief(row.cost)} {unit.name}".strip(), f"in total, against {usual} when run at once"
+    yield percent(row.ledger.on_time, 2), "of the work is on time"
+
+
+def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[Section]:
+    """Return price and use over a few days, the saving period by period, and the table."""
+    return [_price_and_use(savings, problem), *_by_period(savings), _ranking(savings, remarks)]
+
+
+def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
+    """Return the figures behind the pictures as CSV, by file name."""
+    periods, steps = {}, {}
+    resources = [*map(as_cell, problem.resource_ids)]
+    for name, row in savings.rows.items():
+        figures = {"share": row.share_by_period, "cost": row.cost_by_period, "less": row.less_by_period}
+        periods[name] = pd.DataFrame(figures, np.arange(len(row.cost_by_period)) + 1)
+    for row in (savings.at_once, savings.subject):
+        index = pd.MultiIndex.from_product([range(len(row.ledger.use)), resources])
+        columns = {"price": row.ledger.price.ravel(), "use": row.ledger.use.ravel()}
+        steps[row.name] = pd.DataFrame(columns, index)
+    return {
+        "savings.csv": pd.concat(periods, names=["policy", savings.period]).to_csv(float_format="%.6g"),
+        "use.csv": pd.concat(steps, names=["policy", "step", "resource"]).to_csv(float_format="%.6g"),
+    }
+
+
+def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
+    """Return the use of the most costly resource on the middle days of the first episode."""
+    row, usual = savings.subject, savings.at_once
+    resource = int((usual.ledger.price * usual.ledger.use).sum(axis=0).argmax())
+    price, day = usual.ledger.price[:, resource], usual.ledger.steps_per_day
+    daily = day is not None and 2.0 <= day <= len(price)
+    unit, label = (round(day or 1), "day") if daily else (1, "step")
+    length = min(_DAYS_SHOWN * unit if daily else _STEPS_SHOWN, len(price))
+    first = (len(price) - length) // 2 // unit * unit
+    steps = np.arange(first, first + length)
+    uses = [one.ledger.use[:, resource] for one in (row, usual)]
+    paid, usually_paid = (float(price @ use / max(use.sum(), 1e-12)) for use in uses)
+    quantity = usual.ledger.unit.subject
+    signal = "price" if quantity == "cost" else f"{quantity} intensity"
+    measured_in = f" {usual.ledger.unit.price_unit}".rstrip()
+    heading = f"Work runs at the same mean {signal}"
+    if abs(paid - usually_paid) > _SAME_PRICE * abs(usually_paid):
+        heading = f"Work moves to times of {'low' if paid < usually_paid else 'high'} {signal}"
+    words = (
+        f"With {noun(row)}, work runs at a mean {signal} of {brief(paid, 3)}{measured_in}; run at once, at "
+        f"{brief(usually_paid, 3)}. The picture shows the middle of the held-out time."
+    )
+    curves = Curves(
+        "price_and_use",
+        f"Use of {problem.resource_ids[resource]} (left axis) and {signal} (right axis).",
+        [Line(one.label, use[steps], steps) for one, use in zip((row, usual), uses, strict=True)],
+        marks=[(step, f"{label} {step // unit + daily}", "") for step in _spaced(steps[::unit], 4)],
+        backdrop=Line(f"{signal}, in{measured_in}" if measured_in else signal, price[steps], steps),
+    )
+    return Section(heading, [words], curves)
+
+
+def _by_period(savings: Savings) -> Iterator[Section]:
+    """Yield the saving in each period of the subject, the best rival and the frozen agents."""
+    row, rival, period = savings.subject, savings.best_rival, savings.period
+    count = len(row.cost_by_period)
+    if count < 2 or savings.nothing_to_save:
+        return
+    shown = [row, *([rival] if rival else [])]
+    if row.name == LEARNING and TRAINED in savings.rows:
+        shown.append(savings.rows[TRAINED])
+    said = f"Share of the optimum's saving over running at once, {period} by {period}."
+    values = [one.share_by_period for one in shown]
+    if np.isnan(values).any():
+        said = f"Reduction in {row.ledger.unit.subject} against running at once, {period} by {period}."
+        values = [one.less_by_period for one in shown]
+    heading = f"The saving, {period} by {period}"
+    words = [f"Work that waits into the next {period} is booked at the mean price."]
+    if rival is not None:
+        ahead = int((values[0] > values[1] + 1e-6).sum())
+        subject = "The agents are" if is_agents(row) else f"{row.name} is"
+        heading = f"{subject} ahead in {ahead} of {count} {period}s"
+        words.insert(0, f"The comparison is with {rival.name}, the best rule or planner over the whole time.")
+    numbers = np.arange(count) + 1
+    lines = [Line(_legend(one, rival), 100 * y, numbers) for one, y in zip(shown, values, strict=True)]
+    marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _spaced(numbers, _MAX_MARKS)]
+    yield Section(heading, words, Curves("savings", said, lines, down="{:,.6g} %", marks=marks))
+
+
+def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
+    """Return the table of all policies."""
+    headings, rows = cells(savings)
+    subject, policies = savings.subject, savings.rows.values()
+    others = [row for row in policies if row.name not in (subject.name, OPTIMUM)]
+    better = sum(row.gain > subject.gain + savings.tolerance for row in others)
+    heading = f"{better} of {len(others)} alternatives {'does' if better == 1 else 'do'} better"
+    table = Table(
+        "Results on the same held-out time",
+        headings,
+        rows,
+        full_name(subject),
+        {full_name(row): row.description or "act as they learned in training" for row in policies},
+        [] if savings.nothing_to_save else [dot(row.gain, (0.0,), ours=row is subject) for row in policies],
+    )
+    return Section(heading if better else "No alternative does better", [BOOKING, *remarks], table=table)
+
+
+def _legend(row: Saving, rival: Saving | None) -> str:
+    return f"best rule or planner: {row.label}" if row is rival else row.label
+
+
+def _spaced(values: np.ndarray, most: int) -> list[int]:
+    """Return at most so many evenly spaced values, from the first one on."""
+    return values[:: math.ceil(len(values) / most)].tolist()
