@@ -23,8 +23,9 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
 from camac_dra.models.team import Team
 from camac_dra.training.environments import prove
-from camac_dra.training.evaluation.comparison import Comparison, judge, selection_seed
+from camac_dra.training.evaluation.comparison import Comparison, best_rule, judge, selection_seed
 from camac_dra.training.evaluation.foreign import ForeignVerdict
+from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.rivals import Rivals
 from camac_dra.training.progress import Display, EventWriter, as_text
 from camac_dra.training.ray_session import ray_session
@@ -224,6 +225,8 @@ class Experiment:
             with closing(EventWriter(self.run.path)) as events:
                 events.add_text("report", as_text(verdict.table()))
         self.loop.write_final({**verdict.evaluation(), "checkpoint": best.name})
+        if isinstance(verdict, Comparison) and (rule := best_rule(verdict).name) != policy.name:
+            write_reference(self.config, rule, self.run.path, [0, self.algorithm.counters.env_steps])
         return verdict
 
     def best_checkpoint(self) -> Path:

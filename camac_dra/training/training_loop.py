@@ -16,6 +16,7 @@ import torch
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.metrics import (
     History,
     Row,
@@ -238,12 +239,25 @@ class TrainingLoop:
         self._events.add_scalars(
             {f"training/{name}": value for name, value in scalars.items()}
             | {"timing/agent_steps_per_second": rate}
-            | self._tell_apart(result),
+            | ({TRAINING_REWARD: row["reward"]} if "reward" in row else {})
+            | self._tell_apart(result)
+            | self._preview(before["env_steps"]),
             counters["env_steps"],
         )
         if "reward" in row:
             self._remark = f"reward {row['reward']:.4g}"
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
+
+    def _preview(self, steps_before: int) -> dict[str, float]:
+        """Return points for the overview if they are due; history and random generators stay as they are."""
+        counters = self.algorithm.counters
+        due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
+        if not due or self.measure is not None:
+            return {}
+        generators = global_generators()
+        scalars = preview(self.config, self.algorithm.joint_policy())
+        set_global_generators(generators)
+        return scalars
 
     def _tell_apart(self, result: dict[str, Any]) -> Row:
         """Write down each policy and each agent by itself, where there are several; return their curves."""
@@ -268,7 +282,7 @@ class TrainingLoop:
         self.history.add_evaluation({**when, "episodes": counters.episodes, **measures})
         if self._events is not None:
             scalars = {f"evaluation/{name}": one for name, one in measures.items() if isinstance(one, float)}
-            self._events.add_scalars(scalars, counters.env_steps)
+            self._events.add_scalars(scalars | overview_scalars(measures), counters.env_steps)
         return True
 
     def _is_best(self) -> bool:

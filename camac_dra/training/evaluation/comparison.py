@@ -223,14 +223,21 @@ def held_out_measures(config: Config, policy: JointPolicy) -> dict[str, Any]:
     the highest of many scores on one set of episodes is too high for them. The days or traces are the
     training's own; the comparison has those that were kept apart.
     """
-    training = config.training
     if config.environment.factory is not None:
         return foreign_measures(config, policy, selection_seed(config))
-    # Of what is held out, longer stretches may be played; of the training's, as many steps then.
-    longer = config.environment.held_out().max_episode_length / config.environment.max_episode_length
-    episodes = round(training.evaluation_episodes * max(longer, 1.0))
-    result = evaluate(policy, config, episodes, selection_seed(config))
+    return validation_measures(config, policy)
+
+
+def validation_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
+    """Return `held_out_measures` of any policy in the allocation problem."""
+    result = evaluate(policy, config, validation_episodes(config), selection_seed(config))
     return {**result.means(), "score": float(result.episodes[objective(config)].mean())}
+
+
+def validation_episodes(config: Config) -> int:
+    """Return the number of training-length episodes that have as many steps as the final comparison."""
+    longer = config.environment.held_out().max_episode_length / config.environment.max_episode_length
+    return round(config.training.evaluation_episodes * max(longer, 1.0))
 
 
 def selection_seed(config: Config) -> int:

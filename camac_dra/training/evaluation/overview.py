@@ -1,0 +1,77 @@
+"""The first cards in TensorBoard: a few curves on the validation episodes, with the best rule as reference.
+
+The rule is written as a run of its own under the same tags, since TensorBoard draws runs into one card.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import Any
+
+from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.evaluation.comparison import validation_episodes, validation_measures
+from camac_dra.training.progress import EventWriter
+from camac_dra.utils.errors import OutOfTimeError
+from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.schema import Config
+from camac_dra.utils.time_limit import refuse_late, time_limit
+
+GROUP = "0_overview"  # sorts before all other tags
+TRAINING_REWARD = f"{GROUP}/4_training_reward"
+_TAGS = {"score": f"{GROUP}/1_score", "cost": f"{GROUP}/2_cost", "lost_share": f"{GROUP}/3_lost_share"}
+_MIN_POINTS = 10  # of a curve; with fewer scheduled evaluations, previews are added
+_PREVIEWS = 12
+_MAX_SHARE = 0.3  # episodes of all previews over those of training, which cost several times as much each
+
+
+def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
+    """Return the leading measures of an evaluation by tag."""
+    return {tag: measures[name] for name, tag in _TAGS.items() if name in measures}
+
+
+def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
+    """Return whether the curves need a point that no scheduled evaluation provides.
+
+    The iteration went from ``before`` to ``after`` of the ``total`` environment steps. The answer does not
+    depend on the clock, so a resumed run has the same points.
+    """
+    training, interval = config.training, config.training.evaluation_interval
+    if config.environment.factory is not None or after >= total:
+        return False
+    if _PREVIEWS * validation_episodes(config) > _MAX_SHARE * training.num_episodes:
+        return False
+    if interval is not None and (
+        iteration % interval == 0 or _MIN_POINTS * interval * (after - before) <= total
+    ):
+        return False
+    return _PREVIEWS * after // total > _PREVIEWS * before // total
+
+
+def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
+    """Return a policy's points on the curves; none if the time limit in force ends first."""
+    with suppress(OutOfTimeError):
+        return overview_scalars(validation_measures(config, policy))
+    return {}
+
+
+def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) -> None:
+    """Write a rule's results on the validation episodes as level lines, into a folder in ``run``.
+
+    Raises:
+        OutputError: the disk is full or the folder cannot be written.
+    """
+    scalars: dict[str, float] = {}
+    with suppress(OutOfTimeError), time_limit(config.training.evaluation_time_limit):
+        refuse_late()
+        scalars = preview(config, make_heuristic(rule, config))
+    if not scalars:
+        return
+    folder = run / f"best_rule_{rule}"
+    with output_errors(folder):
+        folder.mkdir(exist_ok=True)
+    with closing(EventWriter(folder, purge_step=0)) as events:
+        for step in steps:
+            events.add_scalars(scalars, step)

@@ -1,0 +1,49 @@
+"""The leading curves in TensorBoard."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+from camac_dra.models.heuristics import make_heuristic
+from camac_dra.training.evaluation.comparison import selection_seed
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.evaluation.overview import preview_due
+from camac_dra.training.experiment import Experiment
+from camac_dra.utils.config_loader import build_config
+from tests.training.small_runs import assert_same_training, event_steps, train
+
+SCORE = "0_overview/1_score"
+
+
+@pytest.mark.parametrize(
+    ("settings", "previews"),
+    [({}, 11), ({"training.evaluation_interval": 2}, 0), ({"training.num_episodes": 100}, 0)],
+)
+def test_previews_are_added_only_if_needed_and_cheap(settings: dict[str, Any], previews: int) -> None:
+    config = build_config({}, {"training.evaluation_interval": None, **settings})
+    assert sum(preview_due(config, i, i - 1, i, 24) for i in range(1, 25)) == previews
+
+
+def test_ten_points_and_a_reference_leave_training_unchanged(
+    small: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = small(
+        training__num_episodes=40, training__evaluation_episodes=1, training__evaluation_interval=5
+    )
+    with Experiment.start(config) as experiment:
+        experiment.train()
+        run = experiment.run.path
+        monkeypatch.setattr("camac_dra.training.training_loop.preview_due", lambda *_: False)
+        assert_same_training(run, train(config)[1])
+        experiment.judge(["fair_share"])
+    steps = event_steps(run)
+    assert min(steps) == SCORE
+    assert len(set(steps[SCORE])) == len(steps[SCORE]) == 10
+    assert len(steps["evaluation/score"]) == 2
+    reference = EventAccumulator(str(run / "best_rule_fair_share")).Reload().Scalars(SCORE)
+    rule = evaluate(make_heuristic("fair_share", config), config, 1, selection_seed(config))
+    assert [point.step for point in reference] == [0, steps[SCORE][-1]]
+    assert [point.value for point in reference] == pytest.approx([rule.efficiency[0]] * 2)
