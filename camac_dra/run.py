@@ -1,6 +1,7 @@
-"""Say how many units of something scarce are enough, and train agents that share them.
+"""Train and run agents that share a scarce resource, and say how much of it is enough.
 
-Without arguments it is ``plan gpu_teams``, with settings alone ``train``, as ``--environment.num_agents 20``.
+Without arguments it runs the main job: agents train on real GPU demand, then work through a summer as Ray
+actors and keep learning. With settings alone it is ``train``, as in ``--environment.num_agents 20``.
 ``COMMAND --help`` says what a command takes. Exit codes: 0; 1 where a training diverged or a check failed; 2
 for bad input; 130 and 143 after Ctrl-C and SIGTERM, with a checkpoint.
 """
@@ -43,6 +44,7 @@ from camac_dra.utils.command_line import (
     module_command,
     place,
     refuse_settings,
+    run_command,
     run_one_of,
 )
 from camac_dra.utils.config_loader import as_yaml, build_config, scenarios
@@ -52,6 +54,8 @@ from camac_dra.utils.ray_settings import job_address, lasting
 from camac_dra.utils.stores import is_url, refuse_password, working_copy
 
 if TYPE_CHECKING:
+    from camac_dra.deployment.runtime.deploy import Request
+    from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.training.experiment import Experiment
     from camac_dra.training.progress import Display
@@ -59,6 +63,8 @@ if TYPE_CHECKING:
 
 # Torch, Ray and SciPy take seconds to load: commands import what they need.
 
+EXAMPLE = "gpu_teams"  # the demand of the main job, as `plan` knows it
+MAIN_JOB = "gpu_carbon"  # its configuration
 FAILED = 1
 SIGNALLED = 128  # plus the signal's number, as shells report it
 
@@ -148,8 +154,8 @@ def _resume(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return code
 
 
-def _work(experiment: Experiment, display: Display, resume: str | None = None) -> int:
-    """Train, compare, and say where everything is; ``resume`` is the command that would, if not the usual."""
+def _train_to_the_end(experiment: Experiment, display: Display, resume: str | None = None) -> int:
+    """Train; after a signal, return its exit code and print the command to resume, ``resume`` or the usual."""
     from camac_dra.training.training_loop import Status
 
     path = experiment.run.path
@@ -160,15 +166,21 @@ def _work(experiment: Experiment, display: Display, resume: str | None = None) -
         go_on = resume or _command("resume", path, *_trust(experiment))
         print(f"Stopped with a checkpoint in {latest}\nResume:      {go_on}")
         return SIGNALLED + (experiment.loop.signal_number or 0)
+    display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
+    return 0
+
+
+def _work(experiment: Experiment, display: Display, resume: str | None = None) -> int:
+    """Train, compare, and say where everything is."""
+    if code := _train_to_the_end(experiment, display, resume):
+        return code
     from camac_dra.training.evaluation.comparison import heuristics_for, rivals_of
     from camac_dra.training.progress import show
 
     config = experiment.config
     names = heuristics_for(config)
-    display.say(
-        f"Training is {status.value} after {experiment.loop.history.iterations} iterations. Comparing with "
-        f"{rivals_of(config, names)} on {config.training.evaluation_episodes} held-out episodes"
-    )
+    episodes = config.training.evaluation_episodes
+    display.say(f"Comparing with {rivals_of(config, names)} on {episodes} held-out episodes")
     show(experiment.judge(names).table())
     print(_whereabouts(experiment))
     return 0
@@ -193,7 +205,11 @@ def _who_on_what(known: argparse.Namespace, overrides: dict[str, Any]) -> tuple[
     text, name = config_text(read_manifest(folder)), f"{folder}/config.yaml"
     _refuse_what_is_trained(changed(text, name, overrides))
     if known.config is not None or known.size is not None:
-        return folder, build_config(known.config, overrides, known.size)
+        config = build_config(known.config, overrides, known.size)
+        trained = saved_config(text, name, trust=True).model  # nothing that it names is imported here
+        if config.model.bidding == "slack" and trained.type == "market" and trained.bidding != "slack":
+            config = build_config(known.config, {**overrides, "model.bidding": "queue"}, known.size)
+        return folder, config
     return folder, saved_config(text, name, overrides, trust=known.trust)
 
 
@@ -209,7 +225,8 @@ def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
 
 def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _prepare(quiet=True)
-    from camac_dra.deployment.runtime.deploy import log_folder, rule_of
+    from camac_dra.deployment.runtime.deploy import log_folder
+    from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.comparison import heuristics_for, judge
     from camac_dra.training.progress import show
@@ -221,7 +238,7 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     names, problem = heuristics_for(config, known.heuristics), config.environment.held_out()
     policy: RequestPolicy
     if known.policy is not None or folder is None:
-        policy = rule_of(problem, known.policy)
+        policy = make_heuristic(known.policy, config)
         if known.record is not None:
             raise ConfigurationError(f"--record: is of trained agents, got --policy {known.policy}")
     else:
@@ -245,35 +262,121 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = _prepare(quiet=known.quiet)
-    from camac_dra.deployment.runtime.chaos import ChaosSpec
-    from camac_dra.deployment.runtime.deploy import Request, deploy, log_folder
-    from camac_dra.deployment.runtime.deployment import Options
+    from camac_dra.deployment.runtime.deploy import deploy, is_trial
     from camac_dra.deployment.runtime.ledger import FILE
-    from camac_dra.deployment.runtime.telemetry import format_summary
+    from camac_dra.deployment.trial import compare_trial
+    from camac_dra.training.progress import show
+
+    config, request = _deployment_request(known, overrides)
+    log = Path(str(request.log_dir))
+    deployed = deploy(config, request, display.say)
+    print(deployed.text())
+    figures = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
+    if deployed.finished and is_trial(config, request):
+        display.say("Comparing with frozen agents, rules and the optimum on the same time\n")
+        comparison = compare_trial(config, request, deployed.grants, _python_command())
+        show(comparison.table())
+        figures["comparison"] = comparison.to_dict()
+    elif config.training.report:
+        deployed.page(log.name, _python_command(), as_yaml(config, changed_only=True)).write(
+            log / "report.html"
+        )
+    if known.json is not None:
+        atomic_write_bytes(known.json, json_bytes(figures))
+    if config.training.report:
+        print(f"Report:      {log / 'report.html'}")
+    if deployed.learned is not None:
+        print(_learned_line(deployed))
+    print(f"Log:         {log / FILE}\nCurves:      {curves_command(log)}")
+    if request.address:
+        _say_where(log)
+    return _exit_code(deployed)
+
+
+def _deployment_request(known: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
+    """Return the problem and the request that the options of ``deploy`` describe."""
+    from camac_dra.deployment.runtime.chaos import ChaosSpec
+    from camac_dra.deployment.runtime.deploy import Request, lasting_log_folder, log_folder
+    from camac_dra.deployment.runtime.deployment import Options
 
     chaos, given = ChaosSpec.parse(known.chaos), ("agents_per_actor", "quorum", "interval", "shadow")
     try:
         options = Options(**{name: getattr(known, name) for name in given}, chaos=chaos)
     except ConfigurationError as error:  # begins with the option's name
         raise ConfigurationError(f"--{error}") from None
-    folder, config = _who_on_what(known, overrides)
-    log = Path(lasting(str(known.log or log_folder(folder))))
+    settings = dict(overrides)
+    learning_rate = None
+    if known.learn and "model.learning_rate" in settings:
+        rate = {"model.learning_rate": settings.pop("model.learning_rate")}
+        learning_rate = build_config(None, rate).model.learning_rate
+    folder, config = _who_on_what(known, settings)
+    log = known.log or log_folder(folder)
+    if known.learn and known.log is None and known.plant is not None and folder is not None:
+        log = lasting_log_folder(folder, known.plant, shadow=known.shadow)
     request = Request(
-        folder, known.policy, known.seed, known.steps, known.plant, options, _address(known), log, known.trust
+        checkpoint=folder,
+        rule=known.policy,
+        seed=known.seed,
+        steps=known.steps,
+        plant=known.plant,
+        options=options,
+        address=_address(known),
+        log_dir=Path(lasting(str(log))),
+        trust=known.trust,
+        learn=known.learn,
+        learning_rate=learning_rate,
+        price_file=known.price,
     )
-    deployed = deploy(config, request, display.say)
-    print(format_summary(deployed.summary))
-    for problem, times in deployed.problems.items():
-        print(f"Problem:     {problem} ({times} times)")
-    if known.json is not None:
-        atomic_write_bytes(known.json, json_bytes({"checkpoint": str(folder), **deployed.to_dict()}))
-    if config.training.report:
-        report, settings = log / "report.html", as_yaml(config, changed_only=True)
-        deployed.page(log.name, _python_command(), settings).write(report)
-        print(f"Report:      {report}")
-    print(f"Log:         {log / FILE}\nCurves:      {curves_command(log)}")
-    if request.address:
-        _say_where(log)
+    return config, request
+
+
+def _main_job() -> int:
+    """Size the example's cluster, train its agents, let them work a summer as Ray actors, and compare."""
+    from camac_dra.planning.report import Plan
+
+    plan = Plan.of_options({"file": EXAMPLE})
+    print(plan.headline())
+    print(f"Plan:        {plan.write(None, None, _command('plan', EXAMPLE))}\n", flush=True)
+    config = build_config(MAIN_JOB)
+    config = config.with_value("training.output_dir", lasting(config.training.output_dir))
+    display = _prepare(quiet=False)
+    from camac_dra.deployment.runtime.deploy import Request, deploy
+    from camac_dra.deployment.runtime.deployment import Options
+    from camac_dra.deployment.trial import RecordedGrants, assumptions, rivals_in_background
+    from camac_dra.training.evaluation.comparison import heuristics_for
+    from camac_dra.training.experiment import Experiment, SessionOptions
+    from camac_dra.training.progress import show
+
+    print(*assumptions(config), "", sep="\n", flush=True)
+    names = heuristics_for(config)
+    with (
+        rivals_in_background(config, names) as rivals,
+        Experiment.start(config, SessionOptions(display)) as experiment,
+    ):
+        if code := _train_to_the_end(experiment, display):
+            return code
+        options = Options(agents_per_actor=None)
+        log = experiment.run.path / "deployed"
+        request = Request(experiment.best_checkpoint(), options=options, log_dir=log, learn=True)
+        deployed = deploy(config, request, display.say)
+        display.say(deployed.text())
+        if not deployed.finished:
+            print(_learned_line(deployed))
+            return _exit_code(deployed)
+        display.say("Comparing with frozen agents, rules and the optimum on the same twelve weeks\n")
+        comparison = experiment.judge(names, learning=RecordedGrants(deployed.grants), rivals=rivals())
+        show(comparison.table())
+        print(_whereabouts(experiment), _learned_line(deployed), sep="\n")
+    return 0
+
+
+def _learned_line(deployed: Deployed) -> str:
+    assert deployed.learned is not None
+    return f"Learned:     {deployed.learned.checkpoint} (a --checkpoint for evaluate and deploy)"
+
+
+def _exit_code(deployed: Deployed) -> int:
+    """Return the exit code of a deployment, or raise its failure."""
     if deployed.failure is not None:
         raise deployed.failure
     return SIGNALLED + deployed.signal_number if deployed.signal_number else 0
@@ -457,7 +560,7 @@ def command() -> int:
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.path.insert(0, os.getcwd())
     gc.set_threshold(*gc.get_threshold()[:2], 200)  # full collections would add 0.6 s to loading torch
-    return main(sys.argv[1:] or ["plan", "gpu_teams"])
+    return main(sys.argv[1:]) if sys.argv[1:] else run_command(_main_job)
 
 
 if __name__ == "__main__":

@@ -46,7 +46,9 @@ model:
   learning_rate: 0.003
 
 training:
-  num_episodes: 80
+  num_episodes: 160
+  batch_size: 256
+  evaluation_interval: 2
   evaluation_episodes: 1
 
 coordination:

@@ -27,6 +27,7 @@ from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.market import per_served
 from camac_dra.environment.neighbourhood import Mailbox, NeighbourDemand
 from camac_dra.environment.patience import due_within, slacks
+from camac_dra.environment.slack_observation import SlackObserver
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import ConfigurationError
@@ -345,6 +346,8 @@ def make_observer(
     Raises:
         ConfigurationError: the field cannot be seen like that.
     """
+    if config.observation_type == "slack":
+        return SlackObserver(constraints, dynamics)
     if config.observation_type == "field":
         return FieldObserver(dynamics)
     if dynamics.num_choices is not None:

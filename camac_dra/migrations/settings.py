@@ -200,7 +200,17 @@ def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
         model.setdefault("by_resource", False)
 
 
+def _keep_bids_by_queue(settings: dict[str, Any]) -> None:
+    """Markets bid by queue length, also with patience. Their runs wrote out the action type."""
+    environment, _ = _section_of(settings, "environment.patience")
+    model, _ = _section_of(settings, "model.bidding")
+    spelled_out = (environment.get("action_type"), environment.get("observation_type")) == ("bids", "partial")
+    if spelled_out and model.get("type") == "market" and environment.get("patience") is not None:
+        model.setdefault("bidding", "queue")
+
+
 _REWRITES = (
+    _keep_bids_by_queue,
     _keep_layers_for_all_resources,
     _keep_old_defaults,
     _limit_all_resources,

@@ -38,6 +38,7 @@ from camac_dra.models.networks.bidding import BesideOthers, BiddingNetwork
 from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.networks.communication import CommunicationNetwork
 from camac_dra.models.networks.graph import GraphNeuralNetwork
+from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import Team
 from camac_dra.utils.config_loader import import_callable
@@ -133,6 +134,9 @@ def _policy(
     shape = input_shape(model, team)
     if model.type == "market":
         resources = head.action_shape[1]
+        if model.bidding == "slack":
+            layers = model.hidden_sizes, model.activation
+            return SlackNetwork(resources, math.prod(shape), *layers, generator), None
         body = partial(_bidding_body, model, resources, generator)
         return BiddingNetwork(resources, math.prod(shape), body, generator), None
     if isinstance(head, CertainHead):

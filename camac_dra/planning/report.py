@@ -53,6 +53,11 @@ class Plan:
         )
         return cls.of(Source(columns=Columns(**columns), **source), Question(**question))
 
+    def headline(self) -> str:
+        """Return the answer alone, for the screen."""
+        headlines = (headline(self.case, found, self.question) for found in self.answers)
+        return "\n".join(fill(" ".join([*title, rest]), _WIDTH) for title, rest in headlines)
+
     def text(self) -> str:
         """Return the answer for the screen: sentences, a table, what was assumed, and what to do next."""
         lines = []

@@ -14,7 +14,7 @@ import torch
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class
+from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
 from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.errors import ClusterError, TrainingDivergedError
@@ -255,6 +255,6 @@ def build_algorithm(
     """
     if learner is None:
         probe = factory(1, config.training.seed)
-        learner = learner_class(config.model.type)(config, Team.of(probe, config.training.policies))
+        learner = learner_of(config)(config, Team.of(probe, config.training.policies))
         probe.close()
     return ArrayAlgorithm(config, factory, learner)

@@ -16,7 +16,7 @@ from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.factory import mention_unused
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import learner_class
+from camac_dra.training.algorithms.learner import learner_of
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.needs import refuse_excess, to_train
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -62,7 +62,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     """
     if team is None:
         mention_unused(config)
-    refuse_excess(config, partial(to_train, sizes=learner_class(config.model.type).sampled))
+    refuse_excess(config, partial(to_train, sizes=learner_of(config).sampled))
     if config.environment.reward_fn is not None:
         _try_reward(config.environment)
     if gpu_elsewhere:
@@ -71,7 +71,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     for played in [config, *([held_out] if held_out != config else [])]:
         env = vector_factory(played)(1, config.training.seed)
         teams.append(Team.of(env, config.training.policies))
-        learner_class(config.model.type)(config, team or teams[-1])  # refuses what it cannot learn
+        learner_of(config)(config, team or teams[-1])  # refuses what it cannot learn
         if played.environment.factory is not None:
             env.reset(config.training.seed)  # ours is known to begin
         env.close()

@@ -10,7 +10,7 @@ import numpy as np
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.team import Team
 from camac_dra.training.algorithm import build_algorithm
-from camac_dra.training.algorithms.learner import learner_class
+from camac_dra.training.algorithms.learner import learner_of
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import Counters
 from camac_dra.utils.schema import Config
@@ -77,7 +77,7 @@ def make_algorithm(config: Config, team: Team | None = None) -> TrainingAlgorith
     """
     factory = vector_factory(config)
     if config.training.trainer == "own":
-        learner = None if team is None else learner_class(config.model.type)(config, team)
+        learner = None if team is None else learner_of(config)(config, team)
         return build_algorithm(config, factory, learner=learner)
     if team is None:
         env = factory(1, config.training.seed)

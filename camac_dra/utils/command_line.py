@@ -265,7 +265,11 @@ DEPLOY = {
     "--shadow": flag("decide, write nothing to the plant, compare"),
     "--chaos": option("FAULTS", CHAOS, default=""),
     "--plant": option("PLANT", PLANT),
-    "--log": place("DIR", "of TensorBoard events; without it, a new one in the run"),
+    "--price": place(
+        "FILE", "the plant's current price: one number, or a table of time and price; it is reread"
+    ),
+    "--learn": flag("let each agent keep learning in its actor; needs agents that bid by slack"),
+    "--log": place("DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"),
 }
 _DEMAND = {
     "file": place("DEMAND.csv", "who asked for how much of what, and when"),

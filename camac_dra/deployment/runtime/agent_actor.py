@@ -10,7 +10,7 @@ from __future__ import annotations
 import contextlib
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Protocol
 
@@ -29,6 +29,7 @@ from camac_dra.coordination.agreement import (
 )
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
+from camac_dra.deployment.learning.background import BackgroundLearner, Progress
 from camac_dra.deployment.runtime.decision import Answer, Inputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.agreement import in_fair_shares
@@ -37,7 +38,9 @@ from camac_dra.environment.market import per_served, price_at
 from camac_dra.environment.observation import show_paid
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.communication import Listener
+from camac_dra.training.online import LearnerState, OnlineLearner, OnlineSettings, networks_of
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -65,6 +68,8 @@ class HostSpec:
     policy: BatchPolicy
     homes: Mapping[str, str]  # of every agent, the mailbox of its process on the bus
     faults: MessageFaults | None = None
+    learning: OnlineSettings | None = None  # None: the weights are frozen
+    learned: LearnerState | None = None  # of these agents, to continue from
 
 
 class AgentHost:
@@ -78,6 +83,7 @@ class AgentHost:
         environment, coordination, agents = spec.environment, spec.coordination, spec.agents
         self.numbers = np.array(agents)  # (n,)
         self._policy = spec.policy
+        self._learner = _learner_of(spec)
         constraints = Constraints.from_config(environment)
         self._fair_share = constraints.fair_share[self.numbers]  # (n, R), nominal
         topology = Topology.generate(
@@ -103,7 +109,20 @@ class AgentHost:
             )
 
     def decide(self, inputs: Inputs) -> Answer:
-        """Return what these agents ask for: observe, tell each other, decide, agree."""
+        """Return the requests of these agents, and any news of their learning."""
+        if self._learner is None:
+            return self._decide(inputs)
+        progress = self._learner.collect()
+        with self._learner.deciding():
+            answer = self._decide(inputs)
+        return replace(answer, progress=progress, updating=self._learner.updating)
+
+    def finish_update(self, seconds: float) -> Progress | None:
+        """Wait at most ``seconds`` for a running update; return the agents' latest state."""
+        return None if self._learner is None else self._learner.finish(seconds)
+
+    def _decide(self, inputs: Inputs) -> Answer:
+        """Observe, exchange messages, act, agree."""
         begun, state, self._cut = time.monotonic(), inputs.state, inputs.cut
         self._sync.update({"agents": self.numbers, "askable": state.askable})
         with contextlib.suppress(BusClosedError):  # no reason not to decide
@@ -154,11 +173,24 @@ class AgentHost:
             if self._bids and self._negotiator is not None:
                 needed = 1.0 if state.pending is None else per_served(state.askable, state.pending)
                 seen = show_paid(seen, price_at(self._negotiator.level) * needed)
+            if self._learner is not None:
+                return self._learner.act(state.step, seen), Toll()
             return self._policy.actions(seen[None], self.numbers)[0], Toll()
         rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): of others, agents know what they hear
         said = self._listener.speak(rows)
         heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
         return self._listener.act(rows, heard.messages, heard.mask), heard.toll
+
+
+def _learner_of(spec: HostSpec) -> BackgroundLearner | None:
+    """Return the learner of a process's agents, if they learn."""
+    if spec.learning is None:
+        return None
+    assert isinstance(spec.policy, JointPolicy)
+    learner = OnlineLearner(networks_of(spec.policy, spec.agents), spec.agents, spec.learning)
+    if spec.learned is not None:
+        learner.set_state(spec.learned)
+    return BackgroundLearner(learner)
 
 
 @ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would remember 100,000 calls

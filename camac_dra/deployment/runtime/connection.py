@@ -12,7 +12,7 @@ from camac_dra.deployment.plants import PLANTS
 from camac_dra.deployment.plants.price_file import PriceFile
 from camac_dra.deployment.runtime.plant_thread import PlantThread
 from camac_dra.utils.config_loader import import_callable
-from camac_dra.utils.errors import ConfigurationError, PlantError
+from camac_dra.utils.errors import CamacError, ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _CLOSING = 25.0  # seconds that a plant has to release what it holds: longer than two requests that time out
@@ -143,7 +143,7 @@ def _own_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
     return plant
 
 
-def close_plant(plant: Plant, unclosed: list[PlantError]) -> None:
+def close_plant(plant: Plant, unclosed: list[CamacError]) -> None:
     """Have a plant release what it holds; one that hangs or fails in that is added to ``unclosed``."""
     thread = PlantThread()
     try:

@@ -13,6 +13,7 @@ import numpy as np
 
 from camac_dra.coordination.agreement import Toll
 from camac_dra.coordination.plant import PlantState
+from camac_dra.deployment.learning.background import Progress
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.groups import Groups
 
@@ -45,6 +46,8 @@ class Answer:
     requests: np.ndarray  # (n, R)
     toll: Toll = field(default_factory=Toll)
     prices: np.ndarray | float = np.nan  # (n or 1, R) that they found, where they trade
+    progress: Progress | None = None  # of an update that ended since the last answer
+    updating: bool = False  # whether another one is running
 
 
 @dataclass(slots=True)

@@ -5,35 +5,43 @@ from __future__ import annotations
 import hashlib
 import time
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager
-from dataclasses import asdict, dataclass, field
+from dataclasses import dataclass, field
 from datetime import datetime
 from pathlib import Path
-from typing import Any
 
+import numpy as np
 import ray
 
+from camac_dra.coordination.plant import Plant
+from camac_dra.deployment.learning.store import LEARNED, LearningStore, weights_digest
 from camac_dra.deployment.runtime.agent_actor import BatchPolicy
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
-from camac_dra.deployment.runtime.telemetry import Summary, described
+from camac_dra.deployment.runtime.report import Deployed, Learned
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.models.heuristics import heuristics_of
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.checkpoints import find_checkpoint
+from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.training.online import learns_online, settings_of
 from camac_dra.training.progress import SECONDS_BETWEEN_LINES, EventWriter, StopRequest
 from camac_dra.training.ray_session import ray_session
 from camac_dra.training.run_directory import run_of
-from camac_dra.utils.errors import CapabilityError, ConfigurationError, PlantError, check_one_of
+from camac_dra.utils.errors import (
+    CamacError,
+    CapabilityError,
+    ConfigurationError,
+    OutputError,
+    PlantError,
+)
 from camac_dra.utils.file_handler import StrPath, writable_directory
-from camac_dra.utils.page import MOST_RESOURCES, Curves, Finding, Line, Page, Section, Table, by_name
 from camac_dra.utils.ray_settings import pinned
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.shipping import data_files
 
 _DECISIONS_DRAWN = 5_000  # the last ones
-_AS_GOOD = 0.005  # of what was earned: less is no difference
 
 
 @dataclass(frozen=True)
@@ -50,75 +58,19 @@ class Request:
     address: str | None = None  # of a Ray cluster; None: one is started here
     log_dir: StrPath | None = None  # of TensorBoard events; None: no events
     trust: bool = False  # import whatever code the checkpoint names
+    learn: bool = False  # agents keep learning, and save their state in ``log_dir``
+    learning_rate: float | None = None  # of that; None: as in training
+    price_file: str | None = None  # of a real plant's prices
 
     def __post_init__(self) -> None:
         """Raise `ConfigurationError` where a number is out of range."""
         if self.steps is not None and self.steps < 1:
             raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
-
-
-@dataclass(frozen=True)
-class Deployed:
-    """How it ended."""
-
-    summary: Summary
-    signal_number: int | None  # of what stopped it early; None: nothing did
-    problems: dict[str, int]  # what agents and the plant raised, and how often
-    failure: PlantError | None = None  # what ended it early, or kept the plant from being put back
-    figures: Sequence[Mapping[str, float]] = ()  # of the last decisions, by TensorBoard tag
-    simulated: bool = True  # whether there was no real plant
-
-    def to_dict(self) -> dict[str, Any]:
-        """Return the figures as plain values, for JSON."""
-        return {"problems": self.problems, **asdict(self.summary)}
-
-    def page(self, title: str, again: str, configuration: str) -> Page:
-        """Return what happened as a page."""
-        summary, lines = self.summary, described(self.summary)
-        answer = f"The agents decided {summary.decisions:,} times."
-        lead = "Nothing real was changed." if self.simulated else "The plant was given their grants."
-        if estimate := lines.pop("Estimate", None):
-            gain = summary.shadow_gain * summary.decisions / max(abs(summary.reward), 1e-12)
-            how = "as well" if abs(gain) < _AS_GOOD else "better" if gain > 0.0 else "worse"
-            answer = f"The agents would have done {how}."
-            other = "a fair share for everybody, as no plant was connected" if self.simulated else "the plant"
-            lead = f"{estimate[0].upper()}{estimate[1:]}. They are compared with {other}."
-        cautions = [f"{problem} ({times} times)" for problem, times in self.problems.items()]
-        if self.failure is not None:
-            cautions.insert(0, f"It ended early: {self.failure}")
-        if summary.fallbacks:
-            cautions.append(f"Where agents did not answer in time, others did: {lines['Fallbacks']}.")
-        facts = [
-            (f"{1e3 * summary.latency_p99:.0f} ms", "or less is what 99 of 100 decisions took"),
-            (f"{100 * summary.conflict_rate:.0f} %", "of the time more was asked for than there is"),
-            (f"{summary.over_capacity}", "times more was given than there is"),
-        ]
-        waits = {name: sum(found.values()) for name, found in summary.waiting.items()}
-        scarcest = sorted(waits, key=lambda name: -waits[name] / max(summary.applied[name], 1e-12))
-        sections = [self._shared(name, place) for place, name in enumerate(scarcest[:MOST_RESOURCES])]
-        table = Table("Over all decisions", ("what", "how much"), [*lines.items()])
-        subject = f"{title}: {'no plant was connected' if self.simulated else 'on a plant'}"
-        found = Finding(
-            subject, [answer], lead, cautions, facts, [*sections, Section("All figures", table=table)]
-        )
-        return Page([found], (), {"The command of this run:": [again]}, configuration)
-
-    def _shared(self, name: str, place: int) -> Section:
-        """Return who gets a resource and who waits; in the shadow, who would get it and who got it."""
-        summary = self.summary
-        words, compared = ("Who gets", "gets ●", "waits ○"), summary.waiting
-        drawn = {"the agents": f"granted/{name}"}
-        if summary.shadow:
-            words, compared = ("Who would get", "would get ●", "got ○"), summary.applied_to
-            drawn["what happened"] = f"applied/{name}"
-        heading, ours, other = words
-        columns = {other: [*compared[name].values()], ours: [*summary.granted_to[name].values()]}
-        lines = [Line(who, [row.get(tag, 0.0) for row in self.figures]) for who, tag in drawn.items()]
-        return Section(
-            f"{heading} {name}",
-            curves=Curves(f"granted_{place}", f"Units of {name}, decision by decision.", lines),
-            table=by_name(f"Units of {name} per decision", [*compared[name]], columns, (other, ours)),
-        )
+        if self.learn and (self.rule is not None or self.checkpoint is None):
+            raise ConfigurationError(
+                f"--learn: needs the trained agents of a --checkpoint, got the rule {self.rule}, which has "
+                "nothing to learn"
+            )
 
 
 def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda text: None) -> Deployed:
@@ -127,7 +79,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     Ctrl-C and SIGTERM end it after the decision under way, and do not wait for a plant that hangs.
 
     Raises:
-        CapabilityError: the problem is somebody else's environment.
+        CapabilityError: the problem is somebody else's environment, or its agents cannot learn in place.
         CheckpointError: there is no policy there, or it does not fit the problem.
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
@@ -139,50 +91,128 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             "anywhere"
         )
     environment = config.environment.held_out()
-    policy: BatchPolicy | Heuristic
-    if request.rule is not None or request.checkpoint is None:
-        policy = rule_of(environment, request.rule)
-    else:
-        policy = load_policy_for(request.checkpoint, environment, trust=request.trust or config)
+    policy = _policy_of(config, request)
     seed = config.training.evaluation_seed if request.seed is None else request.seed
     steps = environment.max_episode_length if request.steps is None else request.steps
-    unclosed: list[PlantError] = []
+    options = request.options
+    failures: list[CamacError] = []
     with ExitStack() as stack:
         if request.address is not None:  # first: a second deploy must not touch the plant
             stack.enter_context(ray_session(1, request.address, data_files(config)))
-            stack.enter_context(_sole_owner(None if request.options.shadow else request.plant))
-        options = request.options
-        plant = open_plant(request.plant, environment, seed, options.interval, shadow=options.shadow)
-        stack.callback(close_plant, plant, unclosed)
+            stack.enter_context(_sole_owner(None if options.shadow else request.plant))
+        plant = open_plant(
+            request.plant,
+            environment,
+            seed,
+            options.interval,
+            shadow=options.shadow,
+            price_file=request.price_file,
+            baseline=isinstance(policy, Heuristic),
+        )
+        stack.callback(close_plant, plant, failures)
         say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
         stack.enter_context(ray_session(0 if request.rule else 1))
         # Made only now, so that a deployment that is refused leaves nothing behind.
         folder = None if request.log_dir is None else writable_directory(request.log_dir)
+        learning = None
+        if request.learn:
+            learning = _open_store(config, request, policy, plant, say)
+            stack.callback(_close_store, learning, failures)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
         figures: deque[Mapping[str, float]] = deque(maxlen=_DECISIONS_DRAWN)
-        tell = _teller(say, steps)
+        tell = _teller(say, steps, learning)
 
         def report(step: int, now: dict[str, float]) -> None:
-            figures.append(now)
+            figures.append({tag: now[tag] for tag in now if tag.startswith(("granted/", "applied/"))})
             tell(step, now)
             if writer is not None:
                 writer.add_scalars(now, step)
 
         deployment = stack.enter_context(
             Deployment(
-                plant, policy, config.coordination, request.options, report=report, say=say, folder=folder
+                plant,
+                policy,
+                config.coordination,
+                options,
+                report=report,
+                say=say,
+                folder=folder,
+                learning=learning,
             )
         )
         stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
         say(f"Making {steps} decision{'s' * (steps > 1)}")
-        failure = None
+        grants: list[np.ndarray] = []
+        if is_trial(config, request):
+            deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
             deployment.run(steps, lambda: bool(stop))
         except PlantError as error:
-            failure = error
-        summary, simulated = deployment.summary(), request.plant is None
-    failure = failure or next(iter(unclosed), None)
-    return Deployed(summary, stop.signal_number, deployment.problems, failure, figures, simulated)
+            failures.append(error)
+        summary = deployment.summary()
+    learned = None
+    if learning is not None:
+        saved = None if learning.folder is None else str(learning.folder)
+        learned = Learned(learning.updates, learning.accepted, saved)
+    failure = next(iter(failures), None)
+    simulated = request.plant is None
+    return Deployed(
+        summary, stop.signal_number, deployment.problems, failure, figures, simulated, learned, grants
+    )
+
+
+def is_trial(config: Config, request: Request) -> bool:
+    """Return whether learning agents play exactly one held-out episode of a price trace."""
+    length = config.environment.held_out().max_episode_length
+    simulated = request.plant is None and not request.options.shadow
+    priced = config.environment.dynamics.has_price_trace
+    return request.learn and simulated and priced and request.steps in (None, length)
+
+
+def _policy_of(config: Config, request: Request) -> BatchPolicy | Heuristic:
+    """Return the rule or the trained agents; raise `CapabilityError` if these are to learn and cannot."""
+    if request.rule is not None or request.checkpoint is None:
+        return make_heuristic(str(request.rule), config)
+    policy = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
+    if request.learn and not learns_online(policy):
+        assert policy.config is not None
+        kind = policy.config.model.type
+        reason = "bid by the length of their queue" if kind == "market" else f"are of model.type {kind!r}"
+        raise CapabilityError(
+            f"--learn: these agents {reason}, and learn only from whole episodes in a simulator. Agents that "
+            "bid by slack learn in place, from the prices alone: train with model.type market and "
+            "environment.patience (`init --patience` sets both), or leave --learn out"
+        )
+    return policy
+
+
+def _open_store(
+    config: Config,
+    request: Request,
+    policy: BatchPolicy | Heuristic,
+    plant: Plant,
+    say: Callable[[str], None],
+) -> LearningStore:
+    """Return the store of the agents' learning, in the log folder."""
+    assert isinstance(policy, JointPolicy)
+    assert request.checkpoint is not None
+    folder = None if request.log_dir is None else Path(request.log_dir) / LEARNED
+    checkpoint = find_checkpoint(request.checkpoint, prefer_best=True)
+    store = LearningStore(
+        policy, config, settings_of(policy, plant.env, request.learning_rate), checkpoint, folder
+    )
+    if store.resumed_from is not None:
+        say(f"Resuming the agents' learning from {store.resumed_from}")
+    if folder is not None:
+        say(f"Agents learn every {store.settings.interval} decisions, and are saved in {folder}")
+    return store
+
+
+def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
+    try:
+        store.close()
+    except OutputError as error:
+        failures.append(OutputError(f"the agents' latest learning was not saved: {error}"))
 
 
 @contextmanager
@@ -209,7 +239,9 @@ def _sole_owner(plant: str | None) -> Iterator[None]:
         ray.kill(owner)
 
 
-def _teller(say: Callable[[str], None], steps: int) -> Callable[[int, Mapping[str, float]], None]:
+def _teller(
+    say: Callable[[str], None], steps: int, learning: LearningStore | None
+) -> Callable[[int, Mapping[str, float]], None]:
     """Return what is told the figures of every decision, and passes some on from time to time."""
     said = time.monotonic()
 
@@ -218,22 +250,23 @@ def _teller(say: Callable[[str], None], steps: int) -> Callable[[int, Mapping[st
         if time.monotonic() - said < SECONDS_BETWEEN_LINES:
             return
         said, took = time.monotonic(), 1000.0 * now["decision/latency"]
-        say(f"{step + 1} of {steps} decisions: {now['allocation/reward']:.4g} earned, in {took:.0f} ms")
+        news = f"{now['allocation/reward']:.4g} earned, in {took:.0f} ms"
+        if learning is not None:
+            news = (
+                f"{learning.accepted:,} of {learning.updates:,} updates accepted, {took:.0f} ms per decision"
+            )
+        say(f"{step + 1} of {steps} decisions: {news}")
 
     return tell
-
-
-def rule_of(problem: EnvironmentConfig, name: str | None) -> Heuristic:
-    """Return the heuristic of that name.
-
-    Raises:
-        ConfigurationError: it cannot decide on this problem, or there is none.
-    """
-    known = heuristics_of(problem)
-    return known[check_one_of("--policy:", name, known, ConfigurationError)]()
 
 
 def log_folder(checkpoint: Path | None, what: str = "deployed") -> Path:
     """Return a new place for what is done with a checkpoint: in its run, or else in ``runs``."""
     run = None if checkpoint is None else run_of(checkpoint)
     return (run or Path("runs")) / f"{what}_{datetime.now():%Y%m%d_%H%M%S}"
+
+
+def lasting_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
+    """Return the log folder of agents that learn on a real plant: the same for the same command, to resume."""
+    key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
+    return (run_of(checkpoint) or Path("runs")) / f"deployed_{key}"

@@ -20,7 +20,8 @@ import ray
 
 from camac_dra.coordination.agreement import OBJECTIVES, agreement_for
 from camac_dra.coordination.message_bus import MessageBus
-from camac_dra.coordination.plant import Effect, Plant, PlantState
+from camac_dra.coordination.plant import Effect, Plant, PlantState, SimulatedPlant
+from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import BatchPolicy, HostSpec
 from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
 from camac_dra.deployment.runtime.decision import ABSENT, RULE, Decided, Inputs, assemble
@@ -33,6 +34,7 @@ from camac_dra.environment.agreement import AgreementContext, in_fair_shares
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.market import PRICES, cleared
 from camac_dra.environment.observation import show_paid
+from camac_dra.environment.slack_observation import hide_price
 from camac_dra.utils.errors import (
     AgentError,
     ConfigurationError,
@@ -46,6 +48,7 @@ from camac_dra.utils.schema import CoordinationConfig
 _ROUNDING = 1e-9
 _LOOK = 0.2  # seconds between two looks at whether to stop
 _STARTING = 5.0  # seconds that a new process takes, about: nobody is replaced who is silent for less
+_RESTARTING = 60.0  # seconds that fast motion waits for a lost process
 _FOR_AGENTS = 0.8  # share of the message timeout in which agents agree, so that they answer in time
 
 _log = logging.getLogger(__name__)
@@ -96,6 +99,7 @@ class Deployment:
     Attributes:
         telemetry, fleet: figures so far, and the processes of agents.
         bus: what the agents talk over.
+        on_effect: is called with the effect of every decision.
     """
 
     def __init__(
@@ -108,10 +112,12 @@ class Deployment:
         report: Report | None = None,
         say: Callable[[str], None] = lambda text: None,
         folder: Path | None = None,
+        learning: LearningStore | None = None,
     ) -> None:
         """Start bus and agents. A heuristic needs neither: it decides here.
 
         ``say`` is told of processes that start, are lost and are back. ``folder`` gets a `DecisionLog`.
+        With ``learning``, agents keep learning and report their progress to it.
 
         Raises:
             FleetError: processes do not start.
@@ -128,6 +134,7 @@ class Deployment:
         self._objective = OBJECTIVES[coordination.objective]
         self._paid: np.ndarray | None = None  # (1, N or 1, R) what the coordinator found last
         self._report = report
+        self._learning = learning
         env, names, chaos = plant.env, plant.env.agent_ids, self.options.chaos
         self._rule = policy if isinstance(policy, Heuristic) else None
         processes = 0 if self._rule else _processes(env.num_agents, self.options.agents_per_actor)
@@ -152,7 +159,7 @@ class Deployment:
         with contextlib.ExitStack() as undo:
             undo.callback(self.bus.close)
             patience = max(self.options.patience * self._timeout, _STARTING)
-            self.fleet = Fleet(specs, self.bus, patience, self.options.outage, say)
+            self.fleet = Fleet(specs, self.bus, patience, self.options.outage, say, learning)
             undo.callback(self.fleet.close)
             self._plant_thread = PlantThread()
             undo.callback(self._plant_thread.close)
@@ -165,6 +172,7 @@ class Deployment:
         self._chaos = Chaos(chaos, env.agent_ids, len(self.fleet), self.bus.num_shards)
         self._cut: frozenset[str] = frozenset()
         self.last_decided: Decided | None = None
+        self.on_effect: Callable[[Effect], None] = lambda effect: None
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
         """Make so many decisions, or fewer where ``stop()`` is true before one; return the figures of all.
@@ -184,6 +192,8 @@ class Deployment:
                     break
                 raise
             self._pause(begun + self.options.interval, stop)
+        if self._learning is not None:
+            self.fleet.finish_updates(self._timeout, everyone=True)
         return self.summary()
 
     def step(self) -> Effect:
@@ -194,6 +204,8 @@ class Deployment:
         """
         self._play_chaos()
         self.fleet.look_after()
+        if self._learning is not None:
+            self._between_decisions(self._learning)
         begun = time.monotonic()
         state = self._call(self.plant.observe, PlantState)
         observed = time.monotonic()
@@ -212,6 +224,7 @@ class Deployment:
             entry = replace(entry, used=outcome.used, limits=outcome.limits, effect=outcome)
         finally:  # also if the plant fails
             self._record(entry)
+        self.on_effect(outcome)
         duration = time.monotonic() - begun
         figures = self.telemetry.add(decided, grants, outcome, latency, duration, over, worth)
         if self._report is not None:
@@ -219,9 +232,21 @@ class Deployment:
             figures["processes/alive"] = len(fleet) - len(fleet.dead)
             figures["processes/deaths"], figures["processes/restarts"] = fleet.deaths, len(fleet.recoveries)
             bus = {f"bus/{name}": float(value) for name, value in self.bus.stats(shards=False).items()}
+            if self._learning is not None:
+                figures |= self._learning.take_figures()
             with self._despite_output_errors():
                 self._report(state.step, {**figures, **bus})
         return outcome
+
+    def _between_decisions(self, learning: LearningStore) -> None:
+        """Save the agents' progress. In fast motion, first let updates and restarts finish.
+
+        On a real plant these take a small part of a step, so the simulated clock must not run ahead of them.
+        """
+        if isinstance(self.plant, SimulatedPlant):
+            self.fleet.finish_updates(self._timeout)
+            self.fleet.await_replacements(_RESTARTING, self._plant_thread.stop)
+        learning.save_if_due()
 
     def _record(self, entry: Entry) -> None:
         self._shortfalls.add(entry)
@@ -243,7 +268,8 @@ class Deployment:
     @property
     def problems(self) -> dict[str, int]:
         """What agents, the plant and listeners raised, and the plant's incidents, with counts."""
-        return dict(self.fleet.problems + self._plant_thread.problems) | self.plant.incidents()
+        learning = {} if self._learning is None else dict(self._learning.problems)
+        return dict(self.fleet.problems + self._plant_thread.problems) | self.plant.incidents() | learning
 
     def get_status(self, agent_id: str) -> dict[str, Any] | None:
         """Return how an agent is; None while its process is dead or does not answer, and for a heuristic.
@@ -293,13 +319,17 @@ class Deployment:
 
     def _decide(self, state: PlantState) -> Decided:
         """Ask all processes that are free, and make the best of what they answer."""
+        env = self.plant.env
         if self._rule is not None:
-            env = self.plant.env
             if env.state.time == 0:
                 self._rule.begin(env)
             requests = np.minimum(env.agreed(self._rule.requests(env))[0], state.askable)
+            if not state.price_known:  # no work is held back for an old price
+                requests = state.askable
             return Decided(requests, by=np.where(state.present, RULE, ABSENT))
-        names, seconds = self.plant.env.agent_ids, _FOR_AGENTS * self._timeout
+        names, seconds = env.agent_ids, _FOR_AGENTS * self._timeout
+        if not state.price_known and env.config.observation_type == "slack":
+            state = replace(state, observations=hide_price(state.observations, env.num_resources))
         if self._paid is not None:
             state = replace(state, observations=show_paid(state.observations, self._paid[0]))
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])

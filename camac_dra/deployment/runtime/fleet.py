@@ -6,13 +6,16 @@ import contextlib
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+import numpy as np
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from camac_dra.coordination.message_bus import MessageBus
+from camac_dra.deployment.learning.background import Progress
+from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
 from camac_dra.deployment.runtime.decision import Answer, Inputs
 from camac_dra.deployment.runtime.placement import Placement, head_answers, usable_cores
@@ -22,6 +25,7 @@ from camac_dra.utils.errors import FleetError
 _LEAST_AT_ONCE = 4  # processes that start at the same time, however few cores there are
 _SILENT = 1.0  # seconds without an answer after which a process's node is checked
 _TELLING = 5.0  # seconds between reports of the start
+_POLL = 0.05  # seconds between two checks for a replacement
 _PAUSE = 5.0  # seconds from one start of a process that fails to the next
 
 
@@ -33,6 +37,7 @@ class _Process:
     call: Any = None  # its start or a decision, until that is over; None: it is free
     asked: float = 0.0  # when that call was made
     lost: float | None = None  # since when there is none that has started
+    updating: bool = False  # whether its agents have an update whose result has not come
 
 
 class Fleet:
@@ -55,6 +60,7 @@ class Fleet:
         patience: float,
         start_timeout: float,
         say: Callable[[str], None] = lambda text: None,
+        learning: LearningStore | None = None,
     ) -> None:
         """Start an actor per spec and wait until all are up.
 
@@ -66,6 +72,7 @@ class Fleet:
             patience: seconds that a process may work on one decision.
             start_timeout: seconds in which the next process must be up.
             say: is told how the start proceeds, and which processes are lost and back.
+            learning: collects the agents' progress, and gives it to their replacements; None: they are frozen.
 
         Raises:
             FleetError: an actor did not start, or none did for ``start_timeout`` seconds; then none is left.
@@ -74,6 +81,7 @@ class Fleet:
         self._placement, self._say = Placement(), say
         # Sent by value at every start: Ray may try to fetch a shared object from its copy on the lost node.
         self._specs = list(specs)
+        self._learning = learning
         self._processes = [_Process() for _ in specs]
         self.deaths = 0
         self.recoveries: list[float] = []
@@ -160,6 +168,25 @@ class Fleet:
         answers |= self._collect(silent, max(0.0, deadline - time.monotonic()))
         return {**self._collect(busy, grace), **answers}
 
+    def finish_updates(self, seconds: float, *, everyone: bool = False) -> None:
+        """Wait at most ``seconds`` for running updates; with ``everyone``, collect the idle processes' state too."""
+        numbers = [number for number in self.free if everyone or self._processes[number].updating]
+        for number in numbers:
+            process = self._processes[number]
+            process.call = process.actor.finish_update.remote(seconds)
+            process.asked = time.monotonic()
+            process.updating = False
+        self._collect(numbers, seconds + _SILENT)
+
+    def await_replacements(self, seconds: float, stop: Callable[[], bool]) -> None:
+        """Wait until every lost process is back or has been lost for ``seconds``, or until ``stop()``."""
+        while not stop() and any(
+            process.lost is not None and time.monotonic() - process.lost < seconds
+            for process in self._processes
+        ):
+            time.sleep(_POLL)
+            self.look_after()
+
     def get_status(self, number: int, agent: int, seconds: float) -> dict[str, Any] | None:
         """Return what a process says of one of its agents; None where it does not answer in that time."""
         if number not in self.free:
@@ -197,7 +224,12 @@ class Fleet:
     def _start(self, number: int) -> None:
         process = self._processes[number]
         placed = AgentActor.options(**self._placement.place(number))  # type: ignore[attr-defined]
-        process.actor = placed.remote(self._specs[number], self._bus)
+        spec = self._specs[number]
+        if self._learning is not None:
+            learned = self._learning.state_of(np.array(spec.agents))
+            spec = replace(spec, learning=self._learning.settings, learned=learned)
+        process.actor = placed.remote(spec, self._bus)
+        process.updating = False
         process.call, process.asked = process.actor.__ray_ready__.remote(), time.monotonic()
 
     def _replace(self, number: int) -> None:
@@ -226,6 +258,10 @@ class Fleet:
             process.call = None
             if isinstance(result, Answer):
                 answers[number] = result
+                process.updating = result.updating
+                self._keep(number, result.progress)
+            elif isinstance(result, Progress):
+                self._keep(number, result)
             elif isinstance(result, RayTaskError):  # it lives, and could not decide
                 note(self.problems, _last_line(result.cause) or type(result.cause).__name__)
             elif isinstance(result, RayError):
@@ -238,6 +274,10 @@ class Fleet:
                 process.lost, host = None, self._placement.host(number)
                 self._say(f"Process {number + 1} is back on {host} after {self.recoveries[-1]:.0f} s")
         return answers
+
+    def _keep(self, number: int, progress: Progress | None) -> None:
+        if progress is not None and self._learning is not None:
+            self._learning.add(np.array(self._specs[number].agents), progress)
 
 
 def _results(refs: list[Any]) -> list[Any]:

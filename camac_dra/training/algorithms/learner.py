@@ -27,7 +27,7 @@ from camac_dra.training.algorithms.optimization import LearningScheduler, Optimi
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 from camac_dra.utils.needs import sampled
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.model import ALGORITHMS
+from camac_dra.utils.schema.model import ALGORITHMS, SLACK_MARKET
 from camac_dra.utils.time_limit import seconds_left
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
@@ -299,10 +299,16 @@ def total_env_steps(config: Config) -> int:
     return config.training.num_episodes * config.environment.max_episode_length
 
 
-def learner_class(kind: str) -> type[Learner]:
+def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
     """Return the algorithm of a ``model.type``: networks that are no algorithm's own are trained by PPO."""
-    module, _, name = ALGORITHMS.get(kind, ALGORITHMS["actor_critic"]).rpartition(".")
+    path = SLACK_MARKET if bidding == "slack" else ALGORITHMS.get(kind, ALGORITHMS["actor_critic"])
+    module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)
+
+
+def learner_of(config: Config) -> type[Learner]:
+    """Return the algorithm that trains a configuration's model."""
+    return learner_class(config.model.type, config.model.bidding)
 
 
 def as_tensor(array: np.ndarray, device: Any = "cpu") -> torch.Tensor:

@@ -118,12 +118,13 @@ class Config(Section):
         """
         ignored, ours = dict[str, str](), self.environment.factory is None
         self._name_type_for_rllib()
+        self._choose_bidding()
         if self.model.type == "evolution" and self.training.population is None:
             self._put("training.population", POPULATION)
         if ours:
             self._share_names()
             ignored |= self._leave_agreement_to_coordination()
-        for path, needed in NEEDED.get(self.model.type, {}).items() if ours else ():
+        for path, needed in self._needed().items() if ours else ():
             if self.value_at(path) != needed and not self._is_default(path):
                 ignored[path] = self.without_effect(path, "model.type")
             self._put(path, needed)
@@ -138,6 +139,20 @@ class Config(Section):
         if ours:
             self._agree()
         return ignored
+
+    def _choose_bidding(self) -> None:
+        """Let a market bid by slack if work has deadlines."""
+        model = self.model
+        left_open = model.type == "market" and model.bidding is None and model.body is None
+        if left_open and self.environment.patience is not None:
+            self._put("model.bidding", "slack")
+
+    def _needed(self) -> dict[str, Any]:
+        """Return the values that the model requires of other settings."""
+        needed = NEEDED.get(self.model.type, {})
+        if (self.model.type, self.model.bidding) == ("market", "slack"):
+            return {**needed, "environment.observation_type": "slack"}
+        return needed
 
     def _name_type_for_rllib(self) -> None:
         """Let the network be what RLlib's algorithm needs, where it was left open."""
@@ -247,6 +262,8 @@ class Config(Section):
                 "must be one that takes rows of numbers with environment.factory, such as actor_critic, got "
                 f"{model.type!r}, which {why}",
             )
+        if model.bidding == "slack" and environment.patience is None:
+            yield "environment.patience", "must be set with model.bidding 'slack', as in 12h, got null"
         if model.type == "communication" and training.policies != "shared":
             yield (
                 "training.policies",

@@ -171,10 +171,11 @@ class EnvironmentConfig(ForeignProblem):
         "Environment",
     )
 
-    observation_type: Literal["partial", "full", "graph", "field"] = setting(
+    observation_type: Literal["partial", "full", "graph", "field", "slack"] = setting(
         "partial",
         "what an agent sees: itself and sums over its neighbours (partial), all agents (full), a row for "
-        "itself and each neighbour (graph), or only the scenario's own features (field)",
+        "itself and each neighbour (graph), only the scenario's own features (field), or its queue by slack, "
+        "the prices and the pool's backlog (slack)",
     )
     observation_size: Count = setting(
         64, "partial and full observations are zero-padded to at least this size"

@@ -23,6 +23,7 @@ ALGORITHMS = {
     "auction": "camac_dra.training.algorithms.auction.Auction",
     "evolution": "camac_dra.training.algorithms.evolution.Evolution",
 }
+SLACK_MARKET = "camac_dra.training.algorithms.slack_market.SlackMarket"  # market, bidding by slack
 NETWORKS = {  # trained by PPO
     "attention": "camac_dra.models.networks.attention.AttentionNetwork",
     "gnn": "camac_dra.models.networks.graph.GraphNeuralNetwork",
@@ -63,6 +64,12 @@ class ModelConfig(Section):
         None,
         "the bidding network: attention, gnn or communication, which let an agent's bid for one resource "
         "depend on its other resources, or the dotted path of your own BaseModel; null: an MLP",
+        If.MARKET,
+    )
+    bidding: Literal["slack", "queue"] | None = setting(
+        None,
+        "what bids depend on: the time left until each deadline (slack), or the length of the queue; null: "
+        "slack if environment.patience is set and model.body is not, otherwise queue",
         If.MARKET,
     )
     recurrent_size: Count | None = setting(
@@ -112,6 +119,8 @@ class ModelConfig(Section):
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
             known = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
             yield "body", f"{known}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
+        if self.bidding == "slack" and self.body is not None:
+            yield "body", f"must be null with model.bidding 'slack', got {self.body!r}"
         if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:
             yield "hidden_sizes", f"must be a list of at least 1 with model.type {self.type!r}, got []"
         split = "hidden_sizes" if self.network == "gnn" else "attention_width"

@@ -1,0 +1,82 @@
+"""Online learning inside an actor: updates run in a thread of their own, and give way to decisions."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import contextmanager
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.training.online import LearnerState, OnlineLearner, Update
+
+
+@dataclass(frozen=True)
+class Progress:
+    """An actor's news about its learning; the driver keeps the state, since the actor may die."""
+
+    state: LearnerState | None = None  # None if the update failed
+    update: Update | None = None
+    error: str | None = None
+
+
+class BackgroundLearner:
+    """An `OnlineLearner` whose updates never hold up a decision.
+
+    An update starts after a decision, and pauses during later ones. If it is still running when the next one
+    is due, that one is skipped. All methods are called from the actor's thread.
+    """
+
+    def __init__(self, learner: OnlineLearner) -> None:
+        self._learner = learner
+        self._executor = ThreadPoolExecutor(1, "camac-learning")
+        self._running: Future[Progress] | None = None
+        self._idle = threading.Event()
+        self._idle.set()
+        self._next_step: int | None = None
+
+    @property
+    def updating(self) -> bool:
+        """Whether an update was started, and its result not yet collected."""
+        return self._running is not None
+
+    @contextmanager
+    def deciding(self) -> Iterator[None]:
+        """Pause learning during the block; afterwards, start an update if one is due."""
+        self._idle.clear()
+        try:
+            yield
+            if self._learner.update_is_due and self._running is None:
+                self._running = self._executor.submit(self._update)
+        finally:
+            self._idle.set()
+
+    def act(self, step: int, observations: np.ndarray) -> np.ndarray:
+        """Return bids (n, P, R) for the observations (n, F) of a decision, and remember these."""
+        if step != self._next_step:
+            self._learner.mark_gap()
+        self._next_step = step + 1
+        self._learner.observe(observations)
+        return self._learner.act(observations)
+
+    def collect(self, seconds: float = 0.0) -> Progress | None:
+        """Return the result of the running update, or None if there is none within ``seconds``."""
+        if self._running is None or not wait([self._running], seconds).done:
+            return None
+        finished, self._running = self._running, None
+        return finished.result()
+
+    def finish(self, seconds: float) -> Progress | None:
+        """Return the result of the running update as `collect` does, or else the current state."""
+        return self.collect(seconds) if self.updating else Progress(self._learner.get_state())
+
+    def _update(self) -> Progress:
+        self._idle.wait()
+        try:
+            update = self._learner.update(self._idle.wait)
+            self._idle.wait()
+            return Progress(self._learner.get_state(), update)
+        except Exception as error:  # noqa: BLE001 - the agents keep deciding, and the driver reports it
+            return Progress(error=f"an update failed: {type(error).__name__}: {error}")

@@ -1,0 +1,205 @@
+"""The driver's record of online learning: every agent's latest state, in memory and as checkpoints.
+
+Actors may die, and may run on nodes that share no folder with the driver, so they send their state after
+every update. The checkpoints have the usual format, with one policy per agent.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import replace
+from pathlib import Path
+
+import numpy as np
+import torch
+
+from camac_dra.deployment.learning.background import Progress
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.checkpoints import WEIGHTS, Checkpoint, read_checkpoint, read_manifest
+from camac_dra.models.files import arrays_of, fitting
+from camac_dra.training.online import LearnerState, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.run_directory import CheckpointStore, hold
+from camac_dra.utils.config_loader import as_yaml
+from camac_dra.utils.errors import CheckpointError, OutputError
+from camac_dra.utils.file_handler import writable_directory
+from camac_dra.utils.schema import Config
+
+LEARNED = "learned"  # in the deployment's log folder
+_KEPT = 2  # checkpoints: a reader of the latest survives the next save
+_SAVE_SECONDS = 5.0  # between two checkpoints, at least
+_log = logging.getLogger(__name__)
+
+
+def weights_digest(checkpoint: Path) -> str:
+    """Return the SHA-256 of a checkpoint's weights, which identifies it wherever it is stored."""
+    return read_manifest(checkpoint).hashes.get(WEIGHTS, "")
+
+
+class LearningStore:
+    """Collects the agents' progress, and saves it in a thread of its own; `close` it.
+
+    Attributes:
+        settings: how the agents learn.
+        folder: of the checkpoints; None: nothing is written.
+        resumed_from: the checkpoint in that folder that an earlier deployment left, if any.
+        problems: failed updates and saves, with their counts.
+    """
+
+    def __init__(
+        self,
+        policy: JointPolicy,
+        config: Config,
+        settings: OnlineSettings,
+        checkpoint: Path,
+        folder: Path | None,
+    ) -> None:
+        """Start from the latest state in ``folder``, or else from the ``checkpoint`` of the ``policy``.
+
+        Raises:
+            CheckpointError: the folder is in use, damaged, or holds the learning of other agents.
+            OutputError: the folder cannot be written.
+        """
+        assert policy.team is not None
+        assert policy.config is not None
+        self.settings = settings
+        self.folder = folder
+        self.resumed_from: Path | None = None
+        self.problems: Counter[str] = Counter()
+        names = policy.team.agent_ids
+        agents = range(len(names))
+        self._team = replace(policy.team, policies=names, assignment=tuple(agents))
+        training = policy.config.training.with_value("policies", "per_agent")
+        self._config = as_yaml(config.model_copy(update={"model": policy.config.model, "training": training}))
+        self._origin = weights_digest(checkpoint)
+        self._lock = None if folder is None else hold(writable_directory(folder))
+        self._checkpoints = None if folder is None else CheckpointStore(folder, _KEPT)
+        try:
+            learner = OnlineLearner(networks_of(policy, agents), agents, settings)
+            self._restore(learner, checkpoint)
+        except BaseException:
+            self._unlock()
+            raise
+        self._state = learner.get_state()
+        self._executor = ThreadPoolExecutor(1, "camac-checkpoints")
+        self._saving: Future[None] | None = None
+        self._saved_at = -np.inf
+        self._unsaved = True
+        self._figures: dict[str, float] = {}
+        self.updates = 0  # of single agents, in this deployment
+        self.accepted = 0
+
+    def _restore(self, learner: OnlineLearner, checkpoint: Path) -> None:
+        """Load the newest state of online learning that descends from the checkpoint, if there is one."""
+        latest = None if self._checkpoints is None else self._checkpoints.latest()
+        source = latest or checkpoint
+        stored = read_checkpoint(source)
+        if latest is not None:
+            inside = checkpoint.resolve().parent == latest.resolve().parent
+            if not inside and stored.state.get("origin") != self._origin:
+                raise CheckpointError(
+                    f"{self.folder}: holds the learning of agents from another checkpoint than {checkpoint}: "
+                    f"choose another --log, or continue it with --checkpoint {self.folder}"
+                )
+            self._origin = stored.state.get("origin", self._origin)
+            self.resumed_from = latest
+        if "online" in stored.state:
+            with fitting(source):
+                learner.set_state(arrays_of(stored.state["online"]))
+
+    def state_of(self, agents: np.ndarray) -> LearnerState:
+        """Return a copy of the latest state of these agents (n,)."""
+        return {name: values[agents] for name, values in self._state.items()}
+
+    def add(self, agents: np.ndarray, progress: Progress) -> None:
+        """Take in the progress of these agents (n,)."""
+        if progress.error is not None:
+            self._note(progress.error)
+        if progress.state is None:
+            return
+        for name, values in progress.state.items():
+            self._state[name][agents] = values
+        self._unsaved = True
+        if progress.update is None:
+            return
+        self.updates += len(agents)
+        self.accepted += int(progress.update.accepted.sum())
+        for agent, loss in zip(agents.tolist(), progress.update.loss.tolist(), strict=True):
+            name = self._team.agent_ids[agent]
+            self._figures[f"agent_accepted_updates/{name}"] = self._state["accepted"][agent]
+            if np.isfinite(loss):
+                self._figures[f"agent_loss/{name}"] = loss
+
+    def take_figures(self) -> dict[str, float]:
+        """Return the TensorBoard figures of the updates since the last call."""
+        figures, self._figures = self._figures, {}
+        if losses := [value for tag, value in figures.items() if tag.startswith("agent_loss/")]:
+            figures["0_learning/loss"] = float(np.mean(losses))
+            figures["0_learning/accepted_updates"] = float(self._state["accepted"].sum())
+        return figures
+
+    def save_if_due(self) -> None:
+        """Start writing a checkpoint if there is news, and the last one is finished and some seconds old."""
+        idle = self._saving is None or self._saving.done()
+        if self._unsaved and idle and time.monotonic() - self._saved_at >= _SAVE_SECONDS:
+            self._unsaved = False
+            self._saved_at = time.monotonic()
+            self._saving = self._executor.submit(
+                self._try_to_save, self.state_of(np.arange(len(self._team.agent_ids)))
+            )
+
+    def close(self) -> None:
+        """Write the last checkpoint, and release the folder.
+
+        Raises:
+            OutputError: it cannot be written; the one before stays.
+        """
+        self._executor.shutdown()
+        try:
+            if self._unsaved:
+                self._save(self._state)
+        finally:
+            self._unlock()
+
+    def _unlock(self) -> None:
+        if self._lock is not None:
+            self._lock.close()
+
+    def _try_to_save(self, state: LearnerState) -> None:
+        try:
+            self._save(state)
+        except OutputError as error:  # a full disk is no reason to abandon the plant
+            self._unsaved = True
+            self._note(f"the agents' learning was not saved: {error}")
+
+    def _save(self, state: LearnerState) -> None:
+        if self._checkpoints is None:
+            return
+        acting = {
+            name.removeprefix("acting."): rows for name, rows in state.items() if name.startswith("acting.")
+        }
+        weights = {
+            agent: {
+                f"torso.{name}": torch.from_numpy(rows[index : index + 1]) for name, rows in acting.items()
+            }
+            for index, agent in enumerate(self._team.agent_ids)
+        }
+        steps = state["steps"]
+        checkpoint = Checkpoint(
+            weights=weights,
+            optimizers={},
+            state={"online": state, "origin": self._origin},
+            config=self._config,
+            metrics={},
+            team=self._team,
+            iteration=int(steps.sum()),  # grows whenever any agent's state does
+            env_steps=int(steps.max()),
+        )
+        self._checkpoints.save(checkpoint)
+
+    def _note(self, problem: str) -> None:
+        if problem not in self.problems:
+            _log.warning("%s", problem)
+        self.problems[problem] += 1

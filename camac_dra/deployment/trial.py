@@ -1,0 +1,101 @@
+"""A trial: learning agents play the held-out time as Ray actors, and are compared with all rivals on it."""
+
+from __future__ import annotations
+
+import multiprocessing
+import signal
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from multiprocessing.connection import Connection
+from pathlib import Path
+
+import numpy as np
+
+from camac_dra.deployment.runtime.deploy import Request
+from camac_dra.environment.agreement import Agreement
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.training.evaluation.comparison import Comparison, heuristics_for, judge
+from camac_dra.training.evaluation.report import page_of
+from camac_dra.training.evaluation.rivals import Rivals, play_rivals
+from camac_dra.training.online import LearningPolicy
+from camac_dra.training.run_directory import REPORT
+from camac_dra.utils.schema import Config
+
+_GRACE_SECONDS = 60.0  # beyond the evaluation's time limit, for the process to start and to answer
+
+
+class RecordedGrants:
+    """Repeats the grants of a deployment, so that evaluation measures it like any other policy."""
+
+    name = LearningPolicy.name
+    description = LearningPolicy.description
+    agreement: Agreement | None = None
+
+    def __init__(self, grants: Sequence[np.ndarray]) -> None:
+        """Take the grants (N, R) of every step of one episode."""
+        self._grants = grants
+
+    def begin(self, env: VectorEnvironment) -> None:
+        """Do nothing: there is no state."""
+
+    def requests(self, env: VectorEnvironment) -> np.ndarray:
+        """Return this step's grants (1, N, R) as requests."""
+        return self._grants[env.state.time][None]
+
+
+def assumptions(config: Config) -> tuple[str, ...]:
+    """Return the sentences that say which parts of the held-out problem are real, and which assumed."""
+    return getattr(VectorEnvironment(config.environment.held_out()).dynamics, "assumptions", ())
+
+
+def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
+    """Compare a trial's grants with the frozen agents and the rivals, and write the report into its log."""
+    assert request.checkpoint is not None
+    config = config.with_value("training.evaluation_episodes", 1)
+    if request.seed is not None:
+        config = config.with_value("training.evaluation_seed", request.seed)
+    frozen = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
+    comparison = judge(
+        frozen, config, heuristics_for(config), request.checkpoint, learning=RecordedGrants(grants)
+    )
+    assert isinstance(comparison, Comparison)
+    if config.training.report and request.log_dir is not None:
+        log = Path(request.log_dir)
+        page_of(config, frozen, comparison, log.name, again=[command]).write(log / REPORT)
+    return comparison
+
+
+@contextmanager
+def rivals_in_background(config: Config, names: Sequence[str]) -> Iterator[Callable[[], Rivals | None]]:
+    """Play the rivals in another process during the block, and yield a function that waits for them.
+
+    It returns None if that process failed; the comparison then plays them itself, and reports any error.
+    """
+    context = multiprocessing.get_context("spawn")  # a fork would copy torch's and Ray's threads
+    receiver, sender = context.Pipe(duplex=False)
+    process = context.Process(target=_send_rivals, args=(config, names, sender), daemon=True)
+    handler = signal.signal(signal.SIGINT, signal.SIG_IGN)  # inherited: Ctrl-C is for this process alone
+    try:
+        process.start()
+    finally:
+        signal.signal(signal.SIGINT, handler)
+    sender.close()
+
+    def result() -> Rivals | None:
+        try:
+            answered = receiver.poll(config.training.evaluation_time_limit + _GRACE_SECONDS)
+            return receiver.recv() if answered else None
+        except EOFError:
+            return None
+
+    try:
+        yield result
+    finally:
+        process.kill()
+        process.join()
+        receiver.close()
+
+
+def _send_rivals(config: Config, names: Sequence[str], sender: Connection) -> None:
+    sender.send(play_rivals(config, names))

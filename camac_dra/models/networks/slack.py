@@ -1,0 +1,134 @@
+"""Bids by slack: a network estimates what work will cost if it waits, and the agent offers that much now.
+
+The estimate, the *waiting cost*, depends on the slack: the more steps are left, the likelier a cheap one is.
+Work without slack offers the cost of being late. Observations are those of `SlackObserver`, and all prices are
+in mean weights.
+
+Axes: n networks side by side, R resources, C columns, S slacks, K knots, P prices.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Sequence
+from itertools import pairwise
+
+import numpy as np
+import torch
+from torch import nn
+
+from camac_dra.environment.market import PRICES
+from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.models.layers import activation_of
+
+SOFTNESS = 0.01  # price scales over which a bid changes from everything to nothing
+_MAX_KNOTS = 16
+_INITIAL_COST = 1.5  # price scales: untrained agents hardly wait
+_MIN_COST = 6 * SOFTNESS  # so that free capacity is always taken
+_MAX_PREMIUM = 0.7  # of the premium offered for due work: one step down the market's price grid
+_MAX_FEATURE = 5.0
+_NUM_FEATURES = NUM_COLUMNS - Column.PREMIUM
+
+
+def knots_of(num_slacks: int) -> np.ndarray:
+    """Return the slacks (K,) from 1 up that the network estimates; those between are interpolated."""
+    longest = max(num_slacks - 1, 1)
+    if longest <= _MAX_KNOTS:
+        return np.arange(1, longest + 1)
+    return np.unique(np.rint(np.geomspace(1, longest, _MAX_KNOTS)).astype(int))
+
+
+class SlackNetwork(nn.Module):
+    """Turns observations into bids, in shares of the pending work.
+
+    Every weight has a leading axis of n, so that `stack` can run many agents' networks in one product.
+    Nothing passes between them. A policy's network has n = 1.
+
+    Attributes:
+        price_scale: (n,) the typical tariff in training, in which the layers see and estimate prices.
+        knots: (K,) see `knots_of`.
+    """
+
+    price_scale: torch.Tensor
+    prices: torch.Tensor
+    interpolation: torch.Tensor
+
+    def __init__(
+        self,
+        num_resources: int,
+        observation_size: int,
+        hidden_sizes: Sequence[int],
+        activation: str,
+        generator: torch.Generator | None = None,
+    ) -> None:
+        super().__init__()
+        self.num_resources = num_resources
+        self.num_slacks = observation_size // num_resources - NUM_COLUMNS
+        self.knots = knots_of(self.num_slacks)
+        self.output_size = len(PRICES) * num_resources
+        self.activation = activation_of(activation)
+        self.weights = nn.ParameterList()
+        self.biases = nn.ParameterList()
+        for inputs, outputs in pairwise([_NUM_FEATURES, *hidden_sizes]):
+            self.weights.append(torch.randn(1, inputs, outputs, generator=generator) / inputs**0.5)
+            self.biases.append(torch.zeros(1, 1, outputs))
+        # The output also reads the features directly: most of a price forecast is linear.
+        self.output_weight = nn.Parameter(torch.zeros(1, hidden_sizes[-1] + _NUM_FEATURES, len(self.knots)))
+        self.output_bias = nn.Parameter(torch.full((1, 1, len(self.knots)), _INITIAL_COST))
+        self.register_buffer("price_scale", torch.ones(1))
+        self.register_buffer("prices", torch.tensor(PRICES, dtype=torch.float32), persistent=False)
+        slacks = np.arange(1, self.num_slacks)
+        between = np.array([np.interp(slacks, self.knots, row) for row in np.eye(len(self.knots))])
+        self.register_buffer("interpolation", torch.tensor(between, dtype=torch.float32), persistent=False)
+
+    @classmethod
+    def stack(cls, networks: Sequence[SlackNetwork]) -> SlackNetwork:
+        """Return copies of networks of one shape, side by side."""
+        stacked = copy.deepcopy(networks[0])
+        states = [network.state_dict() for network in networks]
+        for name, tensor in stacked.state_dict(keep_vars=True).items():
+            tensor.data = torch.cat([state[name] for state in states])
+        return stacked
+
+    def tables(self, observations: torch.Tensor) -> torch.Tensor:
+        """Return observations (..., F) as a row for each resource (..., R, C + S)."""
+        return observations.unflatten(-1, (-1, self.num_resources)).transpose(-1, -2)
+
+    def forward(self, observations: torch.Tensor) -> torch.Tensor:
+        """Return bids (rows, P * R) for observations (rows, F), each network's rows in turn."""
+        tables = self.tables(observations).reshape(len(self.price_scale), -1, NUM_COLUMNS + self.num_slacks)
+        columns, queue = tables.split([NUM_COLUMNS, self.num_slacks], -1)
+        waiting = self.waiting_costs(columns) @ self.interpolation  # (n, rows, S - 1)
+        # If the price is unknown, no work is held back for it.
+        tariff = columns[..., Column.TARIFF, None] * columns[..., Column.PRICE_KNOWN, None]
+        due = columns[..., Column.LATE_COST, None] - tariff
+        patient = torch.minimum(waiting - tariff, _MAX_PREMIUM * due)
+        premiums = torch.cat([due, patient], -1)  # (n, rows, S) the most that is offered above the tariff
+        softness = SOFTNESS * self.price_scale[:, None, None, None]
+        taken = torch.sigmoid((premiums[:, :, None] - self.prices[:, None]) / softness)  # (n, rows, P, S)
+        bids = (taken * queue[:, :, None]).sum(-1).clamp(0.0, 1.0)
+        return bids.reshape(len(observations), self.num_resources, -1).transpose(1, 2).flatten(1)
+
+    def estimate(self, columns: torch.Tensor) -> torch.Tensor:
+        """Return the raw waiting costs (n, rows, K) for columns (n, rows, C), in price scales."""
+        features = hidden = self._features(columns)
+        for weight, bias in zip(self.weights, self.biases, strict=True):
+            hidden = self.activation(torch.baddbmm(bias, hidden, weight))
+        return torch.baddbmm(self.output_bias, torch.cat([hidden, features], -1), self.output_weight)
+
+    def waiting_costs(self, columns: torch.Tensor) -> torch.Tensor:
+        """Return the waiting costs (n, rows, K) that agents bid by: positive, and falling with the slack."""
+        costs = self.estimate(columns).clamp(min=_MIN_COST) * self.price_scale[:, None, None]
+        return torch.minimum(costs, columns[..., Column.LATE_COST, None]).cummin(-1).values
+
+    def _features(self, columns: torch.Tensor) -> torch.Tensor:
+        """Return the layers' inputs (n, rows, features): centred, of order one, and bounded."""
+        scale = self.price_scale[:, None, None]
+        parts = [
+            columns[..., Column.PREMIUM, None] / scale,
+            columns[..., Column.TARIFF : Column.LATE_COST] / scale - 1.0,
+            torch.log1p(columns[..., Column.LATE_COST, None] / scale) / 2.0 - 1.0,
+            columns[..., Column.HOLDING_COST, None] / scale,
+            columns[..., Column.CLOCK :],
+        ]
+        return torch.cat(parts, -1).clamp(-_MAX_FEATURE, _MAX_FEATURE)

@@ -1,0 +1,84 @@
+"""What waiting would have cost, worked out afterwards from the public prices.
+
+Work that waits runs in the first later step whose price is below its bid, or is late. Following that rule
+backwards through recorded prices gives a target for every step and slack, as in the least-squares method of
+Longstaff and Schwartz (2001) for optimal stopping. Training and online learning both fit these targets.
+
+Axes: n networks, Q price sequences of each, T steps, C columns of an observation, K knots.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+
+from camac_dra.environment.slack_observation import Column
+from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
+
+
+@dataclass(frozen=True)
+class History:
+    """Consecutive observations without their queues, and the price that each step turned out to have."""
+
+    columns: torch.Tensor  # (n, Q, T, C), zero in steps that are not valid
+    prices: torch.Tensor  # (n, Q, T) tariff plus premium
+    valid: torch.Tensor  # (n, Q, T) bool, false for gaps, unknown prices and faulty readings
+
+    @classmethod
+    def of(cls, observed: torch.Tensor) -> History:
+        """Return the history in T + 1 observed columns (n, Q, T + 1, C); a row of NaN marks a gap."""
+        columns = observed[:, :, :-1]
+        prices = columns[..., Column.TARIFF] + observed[:, :, 1:, Column.PREMIUM]
+        plausible = columns[..., Column.TARIFF] > -columns[..., Column.LATE_COST]
+        valid = (columns.sum(-1) + prices).isfinite() & plausible & (columns[..., Column.PRICE_KNOWN] > 0.0)
+        return cls(columns.where(valid[..., None], 0.0), prices.where(valid, 0.0), valid)
+
+    def last(self, steps: int) -> History:
+        """Return the last steps."""
+        return History(self.columns[:, :, -steps:], self.prices[:, :, -steps:], self.valid[:, :, -steps:])
+
+
+@dataclass(frozen=True)
+class Hindsight:
+    """The outcome of one network's bids under recorded prices, in price scales."""
+
+    targets: torch.Tensor  # (n, Q, T, K) the cost of work that waits in a step, by its slack
+    known: torch.Tensor  # (n, Q, T) bool, whether a target rests on any recorded price
+    costs: torch.Tensor  # (n, Q, T) the cost of work that arrives in a step
+    error: torch.Tensor  # (n,) the sum of squared differences between estimates and known targets
+
+
+@torch.no_grad()
+def look_back(network: SlackNetwork, history: History) -> Hindsight:
+    """Replay a network's bids against the recorded prices. Beyond a gap or the end, its estimates stand in."""
+    columns, prices = history.columns, history.prices
+    scale = network.price_scale[:, None, None]
+    late_cost = columns[..., Column.LATE_COST].contiguous()
+    holding_cost = columns[..., Column.HOLDING_COST].contiguous()
+    fresh_slack = columns[..., Column.PATIENCE] - 1.0
+    estimates = network.waiting_costs(columns.flatten(1, 2)).unflatten(1, prices.shape[1:])  # (n, Q, T, K)
+    known = history.valid & history.valid.roll(-1, 2)
+    known[:, :, -1] = False
+    by_knot = estimates.movedim(-1, 0).contiguous()  # (K, n, Q, T)
+    targets = by_knot.clone()
+    cost = torch.minimum(prices, late_cost)  # of work with the slack that the loop has reached
+    costs = cost
+    for slack in range(1, network.num_slacks):
+        knot = int(np.searchsorted(network.knots, slack))
+        bid = by_knot[knot]
+        if network.knots[knot] != slack:
+            bid = torch.lerp(by_knot[knot - 1], bid, network.interpolation[knot, slack - 1])
+        waited = torch.where(known, holding_cost + cost.roll(-1, 2), bid)
+        runs = torch.sigmoid((bid - prices) / (SOFTNESS * scale))
+        cost = torch.lerp(waited, prices, runs)
+        costs = torch.where(fresh_slack == slack, cost, costs)
+        targets[knot] = waited  # the last one written is that of the knot itself
+    error = ((targets - by_knot) / scale).square().sum(0).where(known, 0.0).sum((1, 2))
+    return Hindsight((targets / scale).movedim(0, -1), known, costs / scale, error)
+
+
+def squared_error(network: SlackNetwork, columns: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
+    """Return the loss (n, rows) of each network on columns (n, rows, C) with targets (n, rows, K)."""
+    return (network.estimate(columns) - targets).square().mean(-1)

@@ -1,0 +1,89 @@
+"""Training of agents that bid by slack: play episodes, then fit the waiting costs in hindsight.
+
+Axes: T steps, B parallel environments, N agents, R resources, C columns, Q sequences.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import torch
+
+from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.models.acting import Actor
+from camac_dra.models.factory import make_actor
+from camac_dra.models.networks.slack import SlackNetwork
+from camac_dra.training.algorithms.hindsight import History, look_back, squared_error
+from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, Learner, as_tensor
+from camac_dra.utils.schema import Config
+
+_MINIBATCHES = 20  # per epoch; it does not grow with the agents, who all see much the same prices
+_MAX_ROWS = 16_384  # per epoch and policy
+_NUM_ENVS = 8
+
+
+class SlackMarket(Learner):
+    """Approximate policy iteration on the waiting costs: each epoch looks back with the latest weights."""
+
+    whole_episodes = True
+    on_gpu = False
+    usual_epochs = 3
+
+    def make_policy(self, generator: torch.Generator) -> Actor:
+        """Return the bidding network."""
+        return make_actor(self.config, self.team, generator)
+
+    @classmethod
+    def sampled(cls, config: Config) -> tuple[int, int]:
+        """Return the number of environments, fewer with many agents, and the length of an episode."""
+        problem = config.environment
+        fitting = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
+        return config.training.num_envs or fitting, problem.max_episode_length
+
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+        """Fit every policy to the episodes that its agents finished."""
+        finished = [fragment for fragment in fragments if fragment.done[-1].all()]
+        sequences = {name: self._sequences(name, finished) for name in self.policies if finished}
+        if self.env_steps == 0:
+            for name, observed in sequences.items():
+                tariff = observed[..., Column.TARIFF].abs().mean()
+                self.policies[name].torso.price_scale.fill_(tariff if tariff > 0.0 else 1.0)
+        return self.update(self._minibatches(sequences), env_steps)
+
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+        """Return the mean squared error of the waiting costs."""
+        error = squared_error(self.policies[name].torso, batch["columns"][None], batch["targets"][None])
+        return error.mean(), {"waiting_cost": batch["targets"].mean()}
+
+    def _sequences(self, name: str, fragments: list[Fragment]) -> torch.Tensor:
+        """Return the columns (Q, T + 1, C) that a policy's agents saw, by episode, agent and resource."""
+        network: SlackNetwork = self.policies[name].torso
+        parts = []
+        for fragment in fragments:
+            episodes = torch.cat(
+                [as_tensor(fragment.observations[:-1]), as_tensor(fragment.final_observations)[None]]
+            )
+            tables = network.tables(episodes[:, :, self.team.members(name)])  # (T + 1, B, N, R, C + S)
+            parts.append(tables[..., :NUM_COLUMNS].flatten(1, 3).transpose(0, 1))
+        return torch.cat(parts)
+
+    def _minibatches(self, sequences: dict[str, torch.Tensor]) -> Iterator[dict[str, Batch]]:
+        """Yield the minibatches of all epochs, by policy."""
+        size = (self.config.training.batch_size,)
+        for _ in range(self.num_epochs):
+            batches = {name: self._compute_targets(name, observed) for name, observed in sequences.items()}
+            for _ in range(_MINIBATCHES):
+                minibatch = {}
+                for name, batch in batches.items():
+                    if len(batch["targets"]):  # episodes of one step have none
+                        rows = torch.randint(len(batch["targets"]), size, generator=self.generator)
+                        minibatch[name] = {key: column[rows] for key, column in batch.items()}
+                yield minibatch
+
+    def _compute_targets(self, name: str, observed: torch.Tensor) -> Batch:
+        """Return columns and targets from a random subset of the sequences (Q, T + 1, C)."""
+        count = max(1, _MAX_ROWS // observed.shape[1])
+        chosen = torch.randperm(len(observed), generator=self.generator)[:count]
+        history = History.of(observed[None, chosen])
+        hindsight = look_back(self.policies[name].torso, history)
+        return {"columns": history.columns[hindsight.known], "targets": hindsight.targets[hindsight.known]}
