@@ -115,6 +115,11 @@ def test_pooled_agents_have_the_same_optimum(tmp_path: Path, capacity: float) ->
     assert pooled.attained == pytest.approx(apart.bound)
 
 
+def test_the_planner_keeps_coupled_resources_together(tmp_path: Path) -> None:
+    config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 2, 2), [6.0, 2.0]), 48, coupling="leontief")
+    assert use("receding_horizon", config)[:4] == [4.0, 20.0] * 2
+
+
 def test_a_cycle_is_found_without_a_clock() -> None:
     assert price_cycle(np.tile([1.0, 1.0, 1.0, 3.0, 3.0, 3.0, 3.0], 10)[:, None]) == 7
     assert price_cycle(np.ones((70, 1))) == 24

@@ -53,16 +53,16 @@ class History:
         capacity = [constraints.capacity if draw.capacity is None else draw.capacity[0] for draw in draws]
         day = steps_per_day(dynamics) or price_cycle(price)
         # Without a clock, held-out time is taken to follow the training time.
-        times = range(length - len(draws), length) if dynamics.steps_per_day else range(-len(draws), 0)
+        times = range(length - len(draws), length) if steps_per_day(dynamics) else range(-len(draws), 0)
         slots = np.concatenate([slot_of_day(dynamics, time, day) for time in times])
         arrivals = np.concatenate([draw.arrivals for draw in draws])
         return cls(dynamics, weights, arrivals, price, np.stack(capacity), day, slots)
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the whole steps in a day, at least 1; None if the dynamics have no clock."""
+    """Return the whole steps in a day; None if there is no clock, or a day has fewer than two."""
     steps = getattr(dynamics, "steps_per_day", None)
-    return None if steps is None else max(round(steps), 1)
+    return None if steps is None or steps < 2.0 else round(steps)
 
 
 def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:

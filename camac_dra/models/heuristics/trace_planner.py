@@ -12,6 +12,7 @@ import numpy as np
 from scipy import sparse
 
 from camac_dra.environment.dynamics.pooling import AgentClasses
+from camac_dra.environment.groups import SMALLEST
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
@@ -80,7 +81,8 @@ class TracePlanner(Heuristic):
         history, problem = self._history, env.config
         patience = getattr(env.dynamics, "patience", None)
         self._day = history.day if history else steps_per_day(env.dynamics) or USUAL_DAY
-        self._classes = classes = AgentClasses.of(problem, env.constraints, patience, env.state.weights)
+        apart = problem.with_value("coupling", "additive")  # coupled resources are planned one by one
+        self._classes = classes = AgentClasses.of(apart, env.constraints, patience, env.state.weights)
         self._service = UrgentFirst(problem, env.constraints, patience)
         self._objective = Objective.of(classes.weights, classes.constraints, problem)
         self._prices = DailyProfile(self._day, env.num_envs, (1, env.num_resources))
@@ -106,7 +108,10 @@ class TracePlanner(Heuristic):
         arrivals[0] = classes.pooled(state.pending)
         due = self._service.due(state.pending, state.offer.recent)
         served = self._solve(price, arrivals, self._max_waiting(arrivals, due), state.capacity)
-        return self._service.grants(due, split_by_slack(due, served, classes.members), state.capacity)
+        wanted = split_by_slack(due, served, classes.members)
+        if env.config.coupling == "leontief":  # a bundle follows the resource that can wait least
+            wanted = state.pending * (wanted / np.maximum(state.pending, SMALLEST)).max(axis=2, keepdims=True)
+        return self._service.grants(due, wanted, state.capacity)
 
     def _constraint_matrix(self, env: VectorEnvironment) -> sparse.csc_array:
         """Return the rows ``served + waiting - waiting before <= arrivals`` and ``load <= capacity``."""
