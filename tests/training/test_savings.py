@@ -16,6 +16,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.comparison import Comparison, best_rule, heuristics_for, judge
 from camac_dra.training.evaluation.report import page_of
 from camac_dra.training.evaluation.rivals import play_rivals
+from camac_dra.training.experiment import Experiment
 from camac_dra.training.progress import as_text
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.schema import Config
@@ -85,6 +86,11 @@ def test_the_table_has_all_rivals_and_admits_a_loss(config: Config) -> None:
     assert "agents that keep learning (learning) 75.0 % 240.0 37.5 % 100.00 %" in text
     assert "25.0 points less than the best rule or planner, cheap_hours (100.0 %)" in text
     assert "--policy cheap_hours" in text
+
+
+def test_a_win_without_the_strong_rivals_is_not_overstated(config: Config) -> None:
+    page = page_of(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
+    assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 
 
 def test_a_planner_counts_as_a_rival(config: Config) -> None:
@@ -168,3 +174,20 @@ def test_gpu_carbon_states_its_actual_assumptions() -> None:
     assert "16 teams" in real
     assert "12 weeks draw on held-out days" in real
     assert "within 12 hours and small jobs at once; a busy GPU draws 700 W" in assumed
+
+
+def test_agents_that_can_learn_online_get_a_row_of_their_own(config: Config, tmp_path: Path) -> None:
+    training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path), "report": False}
+    environment = config.environment.model_dump(exclude_defaults=True)
+    market = build_config({"environment": environment, "model": {"type": "market"}, "training": training})
+    with Experiment.start(market) as experiment:
+        experiment.train()
+        experiment.judge([])
+        saved = json.loads((experiment.run.path / "comparison.json").read_text())
+    assert [row["name"] for row in saved["rows"]] == ["trained", "learning"]
+    assert [row["name"] for row in saved["savings"]["rows"]] == [
+        "least_slack",
+        "trained",
+        "learning",
+        "optimum",
+    ]

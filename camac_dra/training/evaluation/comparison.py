@@ -26,6 +26,7 @@ from camac_dra.training.evaluation.foreign import ForeignVerdict, foreign_measur
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals, usual_rivals
 from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
+from camac_dra.training.online import LearningPolicy, learns_online
 from camac_dra.training.progress import table_of
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
 from camac_dra.utils.needs import refuse_excess, to_judge
@@ -174,6 +175,8 @@ def judge(
         assert isinstance(policy, JointPolicy)  # simple rules know the allocation problem only
         return judge_foreign(policy, problem, episodes, seed)
     results, left_out = [evaluate(policy, held_out, episodes, seed)], {}
+    if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
+        learning = LearningPolicy(policy)
     seconds = training.evaluation_time_limit
     with time_limit(seconds):
         if learning is not None:

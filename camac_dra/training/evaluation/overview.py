@@ -24,12 +24,13 @@ TRAINING_REWARD = f"{GROUP}/4_training_reward"
 _TAGS = {"score": f"{GROUP}/1_score", "cost": f"{GROUP}/2_cost", "lost_share": f"{GROUP}/3_lost_share"}
 _MIN_POINTS = 10  # of a curve; with fewer scheduled evaluations, previews are added
 _PREVIEWS = 12
+_DECIMALS = 9  # a share that is zero but for rounding would be drawn as a wild curve
 _MAX_SHARE = 0.3  # episodes of all previews over those of training, which cost several times as much each
 
 
 def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
     """Return the leading measures of an evaluation by tag."""
-    return {tag: measures[name] for name, tag in _TAGS.items() if name in measures}
+    return {tag: round(measures[name], _DECIMALS) for name, tag in _TAGS.items() if name in measures}
 
 
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:

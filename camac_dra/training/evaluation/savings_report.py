@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 import numpy as np
 import pandas as pd
 
+from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.models.heuristics.trace_planner import TracePlanner
 from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.savings_text import (
@@ -42,7 +43,8 @@ def headline(savings: Savings) -> list[str]:
         return [result]
     rank = standing(savings, row)
     if rank > 0:
-        return [result, "No rule or planner does as well."]
+        complete = PRICE_HEURISTICS.keys() <= savings.rows.keys()
+        return [result, f"No {'rule or planner' if complete else 'rule tried here'} does as well."]
     other = "Running at once" if rival is savings.at_once else f"The rule {rival.name}"
     other = "A central planner" if rival.name == TracePlanner.name else other
     return [result, f"{other} does as well."] if rank == 0 else [f"{other} does better.", result]
@@ -151,6 +153,9 @@ def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
     others = [row for row in policies if row.name not in (subject.name, OPTIMUM)]
     better = sum(row.gain > subject.gain + savings.tolerance for row in others)
     heading = f"{better} of {len(others)} alternatives {'does' if better == 1 else 'do'} better"
+    if not better:
+        beaten = OPTIMUM in savings.rows and savings.rows[OPTIMUM].gain > subject.gain + savings.tolerance
+        heading = "Only perfect foresight does better" if beaten else "No alternative does better"
     table = Table(
         "Results on the same held-out time",
         headings,
@@ -159,7 +164,7 @@ def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
         {full_name(row): row.description or "act as they learned in training" for row in policies},
         [] if savings.nothing_to_save else [dot(row.gain, (0.0,), ours=row is subject) for row in policies],
     )
-    return Section(heading if better else "No alternative does better", [BOOKING, *remarks], table=table)
+    return Section(heading, [BOOKING, *remarks], table=table)
 
 
 def _legend(row: Saving, rival: Saving | None) -> str:
