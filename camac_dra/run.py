@@ -155,7 +155,7 @@ def _resume(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def _train_to_the_end(experiment: Experiment, display: Display, resume: str | None = None) -> int:
-    """Train; after a signal, return its exit code and print the command to resume, ``resume`` or the usual."""
+    """Train, and return the exit code; ``resume`` replaces the usual command that a signal prints."""
     from camac_dra.training.training_loop import Status
 
     path = experiment.run.path

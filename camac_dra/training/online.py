@@ -1,8 +1,9 @@
 """Online learning: agents that bid by slack keep fitting their own networks to the prices that they meet.
 
-Each agent has three networks. The *acting* one bids. The *candidate* is fitted to the hindsight targets of the
-agent's recent history. The *trained* one never changes: targets are shrunk towards it while the history is
-short. A guard replays the last days, and lets the candidate act only if it would have been clearly cheaper.
+Each agent has three networks. The *acting* one bids. The *candidate* is fitted to the hindsight targets of
+the agent's recent history. The *trained* one never changes: targets are shrunk towards it while the history
+is short. A guard replays the last days, and lets the candidate act only if it would have been clearly cheaper
+and predicts better.
 
 Axes: n agents, R resources, T steps of history, C columns of an observation, K knots.
 """
@@ -183,7 +184,7 @@ class OnlineLearner:
                     self._optimizer.state[part][name][diverged] = 0.0
 
     def _passes_guard(self, trial: History) -> torch.Tensor:
-        """Return which candidates (n,) would have run the trial's work clearly cheaper than the acting network."""
+        """Return which candidates (n,) beat the acting networks on the trial's history."""
         # The fate of the last steps' work is still open.
         settled = trial.valid.clone()
         settled[:, :, max(0, settled.shape[2] - self._trained.num_slacks + 1) :] = False

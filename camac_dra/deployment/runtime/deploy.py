@@ -252,9 +252,7 @@ def _teller(
         said, took = time.monotonic(), 1000.0 * now["decision/latency"]
         news = f"{now['allocation/reward']:.4g} earned, in {took:.0f} ms"
         if learning is not None:
-            news = (
-                f"{learning.accepted:,} of {learning.updates:,} updates accepted, {took:.0f} ms per decision"
-            )
+            news = f"{learning.accepted:,} of {learning.updates:,} updates accepted"
         say(f"{step + 1} of {steps} decisions: {news}")
 
     return tell
@@ -267,6 +265,6 @@ def log_folder(checkpoint: Path | None, what: str = "deployed") -> Path:
 
 
 def lasting_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
-    """Return the log folder of agents that learn on a real plant: the same for the same command, to resume."""
+    """Return a log folder that is the same for the same agents and plant, so that learning resumes."""
     key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
     return (run_of(checkpoint) or Path("runs")) / f"deployed_{key}"

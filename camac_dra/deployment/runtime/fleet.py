@@ -72,7 +72,7 @@ class Fleet:
             patience: seconds that a process may work on one decision.
             start_timeout: seconds in which the next process must be up.
             say: is told how the start proceeds, and which processes are lost and back.
-            learning: collects the agents' progress, and gives it to their replacements; None: they are frozen.
+            learning: keeps the agents' progress for their replacements; None: they are frozen.
 
         Raises:
             FleetError: an actor did not start, or none did for ``start_timeout`` seconds; then none is left.
@@ -169,7 +169,7 @@ class Fleet:
         return {**self._collect(busy, grace), **answers}
 
     def finish_updates(self, seconds: float, *, everyone: bool = False) -> None:
-        """Wait at most ``seconds`` for running updates; with ``everyone``, collect the idle processes' state too."""
+        """Collect running updates within ``seconds``; with ``everyone``, the state of idle processes too."""
         numbers = [number for number in self.free if everyone or self._processes[number].updating]
         for number in numbers:
             process = self._processes[number]

@@ -1,8 +1,8 @@
 """Bids by slack: a network estimates what work will cost if it waits, and the agent offers that much now.
 
 The estimate, the *waiting cost*, depends on the slack: the more steps are left, the likelier a cheap one is.
-Work without slack offers the cost of being late. Observations are those of `SlackObserver`, and all prices are
-in mean weights.
+Work without slack offers the cost of being late. Observations are those of `SlackObserver`, and all prices
+are in mean weights.
 
 Axes: n networks side by side, R resources, C columns, S slacks, K knots, P prices.
 """

@@ -81,7 +81,8 @@ class TrainingConfig(Section):
     num_epochs: Count | None = setting(
         None,
         "passes over each train batch (dqn, sac: mean uses of a transition); null: 4 for PPO, 8 for auction, "
-        "3 for bids by slack (20 minibatches each), otherwise 1, or up to 8 if dqn or sac would make fewer than 400 updates",
+        "3 for bids by slack (20 minibatches each), otherwise 1, or up to 8 if dqn or sac would make fewer "
+        "than 400 updates",
         If.EPOCHS,
         If.NOT_EVOLUTION,
         If.NOT_POLICY_GRADIENT,
