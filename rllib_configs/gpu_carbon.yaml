@@ -46,9 +46,10 @@ model:
   learning_rate: 0.003
 
 training:
-  num_episodes: 160
+  num_episodes: 80
+  num_epochs: 6
   batch_size: 256
-  evaluation_interval: 2
+  evaluation_interval: 1
   evaluation_episodes: 1
 
 coordination:

@@ -163,7 +163,8 @@ def test_signals_save_a_checkpoint_and_end_cleanly(
     assert "camac_dra.run resume runs/r" in said
 
 
-def test_without_arguments_it_answers_for_an_example_and_with_settings_it_trains(
+@pytest.mark.slow
+def test_without_arguments_it_runs_the_main_job_and_with_settings_it_trains(
     root: Path, tmp_path: Path
 ) -> None:
     def out(*arguments: str) -> str:
@@ -178,8 +179,19 @@ def test_without_arguments_it_answers_for_an_example_and_with_settings_it_trains
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    assert "720 are enough" in out()
+    shown = out()
+    assert "720 are enough" in shown.splitlines()[0]
     assert (tmp_path / "runs" / "plan_gpu_teams" / "report.html").exists()
+    assert "\nReal: " in shown
+    assert "\nAssumed: " in shown
+    assert "t CO2" in shown
+    (comparison,) = tmp_path.glob("runs/*/comparison.json")
+    rows = {row["name"]: row for row in json.loads(comparison.read_text())["savings"]["rows"]}
+    rivals = ("trained", "cheap_hours", "price_rank", "receding_horizon")
+    assert rows["learning"]["share"] > max(0.85, *(rows[name]["share"] for name in rivals))
+    assert rows["learning"]["on_time"] >= 0.999
+    for pattern in ("report.html", "events.out.*", "checkpoints/*", "deployed/learned/iteration_*"):
+        assert list(comparison.parent.glob(pattern))
     assert "Best policy: runs/mine/" in out("--training.name", "mine", *settings(TINY))
 
 

@@ -269,6 +269,11 @@ def _taken_up(
     source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
 ) -> Config:
     """Return the configuration with which a training goes on."""
+    if "online" in checkpoint.state:
+        raise CheckpointError(
+            f"{source}: holds agents that learned in a deployment, and no training to resume. "
+            f"They go on learning with: deploy --learn --checkpoint {source}"
+        )
     name = f"{source}/{CONFIG}"
     for setting in changed(checkpoint.config, name, overrides):
         if setting not in CHANGEABLE:

@@ -13,18 +13,17 @@ Agents ask for all that they need and agree on what fits, so the figures do not 
 from __future__ import annotations
 
 import argparse
-import importlib
 import itertools
 import json
 import tempfile
 import time
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import ray
+from _memory import MIB, private_mib
 
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.chaos import ChaosSpec
@@ -41,8 +40,6 @@ WARM_UP = 5  # decisions that do not count: connections are made
 TARGETS = {"5 % lost": (0.95, 3.0), "killed": (0.9, None)}
 """By fault: the least share of the undisturbed reward, and the most latency, as a multiple of that one."""
 
-MIB = 2**20
-
 
 @dataclass(frozen=True)
 class Greedy:
@@ -53,15 +50,6 @@ class Greedy:
     def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
         """Return the highest level (1, n) for n agents."""
         return np.full(observations.shape[:2], self.action)
-
-
-def private_mib() -> float:
-    """Return the private memory of this process and all of Ray's."""
-    psutil, total = importlib.import_module("psutil"), 0  # which Ray brings along
-    for process in [psutil.Process(), *psutil.Process().children(recursive=True)]:
-        with suppress(psutil.NoSuchProcess):  # a killed agent
-            total += process.memory_full_info().uss
-    return total / MIB
 
 
 def configuration(agents: int, protocol: str, topology: str, timeout: float) -> Config:

@@ -9,10 +9,15 @@ $(if $(word 2,$(OUT)),$(error OUT must not contain spaces))
 OPENB ?=
 
 # These measure results, not time, and run two at a time.
-shared := memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus
+shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus
 # These measure time, and need the machine to themselves.
-alone := rllib_speed tables messaging sizes chaos cluster scaling days miscounts namespaces cgroups
+alone := online_actors rllib_speed tables messaging sizes chaos cluster scaling days miscounts namespaces cgroups
 
+online_summer := online_learning.py --only summer
+online_shifts := online_learning.py --only shifts
+online_faults := online_learning.py --only faults
+online_actors := online_learning.py --only actors
+online_memory := online_learning.py --only memory
 market := learning.py --config market --seeds 3
 consensus := learning.py --config consensus --seeds 3 --heuristics greedy
 cloud := scenarios/cloud.py $(if $(OPENB),"$(OPENB)") --picture $(OUT)/cloud.png

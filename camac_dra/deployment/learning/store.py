@@ -163,6 +163,12 @@ class LearningStore:
         finally:
             self._unlock()
 
+    def __enter__(self) -> LearningStore:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
     def _unlock(self) -> None:
         if self._lock is not None:
             self._lock.close()

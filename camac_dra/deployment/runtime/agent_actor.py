@@ -42,6 +42,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.communication import Listener
 from camac_dra.training.online import LearnerState, OnlineLearner, OnlineSettings, networks_of
 from camac_dra.utils.errors import BusClosedError
+from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -199,4 +200,6 @@ class AgentActor(AgentHost):
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
         torch.set_num_threads(1)
+        if spec.learning is not None:
+            keep_freed_memory()
         super().__init__(spec, bus)

@@ -1,0 +1,84 @@
+"""Variants of the main job's problem: its summer, and traces with and without a shift after training.
+
+Axes: T hours, N agents.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_carbon
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.schema import Config
+
+DAY = 24
+_CARBON_DAYS = 44  # from 1 May, over which carbon hardly drifts
+_TRAINING_DAYS = 56
+_HELD_OUT_DAYS = 28
+
+
+@dataclass(frozen=True)
+class Period:
+    """Hourly demand and carbon, from midnight."""
+
+    demand: np.ndarray  # (T, N)
+    carbon: np.ndarray  # (T,)
+
+
+def summer(seed: int, settings: dict[str, Any] | None = None) -> Config:
+    """Return the main job; the seed draws the weights and the days of demand."""
+    seeds = {"training.seed": seed, "training.evaluation_seed": 1_000_000 + 10 * seed}
+    return build_config("gpu_carbon", {**seeds, "training.report": False, **(settings or {})})
+
+
+def shuffled_days(seed: int, folder: Path, load: float = 1.0) -> Config:
+    """Return a problem without drift: the even days in random order, then the odd ones with ``load`` times
+    their demand.
+    """
+    demand = demand_by_day()[1]
+    carbon = hourly_carbon(2021).reshape(-1, DAY)[:_CARBON_DAYS]
+    rng = np.random.default_rng(seed)
+
+    def draw(parity: int, days: int, factor: float) -> Period:
+        work = np.concatenate(rng.choice(demand[parity::2], days))
+        return Period(factor * work, np.concatenate(rng.choice(carbon[parity::2], days)))
+
+    return replayed(seed, folder, draw(0, _TRAINING_DAYS, 1.0), draw(1, _HELD_OUT_DAYS, load), 856.0)
+
+
+def last_week(seed: int, folder: Path, gpus: float) -> Config:
+    """Return the recorded demand in its order, with the carbon of May; its last week is held out."""
+    demand = np.concatenate(demand_by_day()[1])
+    demand = np.pad(demand, ((0, DAY), (0, 0)))  # a day without arrivals lets all work finish
+    carbon = hourly_carbon(2021)[DAY : DAY + len(demand)]  # the source lacks a day before that week
+    split = len(demand) - 8 * DAY
+    training = Period(demand[:split], carbon[:split])
+    return replayed(seed, folder, training, Period(demand[split:], carbon[split:]), gpus)
+
+
+def replayed(seed: int, folder: Path, training: Period, held_out: Period, gpus: float) -> Config:
+    """Write two periods as traces, and return the main job's settings on them."""
+    folder.mkdir(parents=True, exist_ok=True)
+    demand = np.concatenate([training.demand, held_out.demand])
+    times = pd.date_range("2021-05-01", periods=len(demand), freq="h").strftime("%Y-%m-%dT%H:%M:%S")
+    rows = pd.MultiIndex.from_product([times, demand_by_day()[0]], names=["timestamp", "agent_id"])
+    table = pd.DataFrame({"resource_type": "gpus", "amount": demand.ravel()}, rows)
+    table[(demand > 0.0).ravel() | (np.arange(demand.size) % demand.shape[1] == 0)].to_csv(
+        folder / "demand.csv"
+    )
+    prices = np.concatenate([training.carbon, held_out.carbon])
+    pd.DataFrame({"timestamp": times, "resource_type": "gpus", "price": prices}).to_csv(folder / "price.csv")
+    first = len(training.carbon)
+    replay = {
+        "demand": str(folder / "demand.csv"),
+        "price": str(folder / "price.csv"),
+        "end": times[first - 1],
+        "evaluation": {"start": times[first], "episode_length": len(held_out.carbon)},
+    }
+    dynamics = {"kind": "replay", "replay": replay}
+    return summer(seed, {"environment.dynamics": dynamics, "environment.resource_limits.gpus": gpus})

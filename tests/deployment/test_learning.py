@@ -1,0 +1,302 @@
+"""``deploy --learn``: updates beside decisions, the saved state, and the whole on Ray."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import threading
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
+
+from camac_dra import run
+from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
+from camac_dra.deployment.learning.background import BackgroundLearner, Progress
+from camac_dra.deployment.learning.store import LearningStore
+from camac_dra.deployment.runtime.deployment import Deployment, Options
+from camac_dra.environment.slack_observation import Column
+from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training.evaluation.comparison import judge
+from camac_dra.training.online import OnlineLearner, OnlineSettings, Update, networks_of
+from camac_dra.utils.errors import CheckpointError, OutputError
+from tests.deadlines import HELD_OUT_HOURS, trained_run
+
+SETTINGS = OnlineSettings(24, 0.01, 0)
+EVERYONE = np.arange(3)
+RELEASED = Path(__file__).parents[1] / "released"
+SECONDS = 60.0
+
+
+@pytest.fixture(scope="module")
+def trained(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return trained_run(tmp_path_factory.mktemp("learning"))
+
+
+@pytest.fixture(scope="module")
+def seen(trained: Path) -> np.ndarray:
+    return SimulatedPlant(load_policy(trained).config.environment, 0).observe().observations
+
+
+def learner_of(trained: Path) -> OnlineLearner:
+    return OnlineLearner(networks_of(load_policy(trained), EVERYONE), EVERYONE, SETTINGS)
+
+
+def store_of(checkpoint: Path, folder: Path | None) -> LearningStore:
+    policy = load_policy(checkpoint)
+    return LearningStore(
+        policy, policy.config, SETTINGS, find_checkpoint(checkpoint, prefer_best=True), folder
+    )
+
+
+def decide(background: BackgroundLearner, steps: range, seen: np.ndarray) -> None:
+    for step in steps:
+        with background.deciding():
+            assert background.act(step, seen).shape == (3, 23, 1)
+
+
+def contents(folder: Path) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+# In the actor
+
+
+def test_decisions_go_on_while_an_update_hangs(trained: Path, seen: np.ndarray) -> None:
+    learner = learner_of(trained)
+    release = threading.Event()
+    calls = []
+
+    def hang(pause: Any) -> Update:
+        calls.append(release.wait(SECONDS))
+        return Update(np.zeros(3), np.zeros(3, bool))
+
+    learner.update = hang
+    background = BackgroundLearner(learner)
+    decide(background, range(60), seen)
+    assert background.collect() is None
+    release.set()
+    assert background.collect(SECONDS).update is not None
+    assert calls == [True], "the updates that were due meanwhile are skipped"
+
+
+def test_an_update_pauses_during_a_decision(trained: Path, seen: np.ndarray) -> None:
+    learner = learner_of(trained)
+    deciding = threading.Event()
+    started = threading.Event()
+    real = learner.update
+
+    def update(pause: Any) -> Update:
+        started.set()
+        deciding.wait(SECONDS)
+        return real(pause)
+
+    learner.update = update
+    background = BackgroundLearner(learner)
+    decide(background, range(24), seen)
+    assert started.wait(SECONDS)
+    with background.deciding():
+        deciding.set()
+        background.act(24, seen)
+        assert background.collect(0.3) is None
+        assert learner.get_state()["optimizer_steps"].tolist() == [0, 0, 0]
+    assert background.collect(SECONDS).state["optimizer_steps"].min() > 0
+
+
+def test_a_failed_update_is_reported_and_decisions_go_on(trained: Path, seen: np.ndarray) -> None:
+    learner = learner_of(trained)
+    learner.update = lambda pause: 1 / 0
+    background = BackgroundLearner(learner)
+    decide(background, range(30), seen)
+    with store_of(trained, None) as store:
+        store.add(EVERYONE, background.collect(SECONDS))
+    assert store.problems == {"an update failed: ZeroDivisionError: division by zero": 1}
+
+
+def test_missed_decisions_leave_a_gap_in_the_history(trained: Path, seen: np.ndarray) -> None:
+    background = BackgroundLearner(learner_of(trained))
+    decide(background, range(2), seen)
+    decide(background, range(7, 9), seen)
+    tariffs = background.finish(0.0).state["history"][0, -5:, 0, Column.TARIFF]
+    assert np.isnan(tariffs).tolist() == [False, False, True, False, False]
+
+
+# In the driver
+
+
+def progress_of(store: LearningStore, agent: int, steps: int) -> Progress:
+    state = store.state_of(np.array([agent]))
+    state["acting.output_bias"] += 1.0
+    state["steps"][:] = steps
+    return Progress(state)
+
+
+def test_the_saved_agents_load_and_resume(trained: Path, tmp_path: Path) -> None:
+    with store_of(trained, tmp_path) as store:
+        store.add(np.array([1]), progress_of(store, 1, 40))
+    biases = [actor.torso.output_bias.detach() for actor in load_policy(tmp_path).actors]
+    assert (biases[1] - biases[0]).flatten().tolist() == pytest.approx([1.0] * 5)
+    for checkpoint, folder in ((trained, tmp_path), (tmp_path, tmp_path), (tmp_path, None)):
+        with store_of(checkpoint, folder) as again:
+            assert again.state_of(EVERYONE)["steps"].max() == 40
+            np.testing.assert_array_equal(again.state_of(EVERYONE)["acting.output_bias"][1], biases[1][0])
+
+
+def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> None:
+    for steps in (10, 20, 30):
+        with store_of(trained, tmp_path) as store:
+            store.add(np.array([0]), progress_of(store, 0, steps))
+    assert len(checkpoints_in(tmp_path)) == 2
+    with store_of(trained, tmp_path) as store:
+        assert store.state_of(EVERYONE)["steps"].max() == 30
+
+
+def test_a_folder_belongs_to_one_deployment_and_one_checkpoint(trained: Path, tmp_path: Path) -> None:
+    with store_of(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):
+        store_of(trained, tmp_path)
+    with pytest.raises(CheckpointError, match="from another checkpoint"):
+        store_of(checkpoints_in(trained / "checkpoints")[0], tmp_path)
+
+
+def test_a_full_disk_is_reported_and_keeps_the_last_checkpoint(
+    trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store_of(trained, tmp_path).close()
+    before = contents(tmp_path)
+    store = store_of(trained, tmp_path)
+    store.add(np.array([0]), progress_of(store, 0, 10))
+
+    def full(*_: Any) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr(Path, "write_bytes", full)
+    store.save_if_due()
+    with pytest.raises(OutputError, match="disk is full"):
+        store.close()
+    assert [problem.partition(":")[0] for problem in store.problems] == ["the agents' learning was not saved"]
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (["--checkpoint", RELEASED / "stored-74f5e3e/runs/dqn"], "are of model.type 'dqn'"),
+        (
+            ["--checkpoint", RELEASED / "stored-3118b66/runs/market_patience"],
+            "bid by the length of their queue",
+        ),
+        (["--policy", "greedy"], "the rule greedy, which has nothing to learn"),
+    ],
+)
+def test_agents_that_cannot_learn_in_place_are_refused(
+    arguments: list[Any], message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert run.main(["deploy", "--learn", *map(str, arguments), "--log", str(tmp_path / "log")]) == 2
+    assert message in capsys.readouterr().err
+    assert not (tmp_path / "log").exists()
+
+
+def test_learned_agents_are_no_training_to_resume(
+    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    store_of(trained, tmp_path).close()
+    assert run.main(["resume", str(tmp_path), "--quiet"]) == 2
+    assert "deploy --learn --checkpoint" in capsys.readouterr().err
+
+
+# On Ray
+
+
+@pytest.mark.usefixtures("ray_cluster")
+def test_actors_learn_as_arrays_do_and_leave_a_checkpoint(
+    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    before = contents(trained)
+    options = ["--learn", "--agents_per_actor", "2", "--protocol", "distributed_consensus", "--quiet"]
+    files = ["--log", str(tmp_path), "--json", str(tmp_path / "figures.json")]
+    assert run.main(["deploy", "--checkpoint", str(trained), *options, *files]) == 0
+    assert "agents that keep learning" in capsys.readouterr().out
+    assert contents(trained) == before
+
+    figures = json.loads((tmp_path / "figures.json").read_text())
+    shares = {row["name"]: row["share"] for row in figures["comparison"]["savings"]["rows"]}
+    policy = load_policy(trained)
+    assert shares["learning"] == pytest.approx(
+        judge(policy, policy.config, []).savings.subject.share, abs=0.01
+    )
+    assert figures["learning"]["updates"] == 3 * (HELD_OUT_HOURS // 12 - 1)
+
+    events = EventAccumulator(str(tmp_path)).Reload()
+    accepted = [events.Scalars(f"agent_accepted_updates/agent_{agent}")[-1].value for agent in EVERYONE]
+    assert min(accepted) > 0
+    assert len(events.Scalars("agent_loss/agent_2")) >= 10
+
+    evaluated = ["--heuristics", "none", "--training.report", "false", "--json", str(tmp_path / "again.json")]
+    assert run.main(["evaluate", "--checkpoint", str(tmp_path / "learned"), *evaluated]) == 0
+    rows = json.loads((tmp_path / "again.json").read_text())["savings"]["rows"]
+    assert next(row["share"] for row in rows if row["name"] == "trained") > shares["trained"] + 0.5
+
+
+@pytest.mark.usefixtures("ray_cluster")
+def test_a_killed_actor_comes_back_with_what_it_had_learned(trained: Path) -> None:
+    policy = load_policy(trained)
+    plant = SimulatedPlant(policy.config.environment.held_out(), 0)
+    with (
+        store_of(trained, None) as store,
+        Deployment(plant, policy, policy.config.coordination, Options(3), learning=store) as deployment,
+    ):
+        deployment.run(125)
+        before = store.state_of(EVERYONE)
+        deployment.fleet.kill(0)
+        summary = deployment.run(5)
+        after = store.state_of(EVERYONE)
+    assert before["accepted"].min() > 0
+    assert (summary.restarts, summary.over_capacity) == (1, 0)
+    assert summary.fallbacks.get("dead", 0) <= 3, "fast motion waits for the new process"
+    assert after["steps"].min() > before["steps"].max()
+    for name in ("acting.output_weight", "exp_avg.output_weight", "accepted"):
+        np.testing.assert_array_equal(after[name], before[name])
+
+
+class DearPlant(MeasuredPlant):
+    """Has new work in every step, and a high price that is lost after the third."""
+
+    measured = 0
+
+    def measure(self) -> Measurement:
+        self.measured += 1
+        price = np.array([12.0]) if self.measured <= 3 else None
+        return Measurement(np.full((3, 1), float(self.measured)), price=price)
+
+    def actuate(self, grants: np.ndarray) -> None:
+        raise AssertionError("the shadow writes nothing")
+
+    def watch(self) -> Effect:
+        self.interval = 0.0
+        self._next = 0.0
+        return super().watch()
+
+
+def dear_plant(environment: Any, seed: int) -> DearPlant:
+    return DearPlant(environment, 0.0)
+
+
+@pytest.mark.usefixtures("ray_cluster")
+def test_on_a_real_plant_the_same_command_resumes_and_a_lost_price_holds_nothing_back(
+    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    copy = shutil.copytree(trained, tmp_path / "run")
+    plant = ["--plant", f"{__name__}.dear_plant", "--shadow", "--steps", "5", "--agents_per_actor", "3"]
+    command = ["deploy", "--checkpoint", str(copy), "--learn", *plant]
+    assert run.main(command) == 0
+    assert "Resuming" not in capsys.readouterr().err
+    (log,) = copy.glob("deployed_*")
+    rows = np.genfromtxt(log / "decisions.csv", delimiter=",", names=True)[::3]
+    assert rows["granted"] / rows["wanted"] == pytest.approx([0, 0, 0, 1, 1], abs=0.01)
+    assert run.main(command) == 0
+    assert "Resuming the agents' learning" in capsys.readouterr().err
+    with store_of(log / "learned", None) as store:
+        assert store.state_of(EVERYONE)["steps"].tolist() == [10, 10, 10]

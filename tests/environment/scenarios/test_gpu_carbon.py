@@ -1,0 +1,54 @@
+"""The main job's problem: held-out time is apart from training, and the data are those of the files."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+from camac_dra.environment.oracle import record_episodes
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema import EnvironmentConfig
+
+PROBLEM = build_config("gpu_carbon").environment
+
+
+def days_of(problem: EnvironmentConfig, episodes: int) -> tuple[set[float], set[float]]:
+    """Return the totals of demand and of carbon of each day in some episodes, which identify the days."""
+    draws = record_episodes(problem, episodes, 0).draws
+    demand = np.stack([draw.arrivals.sum(axis=(1, 2)) for draw in draws])
+    carbon = np.stack([draw.price[:, 0] for draw in draws])
+    work, prices = (set(part.T.reshape(-1, 24).sum(axis=1).round(6)) for part in (demand, carbon))
+    return work, prices
+
+
+def test_training_sees_no_day_of_the_summer() -> None:
+    work, carbon = days_of(PROBLEM, 40)
+    later_work, later_carbon = days_of(PROBLEM.held_out(), 1)
+    assert (len(work), len(later_work), len(later_carbon)) == (11, 11, 84)
+    assert len(carbon) <= 31
+    assert not work & later_work
+    assert not carbon & later_carbon
+
+
+def test_the_summer_begins_at_local_midnight_on_the_first_of_june(root) -> None:
+    path = root / "camac_dra" / "environment" / "data" / "ev_acn" / "emissions_2021.csv.gz"
+    rows = np.loadtxt(path, str, delimiter=",", skiprows=1, usecols=(0, 1))
+    expected = rows[np.char.startswith(rows[:, 0], "2021-06-01T07:"), 1].astype(float).mean()
+    env = VectorEnvironment(PROBLEM.held_out())
+    env.reset(0)
+    assert env.state.price.item() == pytest.approx(expected)
+    assert env.dynamics.clock(0) == (0.0, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"environment.dynamics.options.first_day": 120}, "room for an episode of 168 hours"),
+        ({"environment.dynamics.options.year": 2020}, "year"),
+    ],
+)
+def test_a_period_outside_the_data_is_refused(settings: dict, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=message):
+        VectorEnvironment(build_config("gpu_carbon", settings))

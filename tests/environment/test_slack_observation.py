@@ -1,0 +1,79 @@
+"""What agents that bid by slack see, on hand-computed traces."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+
+from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from tests.priced import priced
+
+
+def seen_after(folder: Path, steps: int, prices: Any = (2.0,), **settings: Any) -> np.ndarray:
+    """Return the observation of an agent that gets 1, 2, 3, ... units, and runs none for so many steps."""
+    demand = np.arange(1.0, 121.0)[:, None]
+    settings = {"patience": 4, "observation_type": "slack", **settings}
+    config = priced(folder, np.resize(prices, 120), demand, 48, **settings)
+    problem = config.environment.held_out().with_value("dynamics.replay.start", None)
+    env = VectorEnvironment(problem)
+    env.reset(0)
+    for _ in range(steps):
+        env.step_requests(np.zeros((1, 1, 1)))
+    return env.observations[0, 0]
+
+
+def test_the_queue_is_shown_by_slack(tmp_path: Path) -> None:
+    assert seen_after(tmp_path, 2)[NUM_COLUMNS:] == pytest.approx(np.array([0, 1, 2, 3]) / 6)
+    assert seen_after(tmp_path, 4)[NUM_COLUMNS:] == pytest.approx(np.array([2, 3, 4, 5]) / 14)
+
+
+def test_work_above_the_backlog_limit_is_due_now(tmp_path: Path) -> None:
+    seen = seen_after(tmp_path, 2, backlog_limit=0.4)  # 4 of the 6 units may wait
+    assert seen[NUM_COLUMNS:] == pytest.approx(np.array([2, 0, 1, 3]) / 6)
+
+
+def test_an_agent_with_a_rate_limit_starts_early_enough(tmp_path: Path) -> None:
+    seen = seen_after(tmp_path, 2, constraints={"agent_limits": {"cpu": 1.5}})
+    assert seen[NUM_COLUMNS:] == pytest.approx(np.full(4, 1.5 / 6))
+
+
+def test_prices_and_costs_are_in_mean_weights(tmp_path: Path) -> None:
+    day = [6.0] * 24
+    day[4] = 1.0
+    seen = seen_after(tmp_path, 26, day)
+    assert seen[[Column.TARIFF, Column.USUAL_TARIFF, Column.LATE_COST]] == pytest.approx([3.0, 3.0, 10.0])
+    # Yesterday's cheap hour is two steps ahead; the rows look 1, 1, 1, 2 and 3 steps ahead.
+    assert seen[Column.LOWEST_AHEAD : Column.LATE_COST] == pytest.approx([3.0, 3.0, 3.0, 0.5, 0.5])
+
+
+def test_an_absurd_price_hardly_moves_the_averages(tmp_path: Path) -> None:
+    seen = seen_after(tmp_path, 24, [2.0] * 24 + [2e6])
+    assert seen[Column.DAILY_TARIFF] == pytest.approx(1.0 + 9.0 / 24)
+
+
+def test_the_pool_is_shown_against_its_capacity(tmp_path: Path) -> None:
+    seen = seen_after(tmp_path, 2)  # 1 urgent unit, 6 in all, 2 an hour; the capacity is 10
+    expected = [0.1 - 0.5, 0.6 / (4 / 3) - 0.5, 3 * (0.2 - 0.7)]
+    assert seen[Column.URGENT_BACKLOG : NUM_COLUMNS] == pytest.approx(expected)
+
+
+def test_it_does_not_depend_on_the_length_of_the_episode(tmp_path: Path) -> None:
+    def third(length: int) -> np.ndarray:
+        settings = {"observation_type": "slack", "max_episode_length": length}
+        problem = priced(tmp_path, [1.0, 2.0] * 50, np.ones((100, 1)), 90, **settings).environment
+        env = VectorEnvironment(problem.with_value("dynamics.replay.order", "sequential"))
+        env.reset(0)
+        return [env.step_requests(np.zeros((1, 1, 1))).observations for _ in range(3)][-1]
+
+    np.testing.assert_array_equal(third(5), third(80))
+
+
+def test_it_needs_patience() -> None:
+    with pytest.raises(ConfigurationError, match=r"'slack' needs environment\.patience"):
+        VectorEnvironment(build_config(None, {"environment.observation_type": "slack"}))

@@ -1,0 +1,122 @@
+"""Online learning on arrays: it adapts, agents are independent, and the guard keeps bad weights out."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+import numpy as np
+import pytest
+import torch
+
+from camac_dra.environment.slack_observation import Column
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training.evaluation.comparison import judge
+from camac_dra.training.online import LearningPolicy, OnlineLearner, OnlineSettings, networks_of
+from tests.deadlines import trained_run
+
+
+@pytest.fixture(scope="module")
+def policy(tmp_path_factory: pytest.TempPathFactory) -> JointPolicy:
+    return load_policy(trained_run(tmp_path_factory.mktemp("online")))
+
+
+@pytest.fixture(scope="module")
+def observations(policy: JointPolicy) -> np.ndarray:
+    """Return what the frozen agents see in the first five held-out days, (T, N, F)."""
+    env = VectorEnvironment(policy.config.environment.held_out())
+    env.reset(0)
+    return np.stack([env.step_requests(policy.requests(env)).observations[0] for _ in range(120)])
+
+
+def learner_of(policy: JointPolicy, agents: Sequence[int] = (0, 1, 2), rate: float = 0.01) -> OnlineLearner:
+    return OnlineLearner(networks_of(policy, agents), agents, OnlineSettings(24, rate, 0))
+
+
+def taught(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.ndarray]:
+    for seen in observations:
+        learner.observe(seen)
+        if learner.update_is_due:
+            learner.update()
+    return learner.get_state()
+
+
+def test_learning_agents_find_the_new_cheap_hours(policy: JointPolicy) -> None:
+    before = {name: value.clone() for name, value in policy.actors[0].state_dict().items()}
+    rows = judge(policy, policy.config, []).savings.rows
+    assert rows["trained"].share_by_period[-3:].max() < 0.1
+    assert rows["learning"].share_by_period[-3:].min() > 0.8
+    assert rows["learning"].ledger.on_time > 0.9999
+    torch.testing.assert_close(policy.actors[0].state_dict(), before, rtol=0, atol=0)
+
+
+def test_every_episode_starts_from_the_trained_weights(policy: JointPolicy) -> None:
+    learning = LearningPolicy(policy)
+    env = VectorEnvironment(policy.config.environment.held_out(), 2)
+    env.reset(0)
+    learning.begin(env)
+    np.testing.assert_allclose(learning.requests(env), policy.requests(env), atol=1e-5)
+
+
+def test_an_agent_learns_the_same_alone_as_beside_others(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
+    others_differ = observations.copy()
+    others_differ[:, [0, 2], Column.TARIFF] *= 0.5
+    together = taught(learner_of(policy), others_differ)
+    alone = taught(learner_of(policy, [1]), observations[:, [1]])
+    assert alone["accepted"][0] > 0
+    for name, values in alone.items():
+        np.testing.assert_allclose(together[name][[1]], values, atol=1e-3, err_msg=name)
+
+
+def test_it_continues_exactly_from_its_state(policy: JointPolicy, observations: np.ndarray) -> None:
+    resumed = learner_of(policy)
+    resumed.set_state(taught(learner_of(policy), observations[:65]))
+    np.testing.assert_equal(taught(resumed, observations[65:]), taught(learner_of(policy), observations))
+
+
+def test_the_first_update_needs_a_day_and_the_history_is_bounded(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
+    learner = learner_of(policy)
+    due = []
+    for step in range(1, 1001):
+        learner.observe(observations[0] + step)
+        due += [step] * learner.update_is_due
+    assert due[:3] == [24, 36, 48]
+    remembered = learner.get_state()["history"][0, :, 0, Column.PRICE_KNOWN] - 1.0
+    assert remembered.tolist() == [*range(1001 - 28 * 24, 1001)]
+
+
+@pytest.mark.parametrize("rate", [1e3, 1e30])
+def test_wild_weights_never_act(policy: JointPolicy, observations: np.ndarray, rate: float) -> None:
+    in_training = VectorEnvironment(policy.config.environment)
+    in_training.reset(0)
+    seen = np.stack(
+        [in_training.step_requests(policy.requests(in_training)).observations[0] for _ in range(47)]
+    )
+    state = taught(learner_of(policy, rate=rate), seen)
+    assert state["accepted"].tolist() == [0, 0, 0]
+    np.testing.assert_array_equal(state["acting.output_weight"], state["trained.output_weight"])
+    assert np.isfinite(state["candidate.output_weight"]).all()
+
+
+@pytest.mark.parametrize("factor", [np.nan, np.inf, 1e9, -1e9])
+def test_it_still_learns_with_faulty_prices_in_the_history(
+    policy: JointPolicy, observations: np.ndarray, factor: float
+) -> None:
+    faulty = observations.copy()
+    faulty[30:36, :, Column.TARIFF] *= factor
+    state = taught(learner_of(policy), faulty)
+    assert (state["accepted"] > 0).all()
+    assert all(np.isfinite(values).all() for name, values in state.items() if name != "history")
+
+
+def test_nothing_is_accepted_without_a_known_price(policy: JointPolicy, observations: np.ndarray) -> None:
+    unknown = observations.copy()
+    unknown[:, :, Column.PRICE_KNOWN] = 0.0
+    learner = learner_of(policy)
+    assert taught(learner, unknown)["accepted"].tolist() == [0, 0, 0]
+    assert np.isnan(learner.update().loss).all()

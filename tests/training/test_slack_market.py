@@ -1,0 +1,166 @@
+"""Bids by slack: the network's bids, the hindsight targets, and training."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+
+from camac_dra import run
+from camac_dra.environment.market import PRICES
+from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.models.checkpoints import read_checkpoint
+from camac_dra.models.networks.slack import SlackNetwork
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training.algorithms.hindsight import History, look_back
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.experiment import Experiment
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+from tests.deadlines import shifting, trained_run
+
+STORED = Path(__file__).parents[1] / "released" / "stored-3118b66" / "runs" / "market_patience"
+
+
+def network_of(slacks: int, *costs: float) -> SlackNetwork:
+    """Return a network whose waiting costs are constants."""
+    network = SlackNetwork(1, NUM_COLUMNS + slacks, [4], "tanh")
+    network.output_bias.data[:] = torch.tensor(costs)
+    return network
+
+
+def columns_of(tariffs: list[float], patience: int = 3, **others: Any) -> torch.Tensor:
+    columns = torch.zeros(len(tariffs), NUM_COLUMNS)
+    given = {"TARIFF": tariffs, "PRICE_KNOWN": 1.0, "LATE_COST": 10.0, "PATIENCE": patience, **others}
+    for name, values in given.items():
+        columns[:, Column[name]] = torch.tensor(values)
+    return columns
+
+
+def bids_at(tariff: float, *costs: float, **others: Any) -> np.ndarray:
+    """Return the bid for a queue of which a half is due, and a quarter has a slack of 1 and of 2."""
+    observation = torch.cat([columns_of([tariff], **others), torch.tensor([[0.5, 0.25, 0.25]])], 1)
+    return network_of(3, *costs)(observation).detach().numpy()[0]
+
+
+def test_each_slack_offers_its_waiting_cost() -> None:
+    expected = 0.5 * (PRICES < 9.0) + 0.25 * (PRICES < 2.0)  # the last quarter waits for a tariff of 0.5
+    assert bids_at(1.0, 3.0, 0.5) == pytest.approx(expected, abs=1e-3)
+
+
+def test_due_work_outbids_all_other_work() -> None:
+    assert bids_at(1.0, 99.0, 99.0)[(PRICES > 6.4) & (PRICES < 9.0)] == pytest.approx([0.5], abs=1e-3)
+
+
+def test_free_capacity_is_always_taken() -> None:
+    assert bids_at(0.0, -5.0, -5.0)[0] > 0.99
+
+
+def test_no_work_waits_for_an_unknown_price() -> None:
+    assert bids_at(5.0, 1.0, 1.0)[0] == pytest.approx(0.5)
+    assert bids_at(5.0, 1.0, 1.0, PRICE_KNOWN=0.0)[0] == pytest.approx(1.0)
+
+
+def test_hindsight_follows_the_bids_through_the_prices() -> None:
+    """With a slack of 1 work runs below 4, with a slack of 2 below 2. The prices are 3, 5, 3, 12 and 1."""
+    observed = columns_of([3.0, 4.0, 3.0, 12.0, 1.0, 0.0], PREMIUM=[0.0, 0.0, 1.0, 0.0, 0.0, 0.0])
+    found = look_back(network_of(3, 4.0, 2.0), History.of(observed[None, None]))
+    assert found.known[0, 0].tolist() == [True, True, True, True, False]
+    assert found.targets[0, 0, :4, 0].tolist() == pytest.approx([5.0, 3.0, 10.0, 1.0])  # late costs 10
+    assert found.targets[0, 0, :4, 1].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0])
+    assert found.costs[0, 0].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0, 1.0])
+
+
+def test_holding_costs_add_up() -> None:
+    observed = columns_of([5.0, 5.0, 1.0, 0.0], HOLDING_COST=0.25)
+    found = look_back(network_of(3, 4.0, 2.0), History.of(observed[None, None]))
+    assert found.targets[0, 0, 0].tolist() == pytest.approx([5.25, 1.5])
+
+
+@pytest.mark.parametrize("fault", [{"TARIFF": np.nan}, {"TARIFF": -1e6}, {"PRICE_KNOWN": 0.0}])
+def test_no_target_rests_on_a_faulty_step(fault: dict[str, float]) -> None:
+    observed = columns_of([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
+    for name, value in fault.items():
+        observed[2, Column[name]] = value
+    found = look_back(network_of(3, 4.0, 2.0), History.of(observed[None, None]))
+    assert found.known[0, 0].tolist() == [True, False, False, True, False]
+    assert found.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # beyond it, the estimate
+
+
+def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
+    network = network_of(200, 2.0)
+    assert (network.knots[0], network.knots[-1]) == (1, 199)
+    assert len(network.knots) <= 16
+    tariffs = [3.0] * 300
+    tariffs[100] = 1.0
+    found = look_back(network, History.of(columns_of(tariffs, 200)[None, None]))
+    assert found.targets[0, 0, 0].tolist() == pytest.approx(np.where(network.knots >= 100, 1.0, 3.0))
+
+
+def test_training_finds_the_cheap_hours(tmp_path: Path) -> None:
+    config = shifting(tmp_path)
+    measures = evaluate(load_policy(trained_run(tmp_path)), config, 2, 5).means()
+    assert measures["cost"] / measures["served"] < 1.15  # at once it is 2.5, at best 1
+    assert measures["lost_share"] < 1e-4
+
+
+def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
+    config = shifting(tmp_path).with_value("training.checkpoint_interval", 2)
+    with Experiment.start(config) as experiment:
+        experiment.train()
+    checkpoints = tmp_path / "run" / "checkpoints"
+    straight = read_checkpoint(checkpoints / "iteration_000004").weights["shared"]
+    with Experiment.resume(checkpoints / "iteration_000002") as experiment:
+        experiment.train()
+    resumed = read_checkpoint(checkpoints / "iteration_000004").weights["shared"]
+    torch.testing.assert_close(resumed, straight, rtol=0, atol=0)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {},
+        {"environment.patience": 1},
+        {"training.policies": "per_agent"},
+        {"environment.max_episode_length": 1},
+    ],
+    ids=str,
+)
+def test_it_trains_on_generated_demand_with_several_resources(tmp_path: Path, settings: dict) -> None:
+    small = {"training.num_episodes": 4, "training.num_epochs": 1, "training.output_dir": str(tmp_path)}
+    config = build_config("test", {"model.type": "market", "environment.patience": 4, **small, **settings})
+    with Experiment.start(config) as experiment:
+        experiment.train()
+        rows = experiment.judge([]).to_dict()["rows"]
+    assert [row["name"] for row in rows] == ["trained", "learning"]
+    assert rows[0]["measures"]["conflict_rate"] == 0.0
+
+
+@pytest.mark.parametrize(
+    ("settings", "observation_type"),
+    [
+        ({"environment.patience": 4}, "slack"),
+        ({}, "partial"),
+        ({"environment.patience": 4, "model.bidding": "queue"}, "partial"),
+        ({"environment.patience": 4, "model.body": "attention"}, "partial"),
+    ],
+)
+def test_markets_bid_by_slack_if_patience_is_set(settings: dict, observation_type: str) -> None:
+    assert build_config("market", settings).environment.observation_type == observation_type
+
+
+def test_bids_by_slack_need_patience() -> None:
+    with pytest.raises(ConfigurationError, match=r"environment\.patience: must be set"):
+        build_config("market", {"model.bidding": "slack"})
+
+
+def test_a_stored_market_run_keeps_its_bids_beside_its_short_configuration(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert load_policy(STORED).config.model.bidding == "queue"
+    short = ["--config", "test", "--model.type", "market", "--environment.patience", "4"]
+    assert run.main(["evaluate", "--checkpoint", str(STORED), *short, "--heuristics", "none"]) == 0
+    assert "96.1 %" in capsys.readouterr().out
