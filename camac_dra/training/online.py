@@ -32,14 +32,14 @@ LearnerState = dict[str, np.ndarray]
 _UPDATES_PER_DAY = 2
 _HISTORY_DAYS = 28
 _HALF_LIFE_DAYS = 10.0  # after which a step is drawn half as often
-_PRIOR_DAYS = 5.0  # of history that count as much as the trained network
+_PRIOR_DAYS = 12.0  # half-life of the trained network's share in the targets
 _TRIAL_DAYS = 5
 _MAX_HISTORY = 2048  # steps, unless deadlines need more
 _GRADIENT_STEPS = 12
 _BATCH_SIZE = 64
 _MOMENTS = ("exp_avg", "exp_avg_sq")  # of Adam
 _MIN_SAVING = 0.01  # share of the replayed cost
-_MAX_ERROR_RATIO = 1.0
+_MAX_LOSS_RATIO = 1.1  # of the candidate to the acting network
 _MIN_STANDARD_ERRORS = 1.0  # by which that saving must exceed the minimum
 
 
@@ -129,38 +129,48 @@ class OnlineLearner:
         ``pause`` is called between short pieces of work, and may block to give way to a decision.
         """
         history = History.of(torch.from_numpy(np.stack(self._history.copy(), axis=2)))
-        loss = self._fit(history, pause)
+        loss, acting_loss = self._fit(history, pause)
         self._reset_diverged()
         pause()
-        accepted = self._passes_guard(history.last(self._trial_steps))
+        # Wild weights may be lucky for a few days, but they do not fit.
+        accepted = (loss < _MAX_LOSS_RATIO * acting_loss) & self._is_cheaper(history.last(self._trial_steps))
         acting = copy.deepcopy(self.acting)
         _copy_rows(self._candidate, acting, accepted)
         self.acting = acting
         self._accepted += accepted.numpy()
-        return Update(loss, accepted.numpy())
+        return Update(loss.numpy(), accepted.numpy())
 
-    def _fit(self, history: History, pause: Callable[[], object]) -> np.ndarray:
-        """Take gradient steps on recent history; return each agent's mean loss (n,)."""
+    def _fit(self, history: History, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
+        """Take gradient steps on recent history; return the candidates' and the acting networks' loss (n,)."""
         hindsight = look_back(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
         columns = history.columns.flatten(1, 2)[agents, rows]
         known = hindsight.known.flatten(1)[agents, rows]
-        prior = _PRIOR_DAYS * self._settings.day
         with torch.no_grad():
-            targets = hindsight.targets.flatten(1, 2)[agents, rows]
-            targets = targets.lerp(self._trained.estimate(columns), prior / (prior + self.steps))
+            targets = self._shrunk(hindsight.targets.flatten(1, 2)[agents, rows], columns)
+            acting_loss = (squared_error(self.acting, columns, targets) * known).mean(1)
         total = torch.zeros(len(rows))
         for batch in torch.arange(rows.shape[1]).split(_BATCH_SIZE):
             pause()
-            loss = (
-                squared_error(self._candidate, columns[:, batch], targets[:, batch]) * known[:, batch]
-            ).mean(1)
+            errors = squared_error(self._candidate, columns[:, batch], targets[:, batch])
+            loss = (errors * known[:, batch]).mean(1)
             self._optimizer.zero_grad()
             loss.sum().backward()
             self._optimizer.step()
             total += loss.detach()
-        return torch.where(known.any(1), total / _GRADIENT_STEPS, math.nan).numpy()
+        return torch.where(known.any(1), total / _GRADIENT_STEPS, math.nan), acting_loss
+
+    def _shrunk(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
+        """Return targets (n, rows, K) moved towards the trained network, since a few days can mislead.
+
+        Its share fades with time, and at once if it predicts worse than a constant, as after a new tariff.
+        """
+        trained = self._trained.estimate(columns)
+        error = (trained - targets).square().mean((1, 2))
+        skill = (targets.var(1).mean(1) / error).nan_to_num(1.0).clamp(max=1.0)
+        fading = 0.5 ** (self.steps / (_PRIOR_DAYS * self._settings.day))
+        return targets.lerp(trained, fading * skill[:, None, None])
 
     def _draw_rows(self, known: torch.Tensor) -> torch.Tensor:
         """Draw each agent's rows among its known ones (n, R, T), recent ones more often."""
@@ -183,18 +193,15 @@ class OnlineLearner:
                 for name in _MOMENTS:
                     self._optimizer.state[part][name][diverged] = 0.0
 
-    def _passes_guard(self, trial: History) -> torch.Tensor:
-        """Return which candidates (n,) beat the acting networks on the trial's history."""
+    def _is_cheaper(self, trial: History) -> torch.Tensor:
+        """Return which candidates (n,) would have run the trial's work for clearly less."""
         # The fate of the last steps' work is still open.
         settled = trial.valid.clone()
         settled[:, :, max(0, settled.shape[2] - self._trained.num_slacks + 1) :] = False
-        acting = look_back(self.acting, trial)
-        candidate = look_back(self._candidate, trial)
-        saved = (acting.costs - candidate.costs).where(settled, 0.0).flatten(1)
-        spent = acting.costs.where(settled, 0.0).abs().sum((1, 2))
-        cheaper = saved.sum(1) > _MIN_SAVING * spent + _MIN_STANDARD_ERRORS * saved.norm(dim=1)
-        # Wild weights may be lucky for a few days, but they do not predict.
-        return cheaper & (candidate.error <= _MAX_ERROR_RATIO * acting.error)
+        acting = look_back(self.acting, trial).costs.where(settled, 0.0).flatten(1)
+        candidate = look_back(self._candidate, trial).costs.where(settled, 0.0).flatten(1)
+        saved = acting - candidate
+        return saved.sum(1) > _MIN_SAVING * acting.abs().sum(1) + _MIN_STANDARD_ERRORS * saved.norm(dim=1)
 
     def get_state(self) -> LearnerState:
         """Return a copy of the state; not during an update."""

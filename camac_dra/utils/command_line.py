@@ -245,7 +245,9 @@ FIGURES = {"--json": place("FILE", "also write the figures there")}
 EVALUATE = {
     "--episodes": option("N", "held-out episodes", type=int, dest="training.evaluation_episodes"),
     "--seed": option("S", "of the held-out episodes", type=int, dest="training.evaluation_seed"),
-    "--heuristics": option("NAMES", "separated by commas, all that fit the problem (the default) or none"),
+    "--heuristics": option(
+        "NAMES", "names separated by commas, all or none; by default, those that suit the problem"
+    ),
     "--record": place("FILE.hdf5", "also write what the trained agents saw and did in all episodes"),
 }
 CHAOS = "faults on purpose: kill_agents=0.1,kill_bus=1,drop=0.05,delay=0.01,partitions=1,seed=3"

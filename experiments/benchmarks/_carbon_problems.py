@@ -18,6 +18,7 @@ from camac_dra.utils.schema import Config
 
 DAY = 24
 _CARBON_DAYS = 44  # from 1 May, over which carbon hardly drifts
+_MISSING_DAY = 9  # 10 May, which the source lacks
 _TRAINING_DAYS = 56
 _HELD_OUT_DAYS = 28
 
@@ -53,9 +54,9 @@ def shuffled_days(seed: int, folder: Path, load: float = 1.0) -> Config:
 
 def last_week(seed: int, folder: Path, gpus: float) -> Config:
     """Return the recorded demand in its order, with the carbon of May; its last week is held out."""
-    demand = np.concatenate(demand_by_day()[1])
-    demand = np.pad(demand, ((0, DAY), (0, 0)))  # a day without arrivals lets all work finish
-    carbon = hourly_carbon(2021)[DAY : DAY + len(demand)]  # the source lacks a day before that week
+    days = np.insert(demand_by_day()[1], _MISSING_DAY, 0.0, axis=0)
+    demand = np.pad(np.concatenate(days), ((0, DAY), (0, 0)))  # a day without arrivals lets all work finish
+    carbon = hourly_carbon(2021)[: len(demand)]
     split = len(demand) - 8 * DAY
     training = Period(demand[:split], carbon[:split])
     return replayed(seed, folder, training, Period(demand[split:], carbon[split:]), gpus)
@@ -68,9 +69,8 @@ def replayed(seed: int, folder: Path, training: Period, held_out: Period, gpus: 
     times = pd.date_range("2021-05-01", periods=len(demand), freq="h").strftime("%Y-%m-%dT%H:%M:%S")
     rows = pd.MultiIndex.from_product([times, demand_by_day()[0]], names=["timestamp", "agent_id"])
     table = pd.DataFrame({"resource_type": "gpus", "amount": demand.ravel()}, rows)
-    table[(demand > 0.0).ravel() | (np.arange(demand.size) % demand.shape[1] == 0)].to_csv(
-        folder / "demand.csv"
-    )
+    first_agent = np.arange(demand.size) % demand.shape[1] == 0  # every hour needs a row
+    table[(demand.ravel() > 0.0) | first_agent].to_csv(folder / "demand.csv")
     prices = np.concatenate([training.carbon, held_out.carbon])
     pd.DataFrame({"timestamp": times, "resource_type": "gpus", "price": prices}).to_csv(folder / "price.csv")
     first = len(training.carbon)

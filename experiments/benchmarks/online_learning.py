@@ -286,7 +286,10 @@ class Benchmark:
     def memory(self) -> None:
         """Follow the private memory of all processes."""
         print("\nmemory", flush=True)
-        trained = self._main_job(0)
+        # Without the exchange of bids, whose memory deployment.py measures, a decision takes half as long.
+        trained = Trained.of(
+            summer(0, {**self._settings, "coordination.protocol": "centralized"}), self._folder
+        )
         plant = EndlessPlant(trained.config.environment)
         part = 20 if self._quick else 10_000
         rows = self.figures["memory"] = []

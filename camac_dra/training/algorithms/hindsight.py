@@ -47,7 +47,6 @@ class Hindsight:
     targets: torch.Tensor  # (n, Q, T, K) the cost of work that waits in a step, by its slack
     known: torch.Tensor  # (n, Q, T) bool, whether a target rests on any recorded price
     costs: torch.Tensor  # (n, Q, T) the cost of work that arrives in a step
-    error: torch.Tensor  # (n,) the sum of squared differences between estimates and known targets
 
 
 @torch.no_grad()
@@ -75,8 +74,7 @@ def look_back(network: SlackNetwork, history: History) -> Hindsight:
         cost = torch.lerp(waited, prices, runs)
         costs = torch.where(fresh_slack == slack, cost, costs)
         targets[knot] = waited  # the last one written is that of the knot itself
-    error = ((targets - by_knot) / scale).square().sum(0).where(known, 0.0).sum((1, 2))
-    return Hindsight((targets / scale).movedim(0, -1), known, costs / scale, error)
+    return Hindsight((targets / scale).movedim(0, -1), known, costs / scale)
 
 
 def squared_error(network: SlackNetwork, columns: torch.Tensor, targets: torch.Tensor) -> torch.Tensor:
