@@ -132,8 +132,9 @@ class OnlineLearner:
         loss, acting_loss = self._fit(history, pause)
         self._reset_diverged()
         pause()
-        # Wild weights may be lucky for a few days, but they do not fit.
-        accepted = (loss < _MAX_LOSS_RATIO * acting_loss) & self._is_cheaper(history.last(self._trial_steps))
+        fits = loss < _MAX_LOSS_RATIO * acting_loss  # wild weights may be lucky for days, but do not fit
+        accepted = fits & self._is_cheaper(history.last(self._trial_steps))
+        accepted &= self.steps >= self._trial_steps  # a shorter trial proves too little
         acting = copy.deepcopy(self.acting)
         _copy_rows(self._candidate, acting, accepted)
         self.acting = acting
@@ -141,7 +142,7 @@ class OnlineLearner:
         return Update(loss.numpy(), accepted.numpy())
 
     def _fit(self, history: History, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
-        """Take gradient steps on recent history; return the candidates' and the acting networks' loss (n,)."""
+        """Take gradient steps; return the candidates' and the acting networks' loss (n,)."""
         hindsight = look_back(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]

@@ -132,6 +132,8 @@ class Trained:
         """Return the agents as learning Ray actors."""
         options = Options(agents_per_actor=per_actor)
         coordination = self.config.coordination
+        if per_actor == 1:  # on a few cores, an exchange among 30 processes takes most of the time
+            coordination = coordination.with_value("protocol", "centralized")
         return Deployment(plant, self.policy, coordination, options, folder=store.folder, learning=store)
 
     def store(self, plant: Plant, folder: Path | None = None) -> LearningStore:

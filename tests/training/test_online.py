@@ -24,10 +24,10 @@ def policy(tmp_path_factory: pytest.TempPathFactory) -> JointPolicy:
 
 @pytest.fixture(scope="module")
 def observations(policy: JointPolicy) -> np.ndarray:
-    """Return what the frozen agents see in the first five held-out days, (T, N, F)."""
+    """Return what the frozen agents see in the first held-out week, (T, N, F)."""
     env = VectorEnvironment(policy.config.environment.held_out())
     env.reset(0)
-    return np.stack([env.step_requests(policy.requests(env)).observations[0] for _ in range(120)])
+    return np.stack([env.step_requests(policy.requests(env)).observations[0] for _ in range(168)])
 
 
 def learner_of(policy: JointPolicy, agents: Sequence[int] = (0, 1, 2), rate: float = 0.01) -> OnlineLearner:
@@ -91,11 +91,11 @@ def test_the_first_update_needs_a_day_and_the_history_is_bounded(
 
 
 @pytest.mark.parametrize("rate", [1e3, 1e30])
-def test_wild_weights_never_act(policy: JointPolicy, observations: np.ndarray, rate: float) -> None:
+def test_wild_weights_never_act(policy: JointPolicy, rate: float) -> None:
     in_training = VectorEnvironment(policy.config.environment)
     in_training.reset(0)
     seen = np.stack(
-        [in_training.step_requests(policy.requests(in_training)).observations[0] for _ in range(47)]
+        [in_training.step_requests(policy.requests(in_training)).observations[0] for _ in range(200)]
     )
     state = taught(learner_of(policy, rate=rate), seen)
     assert state["accepted"].tolist() == [0, 0, 0]
@@ -112,6 +112,12 @@ def test_it_still_learns_with_faulty_prices_in_the_history(
     state = taught(learner_of(policy), faulty)
     assert (state["accepted"] > 0).all()
     assert all(np.isfinite(values).all() for name, values in state.items() if name != "history")
+
+
+def test_nothing_is_accepted_before_a_whole_trial(policy: JointPolicy, observations: np.ndarray) -> None:
+    learner = learner_of(policy)
+    assert taught(learner, observations[:119])["accepted"].tolist() == [0, 0, 0]
+    assert taught(learner, observations[119:120])["accepted"].tolist() == [1, 1, 1]
 
 
 def test_nothing_is_accepted_without_a_known_price(policy: JointPolicy, observations: np.ndarray) -> None:
