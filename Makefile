@@ -53,7 +53,7 @@ debian-servers:
 conda-servers:
 	@micromamba create -y -q -p $(abspath $(SERVERS)) -c conda-forge kubernetes-server kubernetes-client etcd seaweedfs
 
-run: $(installed)  ## say how many GPUs an example needs; CONFIG=market, edge or my.yaml trains and compares, with ARGS="--environment.num_agents 20"
+run: $(installed)  ## train agents on real GPU demand and let them learn as Ray actors; CONFIG=market, edge or my.yaml trains and compares, with ARGS="--environment.num_agents 20"
 	@$(bin)/python -m camac_dra.run $(if $(CONFIG)$(ARGS),--config "$(or $(CONFIG),market)" $(ARGS))
 
 doctor: $(installed)  ## say what on this machine would fail, and how to fix it

@@ -18,7 +18,7 @@ from camac_dra.utils.config_file import SHIPPED
 from camac_dra.utils.config_loader import build_config
 
 ROOT = Path(__file__).resolve().parent.parent
-MANUAL = ("guide", "models", "custom", "python", "deployment", "measurements")
+MANUAL = ("guide", "learning", "models", "custom", "python", "deployment", "measurements")
 NAMES = ("README.md", *(f"docs/{page}.md" for page in MANUAL))
 TEXTS = {name: (ROOT / name).read_text() for name in NAMES}
 BLOCKS = re.findall(r"\*\*([^*\n]+)\*\*\n\n```python\n((?:.*\n)*?)```", "\n".join(TEXTS.values()))
@@ -122,12 +122,17 @@ def test_the_way_from_data_to_agents_at_work(
     tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """All commands of the README, one after the other; studies have tests of their own."""
+    times = [f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00" for hour in range(240)]
     rows = [
-        f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00,{team},gpu,{1 + (hour + shift) % 24}"
-        for hour in range(240)
+        f"{time},{team},{jobs},{1 + (hour + shift) % 24}"
+        for hour, time in enumerate(times)
         for shift, team in enumerate(("maps", "search"))
+        for jobs in ("large", "small")
     ]
-    (tmp_path / "demand.csv").write_text("\n".join(["time,team,resource,amount", *rows]))
+    (tmp_path / "demand.csv").write_text("\n".join(["time,team,jobs,gpus", *rows]))
+    (tmp_path / "quotas.csv").write_text("team,gpus\nmaps,50\nsearch,50\n")
+    prices = [f"{time},{0.1 + 0.01 * (hour % 24):.2f}" for hour, time in enumerate(times)]
+    (tmp_path / "carbon.csv").write_text("\n".join(["time,carbon", *prices]))
     monkeypatch.chdir(tmp_path)
 
     def trained() -> Path:
@@ -140,7 +145,7 @@ def test_the_way_from_data_to_agents_at_work(
         words = [str(trained()) if word == "runs/NAME" else word for word in words]
         assert main([*words, *(FEW if words[0].startswith("--") else [])]) == 0
         done.append(words[0])
-    assert done == ["plan", "init", "--config", "deploy"]
+    assert done == ["init", "--config", "deploy", "plan", "deploy"]
     assert next(Path("runs").glob("*/report.html")).exists()
 
 
