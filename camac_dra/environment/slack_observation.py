@@ -10,6 +10,7 @@ Axes: B parallel environments, N agents, R resources, C columns, S slacks, D ste
 from __future__ import annotations
 
 from enum import IntEnum
+from typing import Any
 
 import numpy as np
 
@@ -26,6 +27,7 @@ _MIN_DAY = 4  # steps
 _PROFILE_DAYS = 4.0  # days over which the daily price profile is averaged
 _LOOKAHEADS = np.array([0.0, 0.2, 0.35, 0.65, 1.0])  # shares of the longest slack
 _USUAL_LOAD = 0.7
+_LOAD_GAIN = 3.0
 
 
 class Column(IntEnum):
@@ -54,6 +56,11 @@ def day_length(dynamics: Dynamics) -> int:
     """Return the number of steps that agents treat as a day."""
     steps = getattr(dynamics, "steps_per_day", None)
     return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
+
+
+def pool_load(columns: Any) -> Any:
+    """Return the pool's daily arrivals over its capacity (...), from an array or tensor (..., C)."""
+    return columns[..., Column.POOL_LOAD] / _LOAD_GAIN + _USUAL_LOAD
 
 
 def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
@@ -163,4 +170,4 @@ class SlackObserver:
         total = steps_of_capacity(state.pending)
         self._table[:, :, Column.URGENT_BACKLOG] = urgent / max(slacks / 6, 1.0) - 0.5
         self._table[:, :, Column.TOTAL_BACKLOG] = total / max(slacks / 3, 1.0) - 0.5
-        self._table[:, :, Column.POOL_LOAD] = 3.0 * (self._load - _USUAL_LOAD)
+        self._table[:, :, Column.POOL_LOAD] = _LOAD_GAIN * (self._load - _USUAL_LOAD)

@@ -3,7 +3,7 @@
 Each agent has three networks. The *acting* one bids. The *candidate* is fitted to the hindsight targets of
 the agent's recent history. The *trained* one never changes: targets are shrunk towards it while the history
 is short. A guard replays the last days, and lets the candidate act only if it would have been clearly cheaper
-and predicts better.
+and fits about as well.
 
 Axes: n agents, R resources, T steps of history, C columns of an observation, K knots.
 """
@@ -20,7 +20,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.agreement import Agreement
-from camac_dra.environment.slack_observation import NUM_COLUMNS, day_length
+from camac_dra.environment.slack_observation import NUM_COLUMNS, day_length, pool_load
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.slack import SlackNetwork
@@ -39,6 +39,7 @@ _GRADIENT_STEPS = 12
 _BATCH_SIZE = 64
 _MOMENTS = ("exp_avg", "exp_avg_sq")  # of Adam
 _MIN_SAVING = 0.01  # share of the replayed cost
+_MAX_LOAD = 0.85  # mean arrivals over capacity during the trial
 _MAX_LOSS_RATIO = 1.1  # of the candidate to the acting network
 _MIN_STANDARD_ERRORS = 1.0  # by which that saving must exceed the minimum
 
@@ -118,11 +119,6 @@ class OnlineLearner:
         """Whether it is time for an update; the first one needs a day of history."""
         return self.steps >= self._settings.day and self.steps % self._settings.interval == 0
 
-    @property
-    def accepted_updates(self) -> np.ndarray:
-        """(n,) the number of updates that passed the guard."""
-        return self._accepted.copy()
-
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
         """Fit the candidates, and let those act that pass the guard.
 
@@ -133,8 +129,8 @@ class OnlineLearner:
         self._reset_diverged()
         pause()
         fits = loss < _MAX_LOSS_RATIO * acting_loss  # wild weights may be lucky for days, but do not fit
-        accepted = fits & self._is_cheaper(history.last(self._trial_steps))
-        accepted &= self.steps >= self._trial_steps  # a shorter trial proves too little
+        trial = history.last(self._trial_steps)
+        accepted = fits & self._is_conclusive(trial) & self._is_cheaper(trial)
         acting = copy.deepcopy(self.acting)
         _copy_rows(self._candidate, acting, accepted)
         self.acting = acting
@@ -193,6 +189,14 @@ class OnlineLearner:
             for part in parameters:
                 for name in _MOMENTS:
                     self._optimizer.state[part][name][diverged] = 0.0
+
+    def _is_conclusive(self, trial: History) -> torch.Tensor:
+        """Return for which agents (n,) a replay at recorded prices says anything about new bids.
+
+        A short one does not. Nor does one of a nearly full pool: there, new bids mostly move the price.
+        """
+        load = pool_load(trial.columns).where(trial.valid, 0.0).sum(2) / trial.valid.sum(2).clamp(min=1)
+        return (load.amax(1) <= _MAX_LOAD) & (self.steps >= self._trial_steps)
 
     def _is_cheaper(self, trial: History) -> torch.Tensor:
         """Return which candidates (n,) would have run the trial's work for clearly less."""

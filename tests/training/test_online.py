@@ -120,6 +120,12 @@ def test_nothing_is_accepted_before_a_whole_trial(policy: JointPolicy, observati
     assert taught(learner, observations[119:120])["accepted"].tolist() == [1, 1, 1]
 
 
+def test_nothing_is_accepted_in_a_nearly_full_pool(policy: JointPolicy, observations: np.ndarray) -> None:
+    crowded = observations.copy()
+    crowded[:, :, Column.POOL_LOAD] = 3.0 * (np.array([0.7, 0.9, 0.9]) - 0.7)
+    assert (taught(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
+
+
 def test_nothing_is_accepted_without_a_known_price(policy: JointPolicy, observations: np.ndarray) -> None:
     unknown = observations.copy()
     unknown[:, :, Column.PRICE_KNOWN] = 0.0

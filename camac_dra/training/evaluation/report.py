@@ -120,13 +120,11 @@ def page_of(
     if (savings := verdict.savings) is not None:
         finding = _saved(verdict, savings, problem, title, scores)
         assumed = savings.at_once.ledger.assumptions
-        return Page([finding], assumed, commands, settings, savings_report.tables(savings, problem))
-    cells, sections, tables = problem.max_episode_length * problem.num_agents * problem.num_resources, [], {}
-    if cells <= MOST_CELLS and rival is not row and issubclass(dynamics_class(problem), Queues):
-        rule = make_heuristic(rival.name, config)
-        before, after = (play_once(one, config.held_out(), verdict.seed) for one in (rule, policy))
-        sections = [_shared(before, after, problem, one) for one in _scarcest(before)]
-        tables = {EPISODE: _table(problem, before, after)} if cells <= MOST_ROWS else {}
+        tables = savings_report.tables(savings, problem)
+        if problem.observation_type != "slack":  # programs written for these agents read this table
+            tables |= _episode(config, policy, verdict)[1]
+        return Page([finding], assumed, commands, settings, tables)
+    sections, tables = _episode(config, policy, verdict)
     unseen = ", which training never saw" if is_trained(row) else ""
     finding = Finding(
         f"{title}: {_subject(problem)}, in {verdict.num_episodes} test runs of "
@@ -158,6 +156,21 @@ def _saved(
         [*savings_report.facts(savings)],
         [*savings_report.sections(savings, problem, notes), *_learning(scores)],
     )
+
+
+def _episode(
+    config: Config, policy: RequestPolicy, verdict: Comparison
+) -> tuple[list[Section], dict[str, str]]:
+    """Return the sections and the table of one episode of queues, under the policy and the best rule."""
+    problem = config.environment.held_out()
+    rival = best_rule(verdict)
+    cells = problem.max_episode_length * problem.num_agents * problem.num_resources
+    if cells > MOST_CELLS or rival.name == policy.name or not issubclass(dynamics_class(problem), Queues):
+        return [], {}
+    rule = make_heuristic(rival.name, config)
+    before, after = (play_once(one, config.held_out(), verdict.seed) for one in (rule, policy))
+    sections = [_shared(before, after, problem, one) for one in _scarcest(before)]
+    return sections, {EPISODE: _table(problem, before, after)} if cells <= MOST_ROWS else {}
 
 
 def _subject(problem: EnvironmentConfig) -> str:
