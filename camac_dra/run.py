@@ -180,7 +180,9 @@ def _work(experiment: Experiment, display: Display, resume: str | None = None) -
     config = experiment.config
     names = heuristics_for(config)
     episodes = config.training.evaluation_episodes
-    display.say(f"Comparing with {rivals_of(config, names)} on {episodes} held-out episodes")
+    display.say(
+        f"Comparing with {rivals_of(config, names)} on {episodes} held-out episode{'s' * (episodes > 1)}"
+    )
     show(experiment.judge(names).table())
     print(_whereabouts(experiment))
     return 0
@@ -204,13 +206,18 @@ def _who_on_what(known: argparse.Namespace, overrides: dict[str, Any]) -> tuple[
     folder = find_checkpoint(_local(known.checkpoint), prefer_best=True)
     text, name = config_text(read_manifest(folder)), f"{folder}/config.yaml"
     _refuse_what_is_trained(changed(text, name, overrides))
-    if known.config is not None or known.size is not None:
-        config = build_config(known.config, overrides, known.size)
+
+    def problem(settings: dict[str, Any]) -> Config:
+        if known.config is not None or known.size is not None:
+            return build_config(known.config, settings, known.size)
+        return saved_config(text, name, settings, trust=known.trust)
+
+    config = problem(overrides)
+    if config.model.bidding == "slack":
         trained = saved_config(text, name, trust=True).model  # nothing that it names is imported here
-        if config.model.bidding == "slack" and trained.type == "market" and trained.bidding != "slack":
-            config = build_config(known.config, {**overrides, "model.bidding": "queue"}, known.size)
-        return folder, config
-    return folder, saved_config(text, name, overrides, trust=known.trust)
+        if trained.type == "market" and trained.bidding != "slack":  # they keep their own observations
+            config = problem({**overrides, "model.bidding": "queue"})
+    return folder, config
 
 
 def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
@@ -225,6 +232,7 @@ def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
 
 def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _prepare(quiet=True)
+    from camac_dra.deployment.learning.store import has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
@@ -247,6 +255,11 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
             policy = RecordedPolicy(policy)
     verdict = judge(policy, config, [name for name in names if name != policy.name], known.checkpoint)
     show(verdict.table())  # first: what follows may fail
+    if known.policy is None and folder is not None and has_learned_online(folder):
+        print(
+            "Note:        the row `trained` is these agents after learning in a deployment. If that was on\n"
+            "             this time, without --plant, it is not held out for them."
+        )
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), known.record)
     if known.json is not None:
@@ -262,7 +275,7 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = _prepare(quiet=known.quiet)
-    from camac_dra.deployment.runtime.deploy import deploy, is_trial
+    from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.deployment.trial import compare_trial
     from camac_dra.training.progress import show
@@ -272,7 +285,7 @@ def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     deployed = deploy(config, request, display.say)
     print(deployed.text())
     figures = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
-    if deployed.finished and is_trial(config, request):
+    if deployed.finished and deployed.grants:
         display.say("Comparing with frozen agents, rules and the optimum on the same time\n")
         comparison = compare_trial(config, request, deployed.grants, _python_command())
         show(comparison.table())

@@ -16,6 +16,7 @@ import numpy as np
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 MAX_PRICE = 100.0  # in mean weights: beyond that, a price is taken for a wrong unit or a glitch
+_MAX_LATE_SHARE = 0.9  # of the lowest cost of lateness: the highest price that agents with deadlines see
 
 _log = logging.getLogger(__name__)
 
@@ -27,6 +28,7 @@ class Fault(Enum):
     UNREADABLE = "the price was unreadable"
     STALE = "the price was out of date"
     ABSURD = "the price was implausibly large"
+    CAPPED = "the price was capped, so that due work still ran"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +72,8 @@ class LivePrice:
         self._traced = traced
         # Only agents that bid by slack need a price from the start; all others see 0 without a source.
         self.expected = traced and problem.observation_type == "slack"
+        late_cost = min(problem.weights or [self._mean]) * (1.0 + problem.loss_cost)
+        self._cap = _MAX_LATE_SHARE * late_cost if self.expected else np.inf
 
     def update(self, reading: np.ndarray | NoPrice | None) -> None:
         """Take a step's reading; None: the plant reported no price. Warns once per kind of fault."""
@@ -81,11 +85,20 @@ class LivePrice:
         price = _NOT_REPORTED if reading is None else self._checked(reading)
         self.known = not isinstance(price, NoPrice)
         if not isinstance(price, NoPrice):
-            self.value = price
+            self.value = np.minimum(price, self._cap)
+            if price.max() > self._cap:
+                self._count(
+                    Fault.CAPPED,
+                    f"The price {price.max():g} would make it cheaper to miss deadlines, so it counts as "
+                    f"{self._cap:g}. Check that it is in the unit of the training's prices",
+                )
             return
-        if price.fault.value not in self.incidents:
-            _log.warning("%s. Decisions continue without a current price", price.message)
-        self.incidents[price.fault.value] += 1
+        self._count(price.fault, f"{price.message}. Decisions continue without a current price")
+
+    def _count(self, fault: Fault, message: str) -> None:
+        if fault.value not in self.incidents:
+            _log.warning("%s", message)
+        self.incidents[fault.value] += 1
 
     def _checked(self, reading: np.ndarray | NoPrice) -> np.ndarray | NoPrice:
         """Return a plausible price (R,), or its fault."""

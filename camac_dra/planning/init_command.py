@@ -69,6 +69,9 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         lines.append(
             f"Capacities in {new.path} are guessed: put what there really is. Then train and compare:"
         )
+    else:
+        limits = ", ".join(f"{units:g} {name}" for name, units in settings["resource_limits"].items())
+        lines.append(f"Wrote {new.path}. The quotas add up to a capacity of {limits}. Train and compare:")
     lines.append(module_command("camac_dra.run", "--config", new.path))
     if source.patience is not None:
         lines.append(

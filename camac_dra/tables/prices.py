@@ -162,7 +162,8 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
     if when is None:
         raise TraceError(
             f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
-            f"different times, got {few(repr(one.name) for one in table.columns)}: say --price_time COLUMN"
+            f"different times, got {few(repr(one.name) for one in table.columns)}: say --price_time COLUMN, "
+            "or write times of day on the 24-hour clock, as in 07:00-22:00"
         )
     rows = np.flatnonzero(np.isfinite(when.times))
     return _Times(when.names, rows, when.times[rows], None)

@@ -249,6 +249,12 @@ class EventWriter:
             self._file.flush()
 
 
+class ResultTable(Table):
+    """A table that may be followed by commands, which are never wrapped, so that they can be pasted."""
+
+    commands: Sequence[str] = ()
+
+
 def table_of(
     headings: Sequence[str],
     rows: Sequence[Sequence[str]],
@@ -256,12 +262,14 @@ def table_of(
     *,
     title: str | None = None,
     caption: str | None = None,
+    commands: Sequence[str] = (),
 ) -> Table:
     """Return a table for people, in which the row whose first cell is ``ours`` stands out.
 
     Columns with a digit in their first row hold numbers.
     """
-    table = Table(title=title, caption=caption, box=SIMPLE_HEAD, padding=(0, 1, 0, 0))
+    table = ResultTable(title=title, caption=caption, box=SIMPLE_HEAD, padding=(0, 1, 0, 0))
+    table.commands = commands
     table.title_justify = table.caption_justify = "left"
     for place, column in enumerate(zip(headings, *rows, strict=True)):
         numbers = place > 0 and any(map(str.isdigit, column[1]))
@@ -279,7 +287,11 @@ def as_text(table: Table) -> str:
     console.width = max(WIDTH, needed)
     with console.capture() as capture:
         console.print(table)
-    return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n"
+    return "\n".join(line.rstrip() for line in capture.get().splitlines()) + "\n" + _commands_of(table)
+
+
+def _commands_of(table: Table) -> str:
+    return "".join(f"{line}\n" for line in table.commands) if isinstance(table, ResultTable) else ""
 
 
 def show(table: Table) -> None:
@@ -287,5 +299,6 @@ def show(table: Table) -> None:
     console = Console(file=sys.stdout, highlight=False)
     if console.is_terminal:
         console.print(table)
+        sys.stdout.write(_commands_of(table))
     else:
         sys.stdout.write(as_text(table))

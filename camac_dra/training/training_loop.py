@@ -310,7 +310,7 @@ class TrainingLoop:
     def _title(self) -> str:
         environment, training = self.config.environment, self.config.training
         where = "in this process" if not training.num_workers else f"in {training.num_workers} processes"
-        what = f"on {environment.num_resources} resources"
+        what = f"on {environment.num_resources} resource{'s' * (environment.num_resources > 1)}"
         if environment.factory is not None:
             what = f"of {environment.factory}"
         return (

@@ -19,6 +19,7 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.slack_observation import Column
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
+from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import judge
 from camac_dra.training.online import OnlineLearner, OnlineSettings, Update, networks_of
@@ -205,6 +206,52 @@ def test_learned_agents_are_no_training_to_resume(
     store_of(trained, tmp_path).close()
     assert run.main(["resume", str(tmp_path), "--quiet"]) == 2
     assert "deploy --learn --checkpoint" in capsys.readouterr().err
+
+
+def test_evaluation_says_that_learned_agents_may_have_seen_the_time(
+    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with store_of(trained, tmp_path) as store:
+        assert store.is_fresh
+        store.add(np.array([0]), progress_of(store, 0, 10))
+    with store_of(trained, tmp_path) as store:
+        assert not store.is_fresh
+    quick = ["--heuristics", "none", "--training.report", "false", "--training.evaluation_time_limit", "0"]
+    for checkpoint in (trained, tmp_path):
+        assert run.main(["evaluate", "--checkpoint", str(checkpoint), *quick]) == 0
+        assert ("not held out" in capsys.readouterr().out) == (checkpoint == tmp_path)
+
+
+@pytest.mark.parametrize(("rule", "granted"), [("fair_share", 10.0), ("cheap_hours", 25.0)])
+def test_without_a_price_only_rules_that_follow_it_run_at_once(
+    trained: Path, rule: str, granted: float
+) -> None:
+    class Unpriced(MeasuredPlant):
+        def measure(self) -> Measurement:
+            return Measurement(np.array([[25.0], [0.0], [0.0]]))
+
+        def actuate(self, grants: np.ndarray) -> None:
+            pass
+
+    config = load_policy(trained).config
+    plant = Unpriced(config.environment, 0.0)
+    with Deployment(plant, make_heuristic(rule, config), config.coordination) as deployment:
+        assert deployment.step().grants[0, 0] == pytest.approx(granted)
+
+
+def test_due_work_runs_at_a_price_above_the_cost_of_lateness(trained: Path) -> None:
+    class Expensive(MeasuredPlant):
+        def measure(self) -> Measurement:
+            return Measurement(np.ones((3, 1)), price=np.array([50.0]))
+
+        def actuate(self, grants: np.ndarray) -> None:
+            pass
+
+    policy = load_policy(trained)
+    plant = Expensive(policy.config.environment, 0.0)
+    granted = [plant.apply(plant.env.agreed(policy.requests(plant.env))[0]).grants[0, 0] for _ in range(6)]
+    assert sum(granted) == pytest.approx(1.0, abs=0.01)
+    assert list(plant.incidents()) == ["the price was capped, so that due work still ran"]
 
 
 # On Ray

@@ -137,6 +137,7 @@ def test_general_heuristics_stay_available_by_name(config: Config) -> None:
 def test_the_page_shows_use_then_savings_without_playing_again(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    config = config.with_value("environment.observation_type", "slack")
     comparison = compared(config, 4.0, names="price_rank", learning=Scripted("learning", 1.0, 7.0))
     monkeypatch.setattr(VectorEnvironment, "reset", None)
     page = page_of(config, Scripted("trained"), comparison, "t")
@@ -191,3 +192,15 @@ def test_agents_that_can_learn_online_get_a_row_of_their_own(config: Config, tmp
         "learning",
         "optimum",
     ]
+
+
+def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
+    run = "runs/" + "a_long_name_" * 8
+    comparison = judge(Scripted("trained", 4.0), config, ["cheap_hours"], run)
+    command = f"  python -m camac_dra.run deploy \\\n    --checkpoint {run} --policy cheap_hours\n"
+    assert as_text(comparison.table()).endswith(command)
+
+
+def test_agents_that_do_not_bid_by_slack_keep_the_table_of_an_episode(config: Config) -> None:
+    page = page_of(config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t")
+    assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]

@@ -164,3 +164,11 @@ def test_a_stored_market_run_keeps_its_bids_beside_its_short_configuration(
     short = ["--config", "test", "--model.type", "market", "--environment.patience", "4"]
     assert run.main(["evaluate", "--checkpoint", str(STORED), *short, "--heuristics", "none"]) == 0
     assert "96.1 %" in capsys.readouterr().out
+
+
+def test_agents_that_bid_by_queue_keep_their_observations_if_patience_is_added(tmp_path: Path) -> None:
+    small = {"training.num_episodes": 4, "training.output_dir": str(tmp_path), "training.name": "run"}
+    with Experiment.start(build_config("test", {"model.type": "market", **small})) as experiment:
+        experiment.train()
+    added = ["--environment.patience", "3", "--heuristics", "none"]
+    assert run.main(["evaluate", "--checkpoint", str(tmp_path / "run"), *added]) == 0

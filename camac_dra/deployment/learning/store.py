@@ -6,6 +6,7 @@ every update. The checkpoints have the usual format, with one policy per agent.
 
 from __future__ import annotations
 
+import json
 import logging
 import time
 from collections import Counter
@@ -18,16 +19,24 @@ import torch
 
 from camac_dra.deployment.learning.background import Progress
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.checkpoints import WEIGHTS, Checkpoint, read_checkpoint, read_manifest
+from camac_dra.models.checkpoints import (
+    METRICS,
+    WEIGHTS,
+    Checkpoint,
+    read_checkpoint,
+    read_manifest,
+    read_part,
+)
 from camac_dra.models.files import arrays_of, fitting
 from camac_dra.training.online import LearnerState, OnlineLearner, OnlineSettings, networks_of
 from camac_dra.training.run_directory import CheckpointStore, hold
 from camac_dra.utils.config_loader import as_yaml
-from camac_dra.utils.errors import CheckpointError, OutputError
+from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.schema import Config
 
 LEARNED = "learned"  # in the deployment's log folder
+_DECISIONS = "online_decisions"  # in a checkpoint's metrics
 _KEPT = 2  # checkpoints: a reader of the latest survives the next save
 _SAVE_SECONDS = 5.0  # between two checkpoints, at least
 _log = logging.getLogger(__name__)
@@ -38,6 +47,12 @@ def weights_digest(checkpoint: Path) -> str:
     return read_manifest(checkpoint).hashes.get(WEIGHTS, "")
 
 
+def has_learned_online(checkpoint: Path) -> bool:
+    """Return whether a checkpoint's agents have learned in a deployment."""
+    with fitting(checkpoint):
+        return bool(json.loads(read_part(read_manifest(checkpoint), METRICS)).get(_DECISIONS))
+
+
 class LearningStore:
     """Collects the agents' progress, and saves it in a thread of its own; `close` it.
 
@@ -45,6 +60,7 @@ class LearningStore:
         settings: how the agents learn.
         folder: of the checkpoints; None: nothing is written.
         resumed_from: the checkpoint in that folder that an earlier deployment left, if any.
+        is_fresh: whether the agents start without any online learning.
         problems: failed updates and saves, with their counts.
     """
 
@@ -83,6 +99,7 @@ class LearningStore:
             self._unlock()
             raise
         self._state = learner.get_state()
+        self.is_fresh = not self._state["steps"].any()
         self._executor = ThreadPoolExecutor(1, "camac-checkpoints")
         self._saving: Future[None] | None = None
         self._saved_at = -np.inf
@@ -176,7 +193,7 @@ class LearningStore:
     def _try_to_save(self, state: LearnerState) -> None:
         try:
             self._save(state)
-        except OutputError as error:  # a full disk is no reason to abandon the plant
+        except Exception as error:  # noqa: BLE001 - a full disk is no reason to abandon the plant
             self._unsaved = True
             self._note(f"the agents' learning was not saved: {error}")
 
@@ -198,7 +215,7 @@ class LearningStore:
             optimizers={},
             state={"online": state, "origin": self._origin},
             config=self._config,
-            metrics={},
+            metrics={_DECISIONS: int(steps.max())},
             team=self._team,
             iteration=int(steps.sum()),  # grows whenever any agent's state does
             env_steps=int(steps.max()),

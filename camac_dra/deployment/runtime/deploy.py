@@ -143,7 +143,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         stop = stack.enter_context(StopRequest(lambda: say("Stopping after this decision")))
         say(f"Making {steps} decision{'s' * (steps > 1)}")
         grants: list[np.ndarray] = []
-        if is_trial(config, request):
+        if learning is not None and learning.is_fresh and _is_trial(config, request):
             deployment.on_effect = lambda effect: grants.append(effect.grants)
         try:
             deployment.run(steps, lambda: bool(stop))
@@ -161,7 +161,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     )
 
 
-def is_trial(config: Config, request: Request) -> bool:
+def _is_trial(config: Config, request: Request) -> bool:
     """Return whether learning agents play exactly one held-out episode of a price trace."""
     length = config.environment.held_out().max_episode_length
     simulated = request.plant is None and not request.options.shadow

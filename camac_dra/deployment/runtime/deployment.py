@@ -35,6 +35,8 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.market import PRICES, cleared
 from camac_dra.environment.observation import show_paid
 from camac_dra.environment.slack_observation import hide_price
+from camac_dra.models.heuristics import PRICE_HEURISTICS
+from camac_dra.training.evaluation.rivals import at_once_rule
 from camac_dra.utils.errors import (
     AgentError,
     ConfigurationError,
@@ -181,6 +183,19 @@ class Deployment:
             PlantError: the plant failed for longer than the options allow; what was decided still counts.
         """
         self._plant_thread.stop = stop
+        try:
+            self._run(decisions, stop)
+        except PlantError:
+            self._collect_learning()
+            raise
+        self._collect_learning()
+        return self.summary()
+
+    def _collect_learning(self) -> None:
+        if self._learning is not None:
+            self.fleet.finish_updates(self._timeout, everyone=True)
+
+    def _run(self, decisions: int, stop: Callable[[], bool]) -> None:
         for _ in range(decisions):
             if stop():
                 break
@@ -192,9 +207,6 @@ class Deployment:
                     break
                 raise
             self._pause(begun + self.options.interval, stop)
-        if self._learning is not None:
-            self.fleet.finish_updates(self._timeout, everyone=True)
-        return self.summary()
 
     def step(self) -> Effect:
         """Make one decision and apply it.
@@ -321,11 +333,7 @@ class Deployment:
         """Ask all processes that are free, and make the best of what they answer."""
         env = self.plant.env
         if self._rule is not None:
-            if env.state.time == 0:
-                self._rule.begin(env)
-            requests = np.minimum(env.agreed(self._rule.requests(env))[0], state.askable)
-            if not state.price_known:  # no work is held back for an old price
-                requests = state.askable
+            requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.askable)
             return Decided(requests, by=np.where(state.present, RULE, ABSENT))
         names, seconds = env.agent_ids, _FOR_AGENTS * self._timeout
         if not state.price_known and env.config.observation_type == "slack":
@@ -349,6 +357,18 @@ class Deployment:
             prices=self._prices,
         )
         return decided if self._paid is None else replace(decided, prices=self._paid[0])
+
+    def _rule_requests(self, rule: Heuristic, state: PlantState) -> np.ndarray:
+        """Return a rule's requests (1, N, R); no work is held back for a price that is out of date."""
+        env = self.plant.env
+        if env.state.time == 0:
+            rule.begin(env)
+        requests = rule.requests(env)  # in every step, since it keeps a history
+        if state.price_known or type(rule) not in PRICE_HEURISTICS.values():
+            return requests
+        at_once = at_once_rule(env.config)()
+        at_once.begin(env)
+        return at_once.requests(env)
 
     def _coordinated(self, state: PlantState, requests: np.ndarray) -> np.ndarray:
         """Return what a coordinator makes of the requests (N, R), or of bids (N, P, R)."""

@@ -27,7 +27,8 @@ class Learned:
         """Return the counts in a sentence."""
         if not self.updates:
             return "no update yet: the first one needs a day of decisions"
-        return f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
+        counts = f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
+        return counts if self.accepted else f"{counts}: it needs five days, and a clear gain"
 
 
 @dataclass(frozen=True)
@@ -41,7 +42,7 @@ class Deployed:
     figures: Sequence[Mapping[str, float]] = ()  # of the last decisions, by TensorBoard tag
     simulated: bool = True  # whether there was no real plant
     learned: Learned | None = None  # None: the agents were frozen
-    grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a whole simulated episode, if they were kept
+    grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on time that the agents had not seen
 
     @property
     def finished(self) -> bool:

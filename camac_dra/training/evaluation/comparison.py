@@ -11,6 +11,7 @@ from typing import Any
 
 from rich.table import Table
 
+from camac_dra.environment.dynamics.patience_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
@@ -374,7 +375,10 @@ def advice(row: Row, rival: Row, run: str) -> list[str]:
         why += (
             " If capacities were guessed, put the real ones into environment.resource_limits and train again."
         )
-        if (waited := rival.measures.get("waited", 0.0)) >= _WAITED:
+        waited = rival.measures.get("waited", 0.0)
+        if waited >= _WAITED and rival.name in {rule.name for rule in PATIENCE_HEURISTICS}:
+            why = "Its order is all that matters here. Learning can pay if a price varies: see init --price."
+        elif waited >= _WAITED:
             why = (
                 f"A unit waited {waited:.1f} steps on average, but it did not matter whose it was: where all "
                 "count the same and can wait for ever, any rule that leaves nothing unused is best. If some "

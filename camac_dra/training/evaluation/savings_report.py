@@ -12,10 +12,10 @@ from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.models.heuristics.trace_planner import TracePlanner
 from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
 from camac_dra.training.evaluation.savings_text import (
-    BOOKING,
     cells,
     conclusion,
     cost_change,
+    footnotes,
     full_name,
     is_agents,
     noun,
@@ -134,7 +134,7 @@ def _by_period(savings: Savings) -> Iterator[Section]:
         said = f"Reduction in {row.ledger.unit.subject} against running at once, {period} by {period}."
         values = [one.less_by_period for one in shown]
     heading = f"The saving, {period} by {period}"
-    words = [f"Work that waits into the next {period} is booked at the mean price."]
+    words = [f"Work that waits into the next {period} is booked at the mean price, so one can exceed 100 %."]
     if rival is not None:
         ahead = int((values[0] > values[1] + 1e-6).sum())
         subject = "The agents are" if is_agents(row) else f"{row.name} is"
@@ -164,7 +164,7 @@ def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
         {full_name(row): row.description or "act as they learned in training" for row in policies},
         [] if savings.nothing_to_save else [dot(row.gain, (0.0,), ours=row is subject) for row in policies],
     )
-    return Section(heading, [BOOKING, *remarks], table=table)
+    return Section(heading, [*footnotes(savings), *remarks], table=table)
 
 
 def _legend(row: Saving, rival: Saving | None) -> str:

@@ -12,22 +12,40 @@ from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Sa
 from camac_dra.training.progress import table_of
 
 AS_GOOD = 0.005  # of the optimum's saving: a smaller difference is a tie
-BOOKING = (
-    "Saving: share of the optimum's saving over running everything at once, with lateness charged. Work that "
-    "is late, or still waits at the end, is booked at the mean price."
+_BOOKING = (
+    "Of optimum: share of the optimum's saving over running everything at once, with lateness charged. Work "
+    "that is late, or still waits at the end, is booked at the mean price."
 )
+_DEPLOY = "python -m camac_dra.run deploy"
 _MORE_LATE = 0.001  # of all work, from which on extra lateness is pointed out
 
 
 def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str]) -> Table:
     """Return the table with the conclusion and the ``remarks`` below it."""
     headings, rows = cells(savings)
-    # A command that the terminal wraps would be pasted as two.
-    command = "python -m camac_dra.run deploy"
-    advice = [line.replace(f" {command} --", f"\n  {command} \\\n    --") for line in cautions(savings, run)]
-    caption = "\n".join([conclusion(savings), *advice, "", BOOKING, *remarks])
+    advice = cautions(savings, run)
+    commands = []
+    if advice and _DEPLOY in advice[-1]:
+        finding, _, options = advice.pop().partition(f" {_DEPLOY} ")
+        commands = ["", finding, f"  {_DEPLOY} \\", f"    {options}"]
+    caption = "\n".join([conclusion(savings), *advice, "", *footnotes(savings), *remarks])
     title = f"{span(savings)}, seed {seed}"
-    return table_of(headings, rows, full_name(savings.subject), title=title, caption=caption)
+    return table_of(
+        headings, rows, full_name(savings.subject), title=title, caption=caption, commands=commands
+    )
+
+
+def footnotes(savings: Savings) -> list[str]:
+    """Return the definitions of the table's columns."""
+    ledger = savings.at_once.ledger
+    notes = [_BOOKING]
+    if not ledger.unit.name:
+        notes.append("Cost: the price times the units used, per hour (per step if the data have no dates).")
+    if ledger.price.shape[-1] > 1:
+        notes.append(
+            "Agents and the optimum weigh each resource by its capacity, so they do not minimise this cost."
+        )
+    return notes
 
 
 def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
@@ -45,7 +63,7 @@ def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
         ]
         for row in savings.rows.values()
     ]
-    return ["who decides", "saving", unit.name or unit.subject, "less", "on time"], rows
+    return ["who decides", "of optimum", unit.name or unit.subject, "saved", "on time"], rows
 
 
 def full_name(row: Saving) -> str:
@@ -108,7 +126,7 @@ def conclusion(savings: Savings) -> str:
     subject = noun(row).replace("the ", "The ", 1)
     ending = "" if is_agents(row) else "s"
     on_time = f"{percent(row.ledger.on_time, 2)} of the work on time"
-    result = f"{subject} cause{ending} {cost_change(row)}, with {on_time}."
+    result = f"{subject} achieve{ending} {cost_change(row)}, with {on_time}."
     if savings.nothing_to_save:
         return f"There is nothing to save: perfect foresight does no better than running at once. {result}"
     if rival is None:
@@ -124,6 +142,8 @@ def conclusion(savings: Savings) -> str:
     frozen = ""
     if row.name == LEARNING and TRAINED in savings.rows:
         frozen = f" Frozen after training, they reach {percent(savings.rows[TRAINED].share)}."
+        if abs(savings.rows[TRAINED].gain - row.gain) <= 10.0 * savings.tolerance:
+            frozen = " Learning made no difference in this time: frozen agents do the same."
     return f"{result} {reached} ({percent(rival.share)}).{frozen}"
 
 
@@ -142,7 +162,7 @@ def cautions(savings: Savings, run: str) -> list[str]:
         found.append("The frozen agents do better than those that keep learning.")
     rank = max(standing(savings, row), standing(savings, frozen))
     if rank <= 0:
-        command = shlex.join(["deploy", "--checkpoint", run, "--policy", rival.name])
+        command = shlex.join(["--checkpoint", run, "--policy", rival.name])
         verdict = "better" if rank else "as good"
-        found.append(f"{rival.name} is {verdict} here. To run it: python -m camac_dra.run {command}")
+        found.append(f"{rival.name} is {verdict} here. To run it: {_DEPLOY} {command}")
     return found

@@ -31,7 +31,7 @@ OURS, BEFORE, OTHER = KINDS = (
 MOST_RESOURCES, MOST_NAMES = 2, 20  # that reports show
 _POINTS, _FEWER = 240, 60  # of a line that are drawn, and of one in a table
 _WIDE = 5  # columns of a table that does not fit beside the words
-_FIGURE = 22  # characters of a cell with a number that stays in one line
+_FIGURE = 22  # characters of a cell that stays in one line
 _SHORT = 12  # letters of a name that stays in one line
 _STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # between the numbers beside a picture, in powers of ten
 _FLAT = 0.1  # of the highest value: what differs by less looks flat
@@ -230,7 +230,7 @@ def _templates() -> Environment:
     )
     pages.filters["breakable"] = _breakable
     pages.filters["with_units"] = _with_units
-    pages.tests["figure"] = lambda cell: len(cell) <= _FIGURE and any(map(str.isdigit, cell))
+    pages.tests["prose"] = lambda cell: len(cell) > _FIGURE
     return pages
 
 
