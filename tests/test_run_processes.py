@@ -79,7 +79,9 @@ def test_it_trains_compares_and_says_where_everything_is_without_starting_ray(
     assert "100.0%" in result.stderr
     assert "WARNING" not in result.stderr
     written = {path.name for path in (tmp_path / mine).iterdir() if not path.name.startswith(("events", "."))}
+    (reference,) = (tmp_path / mine).glob("best_rule_*")
     assert written == {
+        reference.name,
         "checkpoints",
         "comparison.json",
         "comparison.txt",

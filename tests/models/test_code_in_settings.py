@@ -24,7 +24,7 @@ NAMES_FILES_AND_DATES = {
     "environment.topology_options.edges",
     "environment.topology_options.file",
     "environment.whole_units",
-    *(f"environment.dynamics.replay.{name}" for name in TRACE),
+    *(f"environment.dynamics.replay.{name}" for name in (*TRACE, "timezone")),
     *(f"environment.dynamics.replay.evaluation.{name}" for name in TRACE),
     *(f"environment.dynamics.sessions.{name}" for name in (*DAYS, "timezone")),
     *(f"environment.dynamics.sessions.evaluation.{name}" for name in DAYS),
