@@ -283,7 +283,7 @@ def settings_of(
 
 
 class LearningPolicy:
-    """Agents that learn online, on arrays: what ``deploy --learn`` does, without Ray.
+    """Agents that learn online, on arrays: ``deploy --learn`` without Ray.
 
     Every episode starts from the trained weights.
     """

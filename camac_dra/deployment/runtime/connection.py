@@ -144,7 +144,7 @@ def _own_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
 
 
 def close_plant(plant: Plant, unclosed: list[CamacError]) -> None:
-    """Have a plant release what it holds; one that hangs or fails in that is added to ``unclosed``."""
+    """Close a plant; if that hangs or fails, add an error to ``unclosed``."""
     thread = PlantThread()
     try:
         thread.call(plant.close, _CLOSING)

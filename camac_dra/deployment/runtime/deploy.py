@@ -46,7 +46,7 @@ _DECISIONS_DRAWN = 5_000  # the last ones
 
 @dataclass(frozen=True)
 class Request:
-    """What is to be deployed, on what, and for how long."""
+    """The policy, the plant and the duration of a deployment."""
 
     checkpoint: StrPath | None  # of the policy
     rule: str | None = None  # name of a heuristic that decides instead
@@ -242,7 +242,7 @@ def _sole_owner(plant: str | None) -> Iterator[None]:
 def _teller(
     say: Callable[[str], None], steps: int, learning: LearningStore | None
 ) -> Callable[[int, Mapping[str, float]], None]:
-    """Return what is told the figures of every decision, and passes some on from time to time."""
+    """Return a callback that takes each decision's figures, and prints progress from time to time."""
     said = time.monotonic()
 
     def tell(step: int, now: Mapping[str, float]) -> None:
@@ -259,7 +259,7 @@ def _teller(
 
 
 def log_folder(checkpoint: Path | None, what: str = "deployed") -> Path:
-    """Return a new place for what is done with a checkpoint: in its run, or else in ``runs``."""
+    """Return a new log folder for a checkpoint: in its run, or else in ``runs``."""
     run = None if checkpoint is None else run_of(checkpoint)
     return (run or Path("runs")) / f"{what}_{datetime.now():%Y%m%d_%H%M%S}"
 

@@ -63,7 +63,7 @@ class Deployed:
         return "\n".join(lines)
 
     def page(self, title: str, again: str, configuration: str) -> Page:
-        """Return what happened as a page."""
+        """Return the report page."""
         summary, lines = self.summary, described(self.summary)
         if self.learned is not None:
             lines["Learning"] = self.learned.text()
@@ -96,7 +96,7 @@ class Deployed:
         return Page([found], (), {"The command of this run:": [again]}, configuration)
 
     def _shared(self, name: str, place: int) -> Section:
-        """Return who gets a resource and who waits; in the shadow, who would get it and who got it."""
+        """Return a resource's grants and backlog by agent; in the shadow, proposed and actual grants."""
         summary = self.summary
         words, compared = ("Who gets", "gets ●", "waits ○"), summary.waiting
         drawn = {"the agents": f"granted/{name}"}

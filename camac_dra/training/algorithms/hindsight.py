@@ -1,4 +1,4 @@
-"""What waiting would have cost, worked out afterwards from the public prices.
+"""The cost of waiting, worked out afterwards from the public prices.
 
 Work that waits runs in the first later step whose price is below its bid, or is late. Following that rule
 backwards through recorded prices gives a target for every step and slack, as in the least-squares method of
