@@ -26,6 +26,7 @@ _DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
 _MIN_DAY = 4  # steps
 _PROFILE_DAYS = 4.0  # days over which the daily price profile is averaged
 _LOOKAHEADS = np.array([0.0, 0.2, 0.35, 0.65, 1.0])  # shares of the longest slack
+_HORIZONS = np.array([0.25, 0.5, 0.75, 1.0])  # shares of the longest patience
 _USUAL_LOAD = 0.7
 _LOAD_GAIN = 3.0
 
@@ -44,9 +45,10 @@ class Column(IntEnum):
     LATE_COST = 12  # of a unit that misses its deadline
     HOLDING_COST = 13  # of a unit that waits for a step
     CLOCK = 14  # four rows: sine and cosine of the time of day, and of twice that
-    URGENT_BACKLOG = 18  # of the agent's fullest pool; this and the next two are centred on zero
-    TOTAL_BACKLOG = 19
-    POOL_LOAD = 20  # arrivals over capacity, averaged over a day
+    # The rest is about the agent's fullest pool, relative to its capacity and centred on zero.
+    POOL_BACKLOG = 18  # four rows: the work that is due within each of `_HORIZONS`
+    POOL_ARRIVALS = 22  # in this step
+    POOL_LOAD = 23  # arrivals averaged over a day
 
 
 NUM_COLUMNS = Column.POOL_LOAD + 1
@@ -87,6 +89,7 @@ class SlackObserver:
         self._slacks = np.arange(int(patience.max()))  # (S,)
         self._day = day_length(dynamics)
         self._lookaheads = np.clip(np.rint(_LOOKAHEADS * self._slacks[-1]).astype(int), 1, self._day) - 1
+        self._horizons = np.ceil(_HORIZONS * len(self._slacks)).astype(int)  # in steps
         self.shape: tuple[int, ...] = ((NUM_COLUMNS + len(self._slacks)) * dynamics.num_resources,)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
@@ -156,7 +159,7 @@ class SlackObserver:
             self._table[:, :, Column.CLOCK + offset] = part
 
     def _write_pool(self, state: EnvironmentState, due: np.ndarray) -> None:
-        """Write the backlog and the load of each agent's fullest pool."""
+        """Write the backlog, the arrivals and the load of each agent's fullest pool."""
         groups = self._constraints.groups
         capacity = np.maximum(state.capacity, SMALLEST)
         slacks = len(self._slacks)
@@ -166,8 +169,8 @@ class SlackObserver:
 
         arrivals = steps_of_capacity(np.maximum(state.pending - state.backlog, 0.0))
         self._load = self._load + (arrivals - self._load) / min(self._day, state.time + 1)
-        urgent = steps_of_capacity(due[:, :, (slacks - 1) // 2])
-        total = steps_of_capacity(state.pending)
-        self._table[:, :, Column.URGENT_BACKLOG] = urgent / max(slacks / 6, 1.0) - 0.5
-        self._table[:, :, Column.TOTAL_BACKLOG] = total / max(slacks / 3, 1.0) - 0.5
+        for row, horizon in enumerate(self._horizons, Column.POOL_BACKLOG):
+            backlog = steps_of_capacity(due[:, :, horizon - 1])
+            self._table[:, :, row] = backlog / max(horizon / 3, 1.0) - 0.5
+        self._table[:, :, Column.POOL_ARRIVALS] = arrivals - _USUAL_LOAD
         self._table[:, :, Column.POOL_LOAD] = _LOAD_GAIN * (self._load - _USUAL_LOAD)

@@ -2,8 +2,8 @@
 
 Each agent has three networks. The *acting* one bids. The *candidate* is fitted to the hindsight targets of
 the agent's recent history. The *trained* one never changes: targets are shrunk towards it while the history
-is short. A guard replays the last days, and lets the candidate act only if it would have been clearly cheaper
-and fits about as well.
+is short. A guard replays the last days, and lets the candidate act only if it would have been cheaper and
+fits about as well.
 
 Axes: n agents, R resources, T steps of history, C columns of an observation, K knots.
 """
@@ -34,14 +34,13 @@ _HISTORY_DAYS = 28
 _HALF_LIFE_DAYS = 10.0  # after which a step is drawn half as often
 _PRIOR_DAYS = 12.0  # half-life of the trained network's share in the targets
 _TRIAL_DAYS = 5
+_MIN_TRIAL_DAYS = 2
 _MAX_HISTORY = 2048  # steps, unless deadlines need more
-_GRADIENT_STEPS = 12
+_GRADIENT_STEPS = 6
 _BATCH_SIZE = 64
 _MOMENTS = ("exp_avg", "exp_avg_sq")  # of Adam
-_MIN_SAVING = 0.01  # share of the replayed cost
 _MAX_LOAD = 0.85  # mean arrivals over capacity during the trial
 _MAX_LOSS_RATIO = 1.1  # of the candidate to the acting network
-_MIN_STANDARD_ERRORS = 1.0  # by which that saving must exceed the minimum
 
 
 @dataclass(frozen=True)
@@ -93,6 +92,7 @@ class OnlineLearner:
         slacks = self._trained.num_slacks
         length = max(min(_HISTORY_DAYS * settings.day, _MAX_HISTORY), 4 * slacks)
         self._trial_steps = max(_TRIAL_DAYS * settings.day, 3 * slacks)
+        self._min_trial_steps = max(_MIN_TRIAL_DAYS * settings.day, 3 * slacks)
         self._history: deque[np.ndarray] = deque(maxlen=length)  # (n, R, C) each
         self._accepted = np.zeros(len(self._agents), int)
         self.steps = 0
@@ -196,17 +196,15 @@ class OnlineLearner:
         A short one does not. Nor does one of a nearly full pool: there, new bids mostly move the price.
         """
         load = pool_load(trial.columns).where(trial.valid, 0.0).sum(2) / trial.valid.sum(2).clamp(min=1)
-        return (load.amax(1) <= _MAX_LOAD) & (self.steps >= self._trial_steps)
+        return (load.amax(1) <= _MAX_LOAD) & (self.steps >= self._min_trial_steps)
 
     def _is_cheaper(self, trial: History) -> torch.Tensor:
-        """Return which candidates (n,) would have run the trial's work for clearly less."""
+        """Return which candidates (n,) would have run the trial's work for less."""
         # The fate of the last steps' work is still open.
         settled = trial.valid.clone()
         settled[:, :, max(0, settled.shape[2] - self._trained.num_slacks + 1) :] = False
-        acting = look_back(self.acting, trial).costs.where(settled, 0.0).flatten(1)
-        candidate = look_back(self._candidate, trial).costs.where(settled, 0.0).flatten(1)
-        saved = acting - candidate
-        return saved.sum(1) > _MIN_SAVING * acting.abs().sum(1) + _MIN_STANDARD_ERRORS * saved.norm(dim=1)
+        saved = look_back(self.acting, trial).costs - look_back(self._candidate, trial).costs
+        return saved.where(settled, 0.0).sum((1, 2)) > 0.0
 
     def get_state(self) -> LearnerState:
         """Return a copy of the state; not during an update."""

@@ -58,9 +58,10 @@ def test_an_absurd_price_hardly_moves_the_averages(tmp_path: Path) -> None:
 
 
 def test_the_pool_is_shown_against_its_capacity(tmp_path: Path) -> None:
-    seen = seen_after(tmp_path, 2)  # 1 urgent unit, 6 in all, 2 an hour; the capacity is 10
-    expected = [0.1 - 0.5, 0.6 / (4 / 3) - 0.5, 3 * (0.2 - 0.7)]
-    assert seen[Column.URGENT_BACKLOG : NUM_COLUMNS] == pytest.approx(expected)
+    seen = seen_after(tmp_path, 2)  # 1, 2 and 3 units arrived; the capacity is 10
+    backlog = np.array([0.0, 0.1, 0.3, 0.6 / (4 / 3)])
+    assert seen[Column.POOL_BACKLOG : Column.POOL_ARRIVALS] == pytest.approx(backlog - 0.5)
+    assert seen[Column.POOL_ARRIVALS : NUM_COLUMNS] == pytest.approx([0.3 - 0.7, 3 * (0.2 - 0.7)])
 
 
 def test_it_does_not_depend_on_the_length_of_the_episode(tmp_path: Path) -> None:

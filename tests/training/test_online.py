@@ -114,10 +114,10 @@ def test_it_still_learns_with_faulty_prices_in_the_history(
     assert all(np.isfinite(values).all() for name, values in state.items() if name != "history")
 
 
-def test_nothing_is_accepted_before_a_whole_trial(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_nothing_is_accepted_in_the_first_two_days(policy: JointPolicy, observations: np.ndarray) -> None:
     learner = learner_of(policy)
-    assert taught(learner, observations[:119])["accepted"].tolist() == [0, 0, 0]
-    assert taught(learner, observations[119:120])["accepted"].tolist() == [1, 1, 1]
+    assert taught(learner, observations[:47])["accepted"].tolist() == [0, 0, 0]
+    assert taught(learner, observations[47:48])["accepted"].tolist() == [1, 1, 1]
 
 
 def test_nothing_is_accepted_in_a_nearly_full_pool(policy: JointPolicy, observations: np.ndarray) -> None:

@@ -16,6 +16,7 @@ from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.algorithms.hindsight import History, look_back
+from camac_dra.training.algorithms.slack_market import shift_clock
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config_loader import build_config
@@ -44,6 +45,17 @@ def bids_at(tariff: float, *costs: float, **others: Any) -> np.ndarray:
     """Return the bid for a queue of which a half is due, and a quarter has a slack of 1 and of 2."""
     observation = torch.cat([columns_of([tariff], **others), torch.tensor([[0.5, 0.25, 0.25]])], 1)
     return network_of(3, *costs)(observation).detach().numpy()[0]
+
+
+def test_a_shifted_clock_is_that_of_a_later_time() -> None:
+    def columns_at(angles: torch.Tensor) -> torch.Tensor:
+        columns = columns_of([1.0, 2.0])
+        clock = [angles.sin(), angles.cos(), (2 * angles).sin(), (2 * angles).cos()]
+        columns[:, Column.CLOCK : Column.CLOCK + 4] = torch.stack(clock, 1)
+        return columns
+
+    now, shift = torch.tensor([0.3, 4.0]), torch.tensor([0.5, -0.2])
+    torch.testing.assert_close(shift_clock(columns_at(now), shift), columns_at(now + shift))
 
 
 def test_each_slack_offers_its_waiting_cost() -> None:

@@ -28,7 +28,9 @@ class Learned:
         if not self.updates:
             return "no update yet: the first one needs a day of decisions"
         counts = f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
-        return counts if self.accepted else f"{counts}: it needs five days, and a clear gain"
+        if self.accepted:
+            return counts
+        return f"{counts}: it needs two days, a gain, and a pool that is not nearly full"
 
 
 @dataclass(frozen=True)

@@ -5,6 +5,7 @@ Axes: T steps, B parallel environments, N agents, R resources, C columns, Q sequ
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator
 
 import torch
@@ -20,6 +21,7 @@ from camac_dra.utils.schema import Config
 _MINIBATCHES = 20  # per epoch; it does not grow with the agents, who all see much the same prices
 _MAX_ROWS = 16_384  # per epoch and policy
 _NUM_ENVS = 8
+_MAX_CLOCK_SHIFT = 2.0 * math.pi / 12.0  # two hours, as an angle
 
 
 class SlackMarket(Learner):
@@ -86,4 +88,18 @@ class SlackMarket(Learner):
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
         history = History.of(observed[None, chosen])
         hindsight = look_back(self.policies[name].torso, history)
-        return {"columns": history.columns[hindsight.known], "targets": hindsight.targets[hindsight.known]}
+        columns = history.columns[hindsight.known]
+        # Cheap hours move with the seasons, so the network should not rely on the exact time of day.
+        angles = _MAX_CLOCK_SHIFT * (2.0 * torch.rand(len(columns), generator=self.generator) - 1.0)
+        return {"columns": shift_clock(columns, angles), "targets": hindsight.targets[hindsight.known]}
+
+
+def shift_clock(columns: torch.Tensor, angles: torch.Tensor) -> torch.Tensor:
+    """Return columns (rows, C) whose time of day is later by angles (rows,); a day is 2 pi."""
+    shifted = columns.clone()
+    for harmonic, first in enumerate((Column.CLOCK, Column.CLOCK + 2), 1):
+        sine, cosine = columns[:, first], columns[:, first + 1]
+        turn = harmonic * angles
+        shifted[:, first] = sine * turn.cos() + cosine * turn.sin()
+        shifted[:, first + 1] = cosine * turn.cos() - sine * turn.sin()
+    return shifted
