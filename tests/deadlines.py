@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import numpy as np
@@ -15,8 +16,8 @@ TRAINING_HOURS = 6 * 24
 HELD_OUT_HOURS = 10 * 24
 
 
-def shifting(folder: Path) -> Config:
-    """Three agents need 2 units an hour, which can wait 6 hours.
+def shifting(folder: Path, names: Sequence[str] = ("agent_0", "agent_1", "agent_2")) -> Config:
+    """Each agent needs 2 units an hour, which can wait 6 hours.
 
     In training the price is 1 in every fourth hour and 3 otherwise. Afterwards it is 8 and 12: agents that
     wait for a price of 1 wait in vain.
@@ -25,7 +26,8 @@ def shifting(folder: Path) -> Config:
     before = np.where(hours % 4 == 0, 1.0, 3.0)
     after = np.where(hours % 4 == 2, 8.0, 12.0)
     prices = np.where(hours < TRAINING_HOURS, before, after)
-    problem = priced(folder, prices, np.full((len(hours), 3), 2.0), TRAINING_HOURS, patience=6)
+    demand = np.full((len(hours), len(names)), 2.0)
+    problem = priced(folder, prices, demand, TRAINING_HOURS, patience=6, agent_names=list(names))
     settings = {
         "environment.max_episode_length": 48,
         "model.type": "market",

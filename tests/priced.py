@@ -25,9 +25,9 @@ def priced(
     steps, agents, resources = amounts.shape
     times = pd.date_range("2024-01-01", periods=steps, freq=step).strftime("%Y-%m-%dT%H:%M:%S")
     names = ["cpu", "gpu"][:resources]
+    agent_ids = settings.get("agent_names", [f"agent_{n}" for n in range(agents)])
     cells = pd.MultiIndex.from_product(
-        [times, [f"agent_{n}" for n in range(agents)], names],
-        names=["timestamp", "agent_id", "resource_type"],
+        [times, agent_ids, names], names=["timestamp", "agent_id", "resource_type"]
     )
     pd.DataFrame({"amount": amounts.ravel()}, cells).to_csv(folder / "demand.csv")
     cells = pd.MultiIndex.from_product([times, names], names=["timestamp", "resource_type"])

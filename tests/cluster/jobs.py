@@ -109,10 +109,12 @@ class Training(Job):
 
 
 class Deploy(Job):
-    """A deployment of the run ``runs/trained``."""
+    """A deployment of a run in ``runs``."""
 
-    def __init__(self, nodes: Nodes, options: str, node: int = 1, **variables: str) -> None:
-        places = "--checkpoint runs/trained --log runs/{name} --json runs/{name}/summary.json"
+    def __init__(
+        self, nodes: Nodes, options: str, node: int = 1, *, run: str = "trained", **variables: str
+    ) -> None:
+        places = f"--checkpoint runs/{run} --log runs/{{name}} --json runs/{{name}}/summary.json"
         super().__init__(nodes, f"{RUN} deploy {ON_CLUSTER} {places} {options}", node, **variables)
 
     def decisions(self) -> list[set[str]]:

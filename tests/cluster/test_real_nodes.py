@@ -10,6 +10,7 @@ import time
 
 import pytest
 
+from camac_dra.models.checkpoints import find_checkpoint, read_checkpoint
 from tests.cluster.jobs import ON_CLUSTER, RUN, Deploy, Job, Training, train_to_deploy
 from tests.cluster.nodes import PROJECT, eventually
 
@@ -153,6 +154,26 @@ def test_deployed_agents_move_away_from_a_lost_node(cluster):
     assert summary["over_capacity"] == 0
     assert summary["deaths"] == summary["restarts"] >= 1
     assert {"dead", "agents"} in deploy.decisions()
+
+
+def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
+    brief = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
+    code, output = cluster.run(1, f"{RUN} --config gpu_carbon {brief} --training.name carbon")
+    assert code == 0, output
+    with Deploy(cluster, "--learn --steps 100000 --protocol centralized", run="carbon") as deploy:
+        deploy.undisturbed(100)
+        assert cluster.run(2, "pgrep -f '^ray::AgentActor'")[0] == 0
+        cluster.do("cut", 2)
+        deploy.expect("on n2 is lost")
+        deploy.undisturbed()
+        cluster.do("heal", 2)
+        deploy.signal("TERM")
+        summary = deploy.summary()
+    assert summary["over_capacity"] == 0
+    assert summary["deaths"] == summary["restarts"] >= 1
+    state = read_checkpoint(find_checkpoint(deploy.folder / "learned", prefer_best=False)).state["online"]
+    assert state["steps"].min() > 96, "the replacements went on from the last update"
+    assert not (state["acting.output_weight"] == state["trained.output_weight"]).all()
 
 
 def test_with_redis_agents_and_bus_outlive_a_restart_of_the_head(machines, needs):

@@ -20,9 +20,11 @@ from camac_dra.deployment.plants.kubernetes import plant as plant_module
 from camac_dra.deployment.plants.kubernetes.workloads import Resources
 from camac_dra.deployment.runtime.deployment import Deployment
 from camac_dra.models.heuristics import HEURISTICS
+from camac_dra.training.experiment import Experiment
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema import CoordinationConfig
 from tests.coordination.small_plants import problem
+from tests.deadlines import shifting
 from tests.deployment.kubernetes_day import POD, Event, Findings, Judge, kubernetes_day
 from tests.deployment.kubernetes_teams import (
     ACCOUNT,
@@ -648,6 +650,24 @@ def test_the_manifests_command_runs_and_its_shadow_only_lists(
     assert {event["verb"] for event in events} == {"list"}
     pods = "/api/v1/namespaces/camac-dra/pods"
     assert eventually(lambda: kubernetes.request("GET", pods)["items"]), "admitted as a restricted pod"
+
+
+@pytest.mark.usefixtures("ray_cluster")
+def test_learning_agents_ask_at_a_high_price_only_when_a_job_is_due(teams, tmp_path: Path) -> None:
+    config = shifting(tmp_path, [team.name for team in teams])
+    with Experiment.start(config) as experiment:
+        experiment.train()
+    teams[0].create("resourcequotas", "theirs", {"hard": {"pods": "0"}})  # so that the job keeps waiting
+    eventually(lambda: teams[0].quota("theirs"))
+    teams[0].run("jobs", "job", 1)
+    (tmp_path / "now.txt").write_text("6.0")
+    plant = ["--plant", "kubernetes:", "--price", str(tmp_path / "now.txt"), "--interval", "0.1"]
+    files = ["--checkpoint", str(experiment.run.path), "--log", str(tmp_path / "log")]
+    options = ["--learn", "--quiet", "--steps", "25", "--json", str(tmp_path / "figures.json")]
+    assert run.main(["deploy", *plant, *files, *options]) == 0
+    granted = np.genfromtxt(tmp_path / "log" / "decisions.csv", delimiter=",", names=True)["granted"][::2]
+    assert granted[:6] == pytest.approx([0.0] * 5 + [1.0], abs=0.01)  # the patience is 6
+    assert json.loads((tmp_path / "figures.json").read_text())["learning"]["updates"] == 2
 
 
 def test_the_judge_of_a_day_notices_what_must_not_happen() -> None:
