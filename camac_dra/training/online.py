@@ -92,7 +92,7 @@ class OnlineLearner:
         slacks = self._trained.num_slacks
         length = max(min(_HISTORY_DAYS * settings.day, _MAX_HISTORY), 4 * slacks)
         self._trial_steps = max(_TRIAL_DAYS * settings.day, 3 * slacks)
-        self._min_trial_steps = max(_MIN_TRIAL_DAYS * settings.day, 3 * slacks)
+        self._min_settled = min(max(_MIN_TRIAL_DAYS * settings.day - slacks, 2 * slacks), length // 2)
         self._history: deque[np.ndarray] = deque(maxlen=length)  # (n, R, C) each
         self._accepted = np.zeros(len(self._agents), int)
         self.steps = 0
@@ -130,7 +130,8 @@ class OnlineLearner:
         pause()
         fits = loss < _MAX_LOSS_RATIO * acting_loss  # wild weights may be lucky for days, but do not fit
         trial = history.last(self._trial_steps)
-        accepted = fits & self._is_conclusive(trial) & self._is_cheaper(trial)
+        settled = trial.settled(self._trained.num_slacks)
+        accepted = fits & self._is_conclusive(trial, settled) & self._is_cheaper(trial, settled)
         acting = copy.deepcopy(self.acting)
         _copy_rows(self._candidate, acting, accepted)
         self.acting = acting
@@ -138,7 +139,7 @@ class OnlineLearner:
         return Update(loss.numpy(), accepted.numpy())
 
     def _fit(self, history: History, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
-        """Take gradient steps; return the candidates' and the acting networks' loss (n,)."""
+        """Take gradient steps; return the candidates' loss (n,) after them, and that of the acting networks."""
         hindsight = look_back(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
@@ -146,17 +147,17 @@ class OnlineLearner:
         known = hindsight.known.flatten(1)[agents, rows]
         with torch.no_grad():
             targets = self._shrunk(hindsight.targets.flatten(1, 2)[agents, rows], columns)
-            acting_loss = (squared_error(self.acting, columns, targets) * known).mean(1)
-        total = torch.zeros(len(rows))
+
+        def loss_of(network: SlackNetwork, batch: torch.Tensor | slice = slice(None)) -> torch.Tensor:
+            return (squared_error(network, columns[:, batch], targets[:, batch]) * known[:, batch]).mean(1)
+
         for batch in torch.arange(rows.shape[1]).split(_BATCH_SIZE):
             pause()
-            errors = squared_error(self._candidate, columns[:, batch], targets[:, batch])
-            loss = (errors * known[:, batch]).mean(1)
             self._optimizer.zero_grad()
-            loss.sum().backward()
+            loss_of(self._candidate, batch).sum().backward()
             self._optimizer.step()
-            total += loss.detach()
-        return torch.where(known.any(1), total / _GRADIENT_STEPS, math.nan), acting_loss
+        with torch.no_grad():
+            return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
 
     def _shrunk(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
         """Return targets (n, rows, K) moved towards the trained network, since a few days can mislead.
@@ -190,19 +191,17 @@ class OnlineLearner:
                 for name in _MOMENTS:
                     self._optimizer.state[part][name][diverged] = 0.0
 
-    def _is_conclusive(self, trial: History) -> torch.Tensor:
+    def _is_conclusive(self, trial: History, settled: torch.Tensor) -> torch.Tensor:
         """Return for which agents (n,) a replay at recorded prices says anything about new bids.
 
-        A short one does not. Nor does one of a nearly full pool: there, new bids mostly move the price.
+        One with few ``settled`` steps (n, R, T) does not. Nor does one of a nearly full pool: there, new
+        bids mostly move the price.
         """
         load = pool_load(trial.columns).where(trial.valid, 0.0).sum(2) / trial.valid.sum(2).clamp(min=1)
-        return (load.amax(1) <= _MAX_LOAD) & (self.steps >= self._min_trial_steps)
+        return (load.amax(1) <= _MAX_LOAD) & (settled.sum(2).amin(1) >= self._min_settled)
 
-    def _is_cheaper(self, trial: History) -> torch.Tensor:
-        """Return which candidates (n,) would have run the trial's work for less."""
-        # The fate of the last steps' work is still open.
-        settled = trial.valid.clone()
-        settled[:, :, max(0, settled.shape[2] - self._trained.num_slacks + 1) :] = False
+    def _is_cheaper(self, trial: History, settled: torch.Tensor) -> torch.Tensor:
+        """Return which candidates (n,) would have run the work of the ``settled`` steps for less."""
         saved = look_back(self.acting, trial).costs - look_back(self._candidate, trial).costs
         return saved.where(settled, 0.0).sum((1, 2)) > 0.0
 

@@ -126,6 +126,31 @@ def test_nothing_is_accepted_in_a_nearly_full_pool(policy: JointPolicy, observat
     assert (taught(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
 
 
+@pytest.mark.parametrize("known", [slice(4), slice(30), slice(0, None, 2), np.arange(168) % 6 > 0])
+def test_nothing_is_accepted_on_a_few_or_broken_prices(
+    policy: JointPolicy, observations: np.ndarray, known: slice | np.ndarray
+) -> None:
+    patchy = observations.copy()
+    patchy[:, :, Column.PRICE_KNOWN] = 0.0
+    patchy[known, :, Column.PRICE_KNOWN] = 1.0
+    assert taught(learner_of(policy), patchy)["accepted"].tolist() == [0, 0, 0]
+
+
+def test_weights_that_fit_better_but_save_nothing_are_not_accepted(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
+    cannot_wait = observations.copy()
+    cannot_wait[:, 0, Column.PATIENCE] = 1.0
+    assert (taught(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
+
+
+def test_short_steps_still_allow_a_trial_in_the_bounded_history(
+    policy: JointPolicy, observations: np.ndarray
+) -> None:
+    learner = OnlineLearner(networks_of(policy, [0]), [0], OnlineSettings(1440, 0.03, 0))
+    assert taught(learner, np.tile(observations[:, :1], (35, 1, 1)))["accepted"][0] > 0
+
+
 def test_nothing_is_accepted_without_a_known_price(policy: JointPolicy, observations: np.ndarray) -> None:
     unknown = observations.copy()
     unknown[:, :, Column.PRICE_KNOWN] = 0.0

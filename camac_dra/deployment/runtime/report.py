@@ -30,7 +30,10 @@ class Learned:
         counts = f"{self.updates:,} updates, of which the guard accepted {self.accepted:,}"
         if self.accepted:
             return counts
-        return f"{counts}: it needs two days, a gain, and a pool that is not nearly full"
+        return (
+            f"{counts}. New weights must prove cheaper on two days of known prices (more with a long "
+            "patience), in a pool that is not nearly full"
+        )
 
 
 @dataclass(frozen=True)

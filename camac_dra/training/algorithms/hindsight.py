@@ -39,6 +39,11 @@ class History:
         """Return the last steps."""
         return History(self.columns[:, :, -steps:], self.prices[:, :, -steps:], self.valid[:, :, -steps:])
 
+    def settled(self, patience: int) -> torch.Tensor:
+        """Return in which steps (n, Q, T) new work met only recorded prices until its deadline."""
+        padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
+        return padded.unfold(2, patience, 1).all(-1)
+
 
 @dataclass(frozen=True)
 class Hindsight:
