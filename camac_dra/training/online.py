@@ -139,7 +139,7 @@ class OnlineLearner:
         return Update(loss.numpy(), accepted.numpy())
 
     def _fit(self, history: History, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
-        """Take gradient steps; return the candidates' loss (n,) after them, and that of the acting networks."""
+        """Take gradient steps; return the final loss (n,) of the candidates and of the acting networks."""
         hindsight = look_back(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
