@@ -15,6 +15,7 @@ import re
 import signal
 import socket
 import sys
+import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from textwrap import fill
@@ -232,7 +233,7 @@ def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
 
 def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     _prepare(quiet=True)
-    from camac_dra.deployment.learning.store import has_learned_online
+    from camac_dra.deployment.learning.store import SEEN_TIME, has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
@@ -255,11 +256,10 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
             policy = RecordedPolicy(policy)
     verdict = judge(policy, config, [name for name in names if name != policy.name], known.checkpoint)
     show(verdict.table())  # first: what follows may fail
+    caveats = []
     if known.policy is None and folder is not None and has_learned_online(folder):
-        print(
-            "Note:        the row `trained` is these agents after learning in a deployment. If that was on\n"
-            "             this time, without --plant, it is not held out for them."
-        )
+        caveats.append(SEEN_TIME)
+        print(textwrap.fill(SEEN_TIME, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), known.record)
     if known.json is not None:
@@ -268,7 +268,8 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
         from camac_dra.training.evaluation.report import page_of
 
         path = log_folder(folder, "evaluated") / REPORT
-        page_of(config, policy, verdict, path.parent.name, again=[_python_command()]).write(path)
+        page = page_of(config, policy, verdict, path.parent.name, again=[_python_command()], caveats=caveats)
+        page.write(path)
         print(f"Report:      {path}")
     return 0
 

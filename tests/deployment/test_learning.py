@@ -15,7 +15,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from camac_dra import run
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
 from camac_dra.deployment.learning.background import BackgroundLearner, Progress
-from camac_dra.deployment.learning.store import LearningStore
+from camac_dra.deployment.learning.store import SEEN_TIME, LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.slack_observation import Column
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
@@ -209,17 +209,19 @@ def test_learned_agents_are_no_training_to_resume(
 
 
 def test_evaluation_says_that_learned_agents_may_have_seen_the_time(
-    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with store_of(trained, tmp_path) as store:
         assert store.is_fresh
         store.add(np.array([0]), progress_of(store, 0, 10))
     with store_of(trained, tmp_path) as store:
         assert not store.is_fresh
-    quick = ["--heuristics", "none", "--training.report", "false", "--training.evaluation_time_limit", "0"]
+    monkeypatch.chdir(tmp_path)
     for checkpoint in (trained, tmp_path):
-        assert run.main(["evaluate", "--checkpoint", str(checkpoint), *quick]) == 0
-        assert ("not held out" in capsys.readouterr().out) == (checkpoint == tmp_path)
+        assert run.main(["evaluate", "--checkpoint", str(checkpoint), "--heuristics", "none"]) == 0
+        screen = " ".join(capsys.readouterr().out.split())
+        page = Path(screen.rpartition("Report: ")[2]).read_text()
+        assert [SEEN_TIME in screen, SEEN_TIME in page] == [checkpoint == tmp_path] * 2
 
 
 @pytest.mark.parametrize(("rule", "granted"), [("fair_share", 10.0), ("cheap_hours", 25.0)])

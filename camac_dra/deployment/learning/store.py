@@ -36,6 +36,11 @@ from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.schema import Config
 
 LEARNED = "learned"  # in the deployment's log folder
+SEEN_TIME = (
+    "These agents have learned in a deployment. If it played this same time, the time is not held out for "
+    "them, and both rows of agents are too good. For a fair test, run init on newer tables and give its file "
+    "to evaluate as --config."
+)
 _DECISIONS = "online_decisions"  # in a checkpoint's metrics
 _KEPT = 2  # checkpoints: a reader of the latest survives the next save
 _SAVE_SECONDS = 5.0  # between two checkpoints, at least

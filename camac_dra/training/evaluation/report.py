@@ -6,7 +6,7 @@ T steps, N agents, R resources.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pandas as pd
@@ -100,6 +100,7 @@ def page_of(
     title: str,
     scores: Sequence[tuple[int, float]] = (),
     again: Sequence[str] = (),
+    caveats: Sequence[str] = (),
 ) -> Page:
     """Return the page of a comparison; where the field has queues, one episode is shown too.
 
@@ -112,6 +113,7 @@ def page_of(
         title: name of the run.
         scores: of the evaluations while it was trained, by episodes played.
         again: commands that make all this anew.
+        caveats: about the policy, shown before the comparison's own cautions.
     """
     commands, settings = {"Make this page again:": again}, as_yaml(config, changed_only=True)
     if isinstance(verdict, ForeignVerdict):
@@ -119,6 +121,7 @@ def page_of(
     problem, row, rival = config.environment.held_out(), verdict.rows[policy.name], best_rule(verdict)
     if (savings := verdict.savings) is not None:
         finding = _saved(verdict, savings, problem, title, scores)
+        finding = replace(finding, cautions=[*caveats, *finding.cautions])
         assumed = savings.at_once.ledger.assumptions
         tables = savings_report.tables(savings, problem)
         if problem.observation_type != "slack":  # programs written for these agents read this table
@@ -131,7 +134,7 @@ def page_of(
         f"{problem.max_episode_length} steps{unseen}",
         _title(row, rival),
         answer(row, rival),
-        [*advice(row, rival, verdict.run), *([_ONE] if is_trained(row) and row.runs == 1 else [])],
+        [*caveats, *advice(row, rival, verdict.run), *([_ONE] if is_trained(row) and row.runs == 1 else [])],
         [*_facts(row)],
         [_ranking(verdict, row), *sections, *_learning(scores)],
     )

@@ -161,7 +161,7 @@ def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
         headings,
         rows,
         full_name(subject),
-        {full_name(row): row.description or "act as they learned in training" for row in policies},
+        {full_name(row): row.description or "keep the checkpoint's weights" for row in policies},
         [] if savings.nothing_to_save else [dot(row.gain, (0.0,), ours=row is subject) for row in policies],
     )
     return Section(heading, [*footnotes(savings), *remarks], table=table)

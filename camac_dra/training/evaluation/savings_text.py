@@ -40,7 +40,7 @@ def footnotes(savings: Savings) -> list[str]:
     ledger = savings.at_once.ledger
     notes = [_BOOKING]
     if not ledger.unit.name:
-        notes.append("Cost: the price times the units used, per hour (per step if the data have no dates).")
+        notes.append("Cost: the sum of price times unit-hours (unit-steps if the data have no dates).")
     if ledger.price.shape[-1] > 1:
         notes.append(
             "Agents and the optimum weigh each resource by its capacity, so they do not minimise this cost."
@@ -141,7 +141,7 @@ def conclusion(savings: Savings) -> str:
     reached = f"That is {percent(row.share)} of the optimum's saving, {verdict} {best}"
     frozen = ""
     if row.name == LEARNING and TRAINED in savings.rows:
-        frozen = f" Frozen after training, they reach {percent(savings.rows[TRAINED].share)}."
+        frozen = f" Frozen, they reach {percent(savings.rows[TRAINED].share)}."
         if abs(savings.rows[TRAINED].gain - row.gain) <= 10.0 * savings.tolerance:
             frozen = " Learning made no difference in this time: frozen agents do the same."
     return f"{result} {reached} ({percent(rival.share)}).{frozen}"
