@@ -69,6 +69,14 @@ def test_figures_in_total_and_day_by_day(config: Config) -> None:
     assert list(comparison.rows) == ["trained"]
 
 
+@pytest.mark.parametrize(("dearest", "warned"), [(20.0, False), (21.0, True)])
+def test_a_price_above_the_cost_of_lateness_is_named(tmp_path: Path, dearest: float, warned: bool) -> None:
+    config = priced(tmp_path, [3.0, 1.0] * 24 + [dearest, 1.0] * 24, np.full((96, 1), 4.0), 48)
+    said = words(compared(config, 0.0, 4.0))
+    assert "More work is late" in said
+    assert (f"Prices reach {dearest:g}, but late work costs only 20," in said) == warned
+
+
 def test_not_working_saves_nothing(config: Config) -> None:
     row = figures(compared(config, 0.0), "trained")
     assert (row["cost"], row["less"], row["on_time"]) == pytest.approx((384.0, 0.0, 0.0))

@@ -32,6 +32,7 @@ class Ledger:
     unit: CostUnit
     steps_per_day: float | None
     assumptions: tuple[str, ...]
+    late_cost: float  # the lowest of any agent, in the unit of the prices
 
     @property
     def on_time(self) -> float:
@@ -48,6 +49,7 @@ class Bookkeeper:
         assert isinstance(dynamics, Queues)  # as all with a price trace
         self._dynamics = dynamics
         self._worth = Objective.of(weights, dynamics.constraints, dynamics.problem).served  # (E, N, R)
+        self._late_cost = float(weights.min()) * (1.0 + dynamics.problem.loss_cost)
         self._steps: list[tuple[np.ndarray, ...]] = []
 
     def add(self, price: np.ndarray, step: Mapping[str, np.ndarray]) -> None:
@@ -74,6 +76,7 @@ class Bookkeeper:
             unit=dynamics.cost_unit,
             steps_per_day=dynamics.steps_per_day,
             assumptions=dynamics.assumptions,
+            late_cost=self._late_cost,
         )
 
 

@@ -153,6 +153,11 @@ def cautions(savings: Savings, run: str) -> list[str]:
     if savings.at_once.ledger.on_time - row.ledger.on_time >= _MORE_LATE:
         usual = percent(savings.at_once.ledger.on_time, 2)
         found.append(f"More work is late than when everything runs at once, which has {usual} on time.")
+        if (highest := row.ledger.price.max()) > row.ledger.late_cost:
+            found.append(
+                f"Prices reach {highest:.4g}, but late work costs only {row.ledger.late_cost:.4g}, so "
+                "dropping work counts as a saving: raise environment.loss_cost, and train again."
+            )
     if savings.nothing_to_save:
         found.append("Waiting pays only if the price varies and work can wait (environment.patience).")
     if not is_agents(row) or rival is None:
