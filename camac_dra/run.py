@@ -15,7 +15,6 @@ import re
 import signal
 import socket
 import sys
-import textwrap
 from collections.abc import Sequence
 from pathlib import Path
 from textwrap import fill
@@ -259,7 +258,7 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     caveats = []
     if known.policy is None and folder is not None and has_learned_online(folder):
         caveats.append(SEEN_TIME)
-        print(textwrap.fill(SEEN_TIME, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
+        print(fill(SEEN_TIME, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), known.record)
     if known.json is not None:

@@ -194,14 +194,9 @@ def configuration(
     waiting = (
         f"  patience: {inline_yaml(known['patience'])}\n{_PATIENCE}" if "patience" in known else _FOR_EVER
     )
-    said = _lines("  ", weights=known.get("weights"))
-    if (costs := derived.costs) is not None:
-        weights = inline_yaml(costs.weights)
-        said = _COSTS.format(
-            mean=costs.mean_price, weights=weights, times=costs.loss_cost + 1, loss_cost=costs.loss_cost
-        )
-    alike = "" if said else _ALIKE
-    said += _lines("  ", constraints=known.get("constraints"))
+    weights = _weights(known, derived.costs)
+    alike = "" if weights else _ALIKE
+    constraints = _lines("  ", constraints=known.get("constraints"))
     replay = _lines("      ", price=price, timezone=derived.timezone)
     return f"""\
 # Made from {source}. Other settings have their defaults: docs/settings.md.
@@ -213,7 +208,7 @@ environment:
   resource_limits:
 {limits}\
   whole_units: {inline_yaml(demand.counted())}  # resources that cannot be divided
-{waiting}{said}\
+{waiting}{weights}{constraints}\
   # ASSUMED: each resource is useful on its own. If jobs need all of them at once: `coupling: leontief`, and
   # `type: actor_critic` below.
   max_episode_length: {schedule.episode_length}  # steps of an episode
@@ -237,6 +232,16 @@ training:
   time_limit: 180  # seconds
   evaluation_episodes: 1
 """
+
+
+def _weights(known: Mapping[str, Any], costs: Costs | None) -> str:
+    """Return the YAML lines for the value of work: derived ``costs``, else the known weights, else none."""
+    if costs is None:
+        return _lines("  ", weights=known.get("weights"))
+    weights = inline_yaml(costs.weights)
+    return _COSTS.format(
+        mean=costs.mean_price, weights=weights, times=costs.loss_cost + 1, loss_cost=costs.loss_cost
+    )
 
 
 def _lines(indent: str, **settings: Any) -> str:

@@ -92,6 +92,7 @@ class OnlineLearner:
         slacks = self._trained.num_slacks
         length = max(min(_HISTORY_DAYS * settings.day, _MAX_HISTORY), 4 * slacks)
         self._trial_steps = max(_TRIAL_DAYS * settings.day, 3 * slacks)
+        # A trial's last steps are never settled; with short steps, the history may be less than two days.
         self._min_settled = min(max(_MIN_TRIAL_DAYS * settings.day - slacks, 2 * slacks), length // 2)
         self._history: deque[np.ndarray] = deque(maxlen=length)  # (n, R, C) each
         self._accepted = np.zeros(len(self._agents), int)

@@ -92,26 +92,10 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         )
     environment = config.environment.held_out()
     policy = _policy_of(config, request)
-    seed = config.training.evaluation_seed if request.seed is None else request.seed
     steps = environment.max_episode_length if request.steps is None else request.steps
-    options = request.options
     failures: list[CamacError] = []
     with ExitStack() as stack:
-        if request.address is not None:  # first: a second deploy must not touch the plant
-            stack.enter_context(ray_session(1, request.address, data_files(config)))
-            stack.enter_context(_sole_owner(None if options.shadow else request.plant))
-        plant = open_plant(
-            request.plant,
-            environment,
-            seed,
-            options.interval,
-            shadow=options.shadow,
-            price_file=request.price_file,
-            baseline=isinstance(policy, Heuristic),
-        )
-        stack.callback(close_plant, plant, failures)
-        say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
-        stack.enter_context(ray_session(0 if request.rule else 1))
+        plant = _connect(config, request, policy, stack, failures, say)
         # Made only now, so that a deployment that is refused leaves nothing behind.
         folder = None if request.log_dir is None else writable_directory(request.log_dir)
         learning = None
@@ -133,7 +117,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
                 plant,
                 policy,
                 config.coordination,
-                options,
+                request.options,
                 report=report,
                 say=say,
                 folder=folder,
@@ -159,6 +143,34 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     return Deployed(
         summary, stop.signal_number, deployment.problems, failure, figures, simulated, learned, grants
     )
+
+
+def _connect(
+    config: Config,
+    request: Request,
+    policy: BatchPolicy | Heuristic,
+    stack: ExitStack,
+    failures: list[CamacError],
+    say: Callable[[str], None],
+) -> Plant:
+    """Open the plant and Ray until the ``stack`` closes; a failure to close the plant joins ``failures``."""
+    options = request.options
+    if request.address is not None:  # first: a second deploy must not touch the plant
+        stack.enter_context(ray_session(1, request.address, data_files(config)))
+        stack.enter_context(_sole_owner(None if options.shadow else request.plant))
+    plant = open_plant(
+        request.plant,
+        config.environment.held_out(),
+        config.training.evaluation_seed if request.seed is None else request.seed,
+        options.interval,
+        shadow=options.shadow,
+        price_file=request.price_file,
+        baseline=isinstance(policy, Heuristic),
+    )
+    stack.callback(close_plant, plant, failures)
+    say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
+    stack.enter_context(ray_session(0 if request.rule else 1))
+    return plant
 
 
 def _is_trial(config: Config, request: Request) -> bool:
