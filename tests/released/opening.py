@@ -71,10 +71,19 @@ def evaluated(path: Path) -> Any:
     return {row["name"]: round(row["measures"]["efficiency"], 2) for row in rows}
 
 
+def played(path: Path) -> Any:
+    """Return each agent's mean return in ``evaluate``, for a run on a PettingZoo environment."""
+    with copied(path) as copy:
+        given = ["evaluate", "--checkpoint", str(copy), "--episodes", "8", "--trust"]
+        assert run.main([*given, "--json", str(copy / "it.json")]) == 0
+        rows = json.loads((copy / "it.json").read_text())["rows"]
+    return {row["name"]: row["by_agent"] for row in rows}
+
+
 def resumed(path: Path) -> Any:
     """Return how many iterations and rewards of episodes a run has that went on to 16 episodes."""
     with copied(path) as copy:
-        assert run.main(["resume", str(copy), "--training.num_episodes", "16", "--quiet"]) == 0
+        assert run.main(["resume", str(copy), "--training.num_episodes", "16", "--quiet", "--trust"]) == 0
         metrics = json.loads((copy / "metrics.json").read_text())
     return {"iterations": metrics["iterations"], "episodes": len(metrics["training"]["episode_rewards"])}
 
@@ -114,7 +123,7 @@ def recorded(path: Path) -> Any:
 
 WAYS: dict[str, Callable[[Path], Any]] = {
     function.__name__: function
-    for function in (acted, evaluated, resumed, trained_on, computed, delivered, recorded)
+    for function in (acted, evaluated, played, resumed, trained_on, computed, delivered, recorded)
 }
 
 
