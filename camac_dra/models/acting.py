@@ -1,11 +1,11 @@
-"""From observations to actions, in training, evaluation and deployment alike: scaled observations, an `Actor`
-for each policy, and the `JointPolicy` of all agents.
+"""From observations to actions, in training, evaluation and deployment alike: an `Actor` for each policy,
+and the `JointPolicy` of all agents.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
@@ -14,7 +14,7 @@ from torch import nn
 
 from camac_dra.environment.agreement import Agreement
 from camac_dra.models.distributions import ActionDistribution, ActionHead
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import ObservationScaler
 from camac_dra.models.team import Team
 from camac_dra.utils.errors import CheckpointError, ModelError, check_each, did_you_mean
 from camac_dra.utils.schema import Config
@@ -27,103 +27,6 @@ class Policy(Protocol):
     def act(self, observation: np.ndarray) -> Any:
         """Return the action for one observation."""
         ...
-
-
-class ObservationScaler(nn.Module):
-    """Centre, scale and clip observations with frozen moments; the identity until moments are set."""
-
-    mean: torch.Tensor
-    scale: torch.Tensor
-
-    def __init__(self, size: int, clip: float = 10.0) -> None:
-        super().__init__()
-        self.clip = clip
-        self.register_buffer("mean", torch.zeros(size))  # (F,)
-        self.register_buffer("scale", torch.ones(size))  # (F,) one over the standard deviation
-
-    def features(self, x: torch.Tensor) -> torch.Tensor:
-        """Map features (..., F) to scaled ones."""
-        return (x - self.mean).mul_(self.scale).clamp_(-self.clip, self.clip)
-
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Map observations (..., F) to scaled ones."""
-        return self.features(x)
-
-    def rows(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the features (rows, F) in observations (..., F), of which moments are taken."""
-        return x
-
-    def moments(self) -> RunningMoments:
-        """Return what this scaling says of observations seen elsewhere; nothing where it is the identity."""
-        return RunningMoments.trusted(self.mean, 1.0 / self.scale)
-
-    @torch.no_grad()
-    def set_moments(self, moments: RunningMoments) -> None:
-        """Freeze these moments until the next call."""
-        self.mean.copy_(torch.from_numpy(moments.mean))
-        self.scale.copy_(torch.from_numpy(1.0 / moments.std))
-
-
-class EntityScaler(ObservationScaler):
-    """The same for rows of entities, (..., E, F + 1) with a mask in the last column, which stays as it is.
-
-    All entities share one scaling; what padding holds becomes zero.
-    """
-
-    def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Map observations (..., E, F + 1) to scaled ones."""
-        mask = x[..., -1:]
-        return torch.cat([self.features(x[..., :-1]) * (mask > 0.5), mask], dim=-1)
-
-    def rows(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the features (rows, F) of the entities (..., E, F + 1) that are real."""
-        entities = x.flatten(0, -2)
-        return entities[entities[:, -1] > 0.5][:, :-1]
-
-
-class ReturnScaler(nn.Module):
-    """Relate the value network's units to returns: ``return = value * std + mean``.
-
-    Changing the moments rescales the last layers so that predictions in real units stay what they were
-    (PopArt, van Hasselt et al. 2016).
-    """
-
-    mean: torch.Tensor
-    std: torch.Tensor
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.register_buffer("mean", torch.zeros(()))
-        self.register_buffer("std", torch.ones(()))
-
-    def moments(self) -> RunningMoments:
-        """Return what these units say of returns seen elsewhere; nothing where they are plain."""
-        return RunningMoments.trusted(self.mean[None], self.std[None])
-
-    def to_returns(self, values: torch.Tensor) -> torch.Tensor:
-        """Map the network's values to real units."""
-        return values * self.std + self.mean
-
-    def from_returns(self, returns: torch.Tensor) -> torch.Tensor:
-        """Map returns to the network's units."""
-        return (returns - self.mean) / self.std
-
-    @torch.no_grad()
-    def set_moments(self, moments: RunningMoments, values: Iterable[Sequence[nn.Linear]]) -> None:
-        """Adopt these moments (one feature).
-
-        ``values`` are the last layers of each network that predicts values in these units: where a value is
-        the sum of several layers' outputs, all of them.
-        """
-        mean, std = float(moments.mean[0]), float(moments.std[0])
-        factor, shift = float(self.std) / std, (float(self.mean) - mean) / std
-        for layers in values:
-            for layer in layers:
-                layer.weight.mul_(factor)
-                layer.bias.mul_(factor)
-            layers[-1].bias.add_(shift)  # once, however many add up
-        self.mean.fill_(mean)
-        self.std.fill_(std)
 
 
 class Actor(nn.Module):

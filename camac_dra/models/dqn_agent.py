@@ -12,12 +12,11 @@ import torch
 from gymnasium import spaces
 from torch.nn import functional
 
-from camac_dra.models.acting import ObservationScaler, ReturnScaler
 from camac_dra.models.base import BaseModel
 from camac_dra.models.checkpoints import TrainedPolicy
 from camac_dra.models.files import load_weights
-from camac_dra.models.layers import RunningMoments
 from camac_dra.models.replay_buffer import ExperienceBuffer
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
 from camac_dra.models.value_networks import QNetwork, best_values
 from camac_dra.utils.errors import ActionError, CheckpointError, ModelError, TrainingDivergedError
 

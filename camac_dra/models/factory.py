@@ -13,7 +13,7 @@ from gymnasium import spaces
 from torch import nn
 
 from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
-from camac_dra.models.acting import Actor, EntityScaler, JointPolicy, ObservationScaler, Policy
+from camac_dra.models.acting import Actor, JointPolicy, Policy
 from camac_dra.models.base import BaseModel, EntityModel, class_path
 from camac_dra.models.distributions import (
     ActionHead,
@@ -40,6 +40,7 @@ from camac_dra.models.networks.communication import CommunicationNetwork
 from camac_dra.models.networks.graph import GraphNeuralNetwork
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_network import PolicyNetwork
+from camac_dra.models.scaling import EntityScaler, ObservationScaler
 from camac_dra.models.team import Team
 from camac_dra.utils.config_loader import import_callable
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError

@@ -1,19 +1,11 @@
-"""What networks are made of: fully connected layers, memory, rows of entities, moments.
-
-Networks carry a frozen mean and scale of what they see, and of returns: they travel with the weights, are
-saved with the policy, and stay fixed while a fragment is sampled and learned from. Between fragments the
-moments of all batches are merged (Chan, Golub and LeVeque 1983), so the order in which runners report does
-not matter.
-"""
+"""What networks are made of: fully connected layers, memory and rows of entities."""
 
 from __future__ import annotations
 
 import itertools
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
 
-import numpy as np
 import torch
 from torch import nn
 
@@ -22,8 +14,6 @@ from camac_dra.utils.errors import ConfigurationError, ModelError, check_one_of,
 
 HIDDEN_GAIN = math.sqrt(2.0)
 POLICY_GAIN = 0.01  # first policies are nearly uniform (Andrychowicz et al. 2021)
-MIN_STD = 1e-6  # features that do not vary (padding, fixed weights) are centred, not blown up
-TRUST = 10_000  # rows that the scaling of a network counts for which was trained elsewhere
 
 Seed = int | torch.Generator | None  # of initial weights; None: torch's global generator
 
@@ -186,56 +176,3 @@ def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch
         f"observations must have shape (rows, {num_features}), or (rows, entities, {num_features + 1}) with "
         f"the mask in the last column, got {tuple(observations.shape)}"
     )
-
-
-@dataclass(frozen=True, slots=True)
-class RunningMoments:
-    """Count, mean and sum of squared deviations, per feature; immutable: a kept reference is a snapshot."""
-
-    count: float
-    mean: np.ndarray  # (F,) float64
-    squares: np.ndarray  # (F,) float64, sum of squared deviations from the mean
-
-    @classmethod
-    def empty(cls, size: int) -> RunningMoments:
-        """Return moments of nothing, for ``size`` features."""
-        return cls(0.0, np.zeros(size), np.zeros(size))
-
-    @classmethod
-    def of(cls, rows: torch.Tensor) -> RunningMoments:
-        """Return the moments of ``rows`` (n, F)."""
-        if not len(rows):
-            return cls.empty(rows.shape[1])
-        mean = rows.mean(0)
-        found = torch.stack([mean, (rows - mean).square_().sum(0)]).double().cpu().numpy()
-        return cls(float(len(rows)), *found)
-
-    @classmethod
-    def trusted(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
-        """Return moments (F,) as if of 10,000 rows, of none where mean and deviation are 0 and 1."""
-        if (mean == 0.0).all() and (std == 1.0).all():
-            return cls.empty(len(mean))
-        wide = mean.double().cpu().numpy(), std.double().cpu().numpy()
-        return cls(float(TRUST), wide[0], TRUST * wide[1] ** 2)
-
-    def merge(self, other: RunningMoments, max_count: float = np.inf) -> RunningMoments:
-        """Return the moments of both together (Chan et al. 1983).
-
-        Beyond ``max_count`` rows older data is forgotten exponentially: this side is weighed as if it had at
-        most ``max_count`` rows.
-        """
-        if other.count == 0.0:
-            return self
-        weight = min(1.0, max_count / self.count) if self.count else 1.0
-        mine = self.count * weight
-        count = mine + other.count
-        delta = other.mean - self.mean
-        mean = self.mean + delta * (other.count / count)
-        squares = self.squares * weight + other.squares + delta * delta * (mine * other.count / count)
-        return RunningMoments(count, mean, squares)
-
-    @property
-    def std(self) -> np.ndarray:
-        """(F,) standard deviation, and 1 where nothing was seen yet or nothing varies."""
-        deviation = np.sqrt(self.squares / max(self.count, 1.0))
-        return np.where(deviation < MIN_STD, 1.0, deviation)

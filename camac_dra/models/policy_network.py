@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from gymnasium import spaces
 
-from camac_dra.models.acting import Actor, ObservationScaler, ReturnScaler
+from camac_dra.models.acting import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.checkpoints import TrainedPolicy
 from camac_dra.models.distributions import CategoricalHead, make_action_head
@@ -20,6 +20,7 @@ from camac_dra.models.layers import (
     generator_of,
     linear,
 )
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 from camac_dra.models.team import describe_space, space_of
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.utils.errors import CheckpointError, ConfigurationError

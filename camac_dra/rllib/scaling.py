@@ -11,8 +11,7 @@ import torch
 from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 
-from camac_dra.models.acting import EntityScaler, ObservationScaler
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
 from camac_dra.rllib.episodes import ArrayEpisodes, unmasked
 from camac_dra.utils.errors import CapabilityError
 

@@ -22,7 +22,7 @@ from camac_dra.models import (
 )
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import RunningMoments
 from camac_dra.models.team import Team
 from camac_dra.utils.errors import ActionError, ModelError
 from camac_dra.utils.schema import Config

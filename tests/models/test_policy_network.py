@@ -10,7 +10,7 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.models import PolicyNetwork
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import RunningMoments
 from camac_dra.models.team import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError
 

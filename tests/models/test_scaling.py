@@ -9,8 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from torch import nn
 
-from camac_dra.models.acting import ObservationScaler, ReturnScaler
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
 
 
 @given(

@@ -9,7 +9,7 @@ import pytest
 import torch
 from gymnasium import spaces
 
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import RunningMoments
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.replay_learner import transitions
 from tests.training.small_algorithms import Make, learner_of

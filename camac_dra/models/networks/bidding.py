@@ -31,8 +31,8 @@ from camac_dra.environment.observation import (
     WAITING,
     WEIGHT,
 )
-from camac_dra.models.acting import ObservationScaler
 from camac_dra.models.layers import linear
+from camac_dra.models.scaling import ObservationScaler
 
 LENGTHS = 9  # of a queue at which waiting is valued: 0 to 8 units, and above
 # What is seen of a resource; the last request is the price paid.

@@ -15,7 +15,7 @@ from torch import nn
 from torch.nn import functional
 
 from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
-from camac_dra.models.acting import Actor, ObservationScaler, ReturnScaler
+from camac_dra.models.acting import Actor
 from camac_dra.models.distributions import (
     IMPOSSIBLE,
     CategoricalDistribution,
@@ -23,6 +23,7 @@ from camac_dra.models.distributions import (
     factored_head,
     make_action_head,
 )
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 from camac_dra.models.value_networks import QNetwork, best_values
 from camac_dra.training.algorithms.learner import Batch, Figures, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler

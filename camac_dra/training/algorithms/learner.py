@@ -21,7 +21,7 @@ from torch import nn
 
 from camac_dra.models.acting import Actor
 from camac_dra.models.files import arrays_of, plain
-from camac_dra.models.layers import RunningMoments
+from camac_dra.models.scaling import RunningMoments
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError

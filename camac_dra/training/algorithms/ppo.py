@@ -13,9 +13,10 @@ from typing import Any
 import numpy as np
 import torch
 
-from camac_dra.models.acting import Actor, ReturnScaler
+from camac_dra.models.acting import Actor
 from camac_dra.models.distributions import IMPOSSIBLE, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
+from camac_dra.models.scaling import ReturnScaler
 from camac_dra.training.algorithms.learner import (
     Batch,
     Figures,

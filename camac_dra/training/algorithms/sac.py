@@ -13,9 +13,10 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.models.acting import Actor, ReturnScaler
+from camac_dra.models.acting import Actor
 from camac_dra.models.distributions import SquashedGaussianHead
 from camac_dra.models.factory import make_actor
+from camac_dra.models.scaling import ReturnScaler
 from camac_dra.models.team import Team
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.training.algorithms.learner import Batch, Figures

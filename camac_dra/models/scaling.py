@@ -1,0 +1,169 @@
+"""Scaling of observations and returns by running moments.
+
+Networks carry a frozen mean and scale of what they see, and of returns: they travel with the weights, are
+saved with the policy, and stay fixed while a fragment is sampled and learned from. Between fragments the
+moments of all batches are merged (Chan, Golub and LeVeque 1983), so the order in which runners report does
+not matter.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+import torch
+from torch import nn
+
+MIN_STD = 1e-6  # features that do not vary (padding, fixed weights) are centred, not blown up
+TRUST = 10_000  # rows that the scaling of a network counts for which was trained elsewhere
+
+
+@dataclass(frozen=True, slots=True)
+class RunningMoments:
+    """Count, mean and sum of squared deviations, per feature; immutable: a kept reference is a snapshot."""
+
+    count: float
+    mean: np.ndarray  # (F,) float64
+    squares: np.ndarray  # (F,) float64, sum of squared deviations from the mean
+
+    @classmethod
+    def empty(cls, size: int) -> RunningMoments:
+        """Return moments of nothing, for ``size`` features."""
+        return cls(0.0, np.zeros(size), np.zeros(size))
+
+    @classmethod
+    def of(cls, rows: torch.Tensor) -> RunningMoments:
+        """Return the moments of ``rows`` (n, F)."""
+        if not len(rows):
+            return cls.empty(rows.shape[1])
+        mean = rows.mean(0)
+        found = torch.stack([mean, (rows - mean).square_().sum(0)]).double().cpu().numpy()
+        return cls(float(len(rows)), *found)
+
+    @classmethod
+    def trusted(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
+        """Return moments (F,) as if of 10,000 rows, of none where mean and deviation are 0 and 1."""
+        if (mean == 0.0).all() and (std == 1.0).all():
+            return cls.empty(len(mean))
+        wide = mean.double().cpu().numpy(), std.double().cpu().numpy()
+        return cls(float(TRUST), wide[0], TRUST * wide[1] ** 2)
+
+    def merge(self, other: RunningMoments, max_count: float = np.inf) -> RunningMoments:
+        """Return the moments of both together (Chan et al. 1983).
+
+        Beyond ``max_count`` rows older data is forgotten exponentially: this side is weighed as if it had at
+        most ``max_count`` rows.
+        """
+        if other.count == 0.0:
+            return self
+        weight = min(1.0, max_count / self.count) if self.count else 1.0
+        mine = self.count * weight
+        count = mine + other.count
+        delta = other.mean - self.mean
+        mean = self.mean + delta * (other.count / count)
+        squares = self.squares * weight + other.squares + delta * delta * (mine * other.count / count)
+        return RunningMoments(count, mean, squares)
+
+    @property
+    def std(self) -> np.ndarray:
+        """(F,) standard deviation, and 1 where nothing was seen yet or nothing varies."""
+        deviation = np.sqrt(self.squares / max(self.count, 1.0))
+        return np.where(deviation < MIN_STD, 1.0, deviation)
+
+
+class ObservationScaler(nn.Module):
+    """Centre, scale and clip observations with frozen moments; the identity until moments are set."""
+
+    mean: torch.Tensor
+    scale: torch.Tensor
+
+    def __init__(self, size: int, clip: float = 10.0) -> None:
+        super().__init__()
+        self.clip = clip
+        self.register_buffer("mean", torch.zeros(size))  # (F,)
+        self.register_buffer("scale", torch.ones(size))  # (F,) one over the standard deviation
+
+    def features(self, x: torch.Tensor) -> torch.Tensor:
+        """Map features (..., F) to scaled ones."""
+        return (x - self.mean).mul_(self.scale).clamp_(-self.clip, self.clip)
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        """Map observations (..., F) to scaled ones."""
+        return self.features(x)
+
+    def rows(self, x: torch.Tensor) -> torch.Tensor:
+        """Return the features (rows, F) in observations (..., F), of which moments are taken."""
+        return x
+
+    def moments(self) -> RunningMoments:
+        """Return what this scaling says of observations seen elsewhere; nothing where it is the identity."""
+        return RunningMoments.trusted(self.mean, 1.0 / self.scale)
+
+    @torch.no_grad()
+    def set_moments(self, moments: RunningMoments) -> None:
+        """Freeze these moments until the next call."""
+        self.mean.copy_(torch.from_numpy(moments.mean))
+        self.scale.copy_(torch.from_numpy(1.0 / moments.std))
+
+
+class EntityScaler(ObservationScaler):
+    """The same for rows of entities, (..., E, F + 1) with a mask in the last column, which stays as it is.
+
+    All entities share one scaling; what padding holds becomes zero.
+    """
+
+    def forward(self, x: torch.Tensor) -> torch.Tensor:
+        """Map observations (..., E, F + 1) to scaled ones."""
+        mask = x[..., -1:]
+        return torch.cat([self.features(x[..., :-1]) * (mask > 0.5), mask], dim=-1)
+
+    def rows(self, x: torch.Tensor) -> torch.Tensor:
+        """Return the features (rows, F) of the entities (..., E, F + 1) that are real."""
+        entities = x.flatten(0, -2)
+        return entities[entities[:, -1] > 0.5][:, :-1]
+
+
+class ReturnScaler(nn.Module):
+    """Relate the value network's units to returns: ``return = value * std + mean``.
+
+    Changing the moments rescales the last layers so that predictions in real units stay what they were
+    (PopArt, van Hasselt et al. 2016).
+    """
+
+    mean: torch.Tensor
+    std: torch.Tensor
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.register_buffer("mean", torch.zeros(()))
+        self.register_buffer("std", torch.ones(()))
+
+    def moments(self) -> RunningMoments:
+        """Return what these units say of returns seen elsewhere; nothing where they are plain."""
+        return RunningMoments.trusted(self.mean[None], self.std[None])
+
+    def to_returns(self, values: torch.Tensor) -> torch.Tensor:
+        """Map the network's values to real units."""
+        return values * self.std + self.mean
+
+    def from_returns(self, returns: torch.Tensor) -> torch.Tensor:
+        """Map returns to the network's units."""
+        return (returns - self.mean) / self.std
+
+    @torch.no_grad()
+    def set_moments(self, moments: RunningMoments, values: Iterable[Sequence[nn.Linear]]) -> None:
+        """Adopt these moments (one feature).
+
+        ``values`` are the last layers of each network that predicts values in these units: where a value is
+        the sum of several layers' outputs, all of them.
+        """
+        mean, std = float(moments.mean[0]), float(moments.std[0])
+        factor, shift = float(self.std) / std, (float(self.mean) - mean) / std
+        for layers in values:
+            for layer in layers:
+                layer.weight.mul_(factor)
+                layer.bias.mul_(factor)
+            layers[-1].bias.add_(shift)  # once, however many add up
+        self.mean.fill_(mean)
+        self.std.fill_(std)
