@@ -52,6 +52,7 @@ class ForeignVectorEnvironment:
     environments that do the same under the same seed, and refused for others.
 
     Attributes:
+        spaces: the agents' own spaces, and their conversion to and from the common ones.
         shows_rows: whether observations of two axes are rows with a mask in the last column, as our own
             `graph` and `field` observations are, and not grids; what the factory makes says so by the same
             attribute.
@@ -86,18 +87,18 @@ class ForeignVectorEnvironment:
         self._names = possible_agents(env)
         self.agent_ids = [str(name) for name in self._names]
         own = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
-        self._spaces = CommonSpaces(self._names, *own)
+        self.spaces = CommonSpaces(self._names, *own)
         for env in self.envs:
             shorten(env)
         self.shows_rows = getattr(env, "shows_rows", False) is True
-        self.single_observation_space = self._spaces.observation
-        self.single_action_space = self._spaces.action
+        self.single_observation_space = self.spaces.observation
+        self.single_action_space = self.spaces.action
         self._index = {name: number for number, name in enumerate(self._names)}
         self._max_steps, self._autoreset = max_steps, autoreset
         cells = (num_envs, len(self._names))
         shape = self.single_observation_space.shape
         self._observations = np.zeros((*cells, *shape), np.float32)  # (B, N, *observation_shape)
-        masks = self._spaces.masks
+        masks = self.spaces.masks
         self._masks = None if masks is None else np.tile(masks, (num_envs, 1, 1))  # see `action_masks`
         self._present = np.zeros(cells, bool)  # (B, N)
         self._took_part = np.zeros(cells, bool)  # (B, N) in the running episodes
@@ -240,7 +241,7 @@ class ForeignVectorEnvironment:
         self._played[copy] = []
         self._observations[copy] = 0.0
         if self._masks is not None:
-            self._masks[copy] = self._spaces.masks
+            self._masks[copy] = self.spaces.masks
         self._look(copy, *answer[:2])
         self._took_part[copy] = False
         self._set_living(copy, self.envs[copy].agents)
@@ -251,7 +252,7 @@ class ForeignVectorEnvironment:
         """Step one copy, write its rewards and terminations (N,), return whether it truncated anybody."""
         env, here = self.envs[copy], self._living[copy]
         self._played[copy].append(actions.copy())
-        own = self._spaces.to_own(actions)
+        own = self.spaces.to_own(actions)
         answer = stepped(env, {name: own[self._index[name]] for name in here})
         observations, earned, ends, cuts, infos = answer
         self._look(copy, observations, infos)
@@ -321,10 +322,10 @@ class ForeignVectorEnvironment:
             number = self._index.get(name)
             if number is None:
                 continue
-            self._spaces.write(rows[number], number, seen)
+            self.spaces.write(rows[number], number, seen)
             info = infos.get(name) if infos else None
             if self._masks is not None:
-                self._masks[copy, number] = self._spaces.mask_of(number, seen, info)
+                self._masks[copy, number] = self.spaces.mask_of(number, seen, info)
             elif isinstance(info, Mapping) and MASK in info:
                 say_once(f"environment.factory: {MASK!r} in infos has no effect with continuous actions")
 

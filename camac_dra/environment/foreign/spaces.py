@@ -7,6 +7,7 @@ which these are the padding of observations and of actions.
 
 from __future__ import annotations
 
+import math
 import traceback
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from functools import partial
@@ -99,7 +100,8 @@ class CommonSpaces:
         action: the space of all actions: Discrete or MultiDiscrete, both from 0, or Box of one axis.
         masks: (N, A) bool, or (N, D * W) for D components padded to W choices: the actions of each agent that
             has no mask; None: actions are continuous.
-        to_own: from actions (N, ...) of the common space to a list of what the agents' own spaces have.
+        own_observations: each agent's own observation space, with its mask if it has one.
+        own_actions: each agent's own action space.
     """
 
     observation: spaces.Box
@@ -116,8 +118,9 @@ class CommonSpaces:
                 observations come with action masks that do not fit.
         """
         self.masks = None
-        self.to_own: Callable[[np.ndarray], list[Any]]
-        self._names, self._actions = list(names), list(actions)
+        self._names = list(names)
+        self.own_observations = list(observations)
+        self.own_actions = list(actions)
         self.masked = any(isinstance(space, spaces.Dict) and MASK in space.spaces for space in observations)
         plain = _without_masks(names, observations, actions) if self.masked else list(observations)
         self._set_observations(names, plain)
@@ -130,7 +133,7 @@ class CommonSpaces:
             ConfigurationError: a mask does not fit the agent's actions.
         """
         assert self.masks is not None
-        possible = possible_actions(self._names[number], self._actions[number], seen, info)
+        possible = possible_actions(self._names[number], self.own_actions[number], seen, info)
         if possible is None:
             return self.masks[number]
         mask = np.ones((self.masks.shape[1] // self._choices, self._choices), bool)  # (D, W)
@@ -146,6 +149,21 @@ class CommonSpaces:
             row[...] = seen
             return
         row[: self._sizes[number]] = self._flatten[number](seen)
+
+    def own_action(self, number: int, action: np.ndarray) -> Any:
+        """Return an action of the common space as a value of the own space of agent ``number``."""
+        space: Any = self.own_actions[number]
+        if isinstance(space, spaces.Discrete):
+            choice = int(action)
+            return (choice if choice < space.n else 0) + int(space.start)
+        own = np.asarray(action)[: math.prod(space.shape)].reshape(space.shape)
+        if isinstance(space, spaces.MultiDiscrete):
+            return (np.where(own < space.nvec, own, 0) + space.start).astype(space.dtype)
+        return _between(space, own) if self._unit_scale else own
+
+    def to_own(self, actions: np.ndarray) -> list[Any]:
+        """Return `own_action` of every agent's action (N, ...)."""
+        return [self.own_action(number, action) for number, action in enumerate(actions)]
 
     # Observations
 
@@ -192,18 +210,14 @@ class CommonSpaces:
         elif all(space == own[0] for space in own):
             first: Any = own[0]
             self.action = first if len(first.shape) == 1 else spaces.flatten_space(first)
-            self.to_own = lambda actions: [action.reshape(first.shape) for action in actions]
+            self._unit_scale = False
         else:
             self._set_continuous(names, own)
 
     def _set_discrete(self, own: list[Any]) -> None:
-        counts, starts = [int(space.n) for space in own], [int(space.start) for space in own]
+        counts = [int(space.n) for space in own]
         self.action, self._choices = spaces.Discrete(max(counts)), max(counts)
         self.masks = np.arange(max(counts)) < np.array(counts)[:, None]
-        self.to_own = lambda actions: [
-            (action if action < count else 0) + start
-            for action, count, start in zip(actions.tolist(), counts, starts, strict=True)
-        ]
 
     def _set_multi_discrete(self, own: list[Any]) -> None:
         longest = max(space.nvec.size for space in own)
@@ -212,12 +226,6 @@ class CommonSpaces:
         ]
         self.action, self._choices = spaces.MultiDiscrete(np.max(counts, axis=0)), int(np.max(counts))
         self.masks = np.ones((len(own), longest * self._choices), bool)
-        self.to_own = lambda actions: [
-            (
-                np.where(action < count, action, 0)[: space.nvec.size].reshape(space.shape) + space.start
-            ).astype(space.dtype)
-            for action, count, space in zip(actions, counts, own, strict=True)
-        ]
 
     def _set_continuous(self, names: Sequence[Hashable], own: list[Any]) -> None:
         for name, space in zip(names, own, strict=True):
@@ -228,10 +236,7 @@ class CommonSpaces:
                 )
         longest = max(space.low.size for space in own)
         self.action = spaces.Box(-1.0, 1.0, (longest,), np.float32)
-        self.to_own = lambda actions: [
-            _between(space, action[: space.low.size].reshape(space.shape))
-            for action, space in zip(actions, own, strict=True)
-        ]
+        self._unit_scale = True
 
 
 def bounds_of(space: spaces.Space[Any]) -> tuple[Any, Any]:
