@@ -24,6 +24,7 @@ from camac_dra.models.distributions import (
     squashed_head,
 )
 from camac_dra.models.dqn_agent import DQNAgent
+from camac_dra.models.evaluation_mode import EvaluationMode, differentiable
 from camac_dra.models.layers import (
     MLP,
     POLICY_GAIN,
@@ -159,7 +160,9 @@ def _bidding_body(model: ModelConfig, resources: int, generator: Generator, size
     chosen = model.with_value("type", model.body)
     if model.body in ENTITY_MODELS:
         return BesideOthers(_torso(chosen, (resources, size + 1), generator))
-    return _own(chosen, (size,), model.hidden_sizes[-1], generator, "model.body").model
+    body = _own(chosen, (size,), model.hidden_sizes[-1], generator, "model.body").model
+    body.register_forward_pre_hook(EvaluationMode())  # a torso around it would rename the stored weights
+    return body
 
 
 def _value_of(torso: Any, values: int, generator: Generator) -> nn.Sequential:
@@ -257,7 +260,7 @@ class ModelTorso(nn.Module):
     """Maps observations (rows, *shape) to the outputs (rows, output_size) of a model.
 
     The model is a `BaseModel`, or another torch module; then ``output_size`` must be given. It gets each
-    observation in the ``shape`` that is given, else as it comes.
+    observation in the ``shape`` that is given, else as it comes. It always runs in `EvaluationMode`.
 
     Attributes:
         places: (F,) where in an observation each number stands that the model reads; None: in order. It comes
@@ -271,6 +274,7 @@ class ModelTorso(nn.Module):
     ) -> None:
         super().__init__()
         self.model, self.shape = model, shape
+        self._evaluation_mode = EvaluationMode()
         self.register_buffer("places", None)
         self.output_size: Any = output_size or model.output_size
 
@@ -280,7 +284,10 @@ class ModelTorso(nn.Module):
             observations = observations[..., self.places]
         if self.shape is not None:
             observations = observations.reshape(-1, *self.shape)
-        outputs = getattr(self.model, "outputs", self.model)(observations)
+        forward = getattr(self.model, "outputs", self.model)
+        with differentiable(self.model, observations):
+            self._evaluation_mode(self.model, (observations,), forward)
+            outputs = forward(observations)
         expected = (len(observations), self.output_size)
         if getattr(outputs, "shape", None) != expected:
             found = tuple(outputs.shape) if isinstance(outputs, torch.Tensor) else type(outputs).__name__

@@ -1,0 +1,80 @@
+"""Dropout, batch statistics and their relatives in a user's network do not distort learning."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+import torch
+
+from camac_dra.models.factory import actor_of, make_actor
+from camac_dra.models.team import Team
+from camac_dra.training.algorithm import ArrayAlgorithm
+from camac_dra.training.environments import vector_factory
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.validation import say_once
+from tests.training.mode_dependent import LAYERS, ModeDependent
+from tests.training.small_algorithms import Make
+from tests.training.toy_environment import ToyVectorEnvironment
+
+NETWORK = "tests.training.mode_dependent.ModeDependent"
+IN_EVERY_MODE = ["always dropout", "batch statistics"]
+IN_TRAINING_MODE = [name for name in LAYERS if name not in ("LayerNorm", *IN_EVERY_MODE)]
+
+
+@pytest.fixture(autouse=True)
+def _nothing_was_said() -> None:
+    say_once.cache_clear()
+
+
+def with_layer(make: Make, layer: str) -> ArrayAlgorithm:
+    return make(kind=NETWORK, options={"layer": layer}, learning_rate=1e-12)
+
+
+def divergence(algorithm: ArrayAlgorithm) -> float:
+    return abs(algorithm.train()["learners"]["shared"]["kl_from_sampling"])
+
+
+@pytest.mark.parametrize("layer", IN_TRAINING_MODE)
+def test_ppo_learns_with_the_probabilities_of_sampling_and_names_the_layer_once(
+    make: Make, layer: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    algorithm = with_layer(make, layer)
+    assert divergence(algorithm) < 1e-6
+    algorithm.env_runner.policy.actors[0].train()
+    assert divergence(algorithm) < 1e-6
+    (warning,) = caplog.messages
+    assert layer in warning
+
+
+@pytest.mark.parametrize("layer", IN_EVERY_MODE)
+def test_what_evaluation_mode_cannot_switch_off_is_warned_of(
+    make: Make, layer: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    with_layer(make, layer).train()
+    assert "even in evaluation mode" in caplog.text
+
+
+def test_other_layers_and_mere_acting_bring_no_warning(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+    with_layer(make, "LayerNorm").train()
+    with_layer(make, "Dropout").env_runner.sample()
+    assert not caplog.messages
+
+
+def test_a_model_keeps_its_running_statistics_though_its_owner_switches_modes() -> None:
+    model = ModeDependent(4, 3, "BatchNorm1d")
+    model(torch.randn(20, 4))
+    before = model.layers[1].running_mean.clone()
+    actor = actor_of(model, ToyVectorEnvironment(1, 0).single_action_space)
+    model.train()
+    actor(torch.randn(20, 4))
+    assert torch.equal(model.layers[1].running_mean, before)
+
+
+def test_the_body_of_a_market_has_dropout_off(root: Path, caplog: pytest.LogCaptureFixture) -> None:
+    config = build_config(root / "rllib_configs" / "market.yaml", {"model.body": NETWORK})
+    env = vector_factory(config)(1, 0)
+    body = make_actor(config, Team.of(env, "shared")).train().torso.body
+    features = torch.randn(5, 2, body.input_size)
+    assert torch.equal(body(features), body(features))
+    assert "Dropout 'layers.1' is off" in caplog.text
