@@ -44,6 +44,8 @@ SINE, COSINE, OVER, WEIGHT, PRESENT = range(5)
 _SCALARS = PRESENT + 1
 # The load of a group without capacity is as good as infinite: no number for a network.
 _MOST_LOAD = 100.0
+# Smaller features are rounding errors of float64, which scaling would blow up where a feature is always 0.
+_MIN_FEATURE = 1e-12
 
 
 def show_paid(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
@@ -196,7 +198,9 @@ class OwnRow:
         if self._patience is not None and offer.recent is not None:
             due = due_within(state.pending, offer.recent, self._patience, self._slacks)  # (B, N, C, R)
             self._due[...] = due.reshape(self._due.shape)
-        return self._raw * self._factor
+        rows = self._raw * self._factor
+        rows *= np.abs(rows) >= _MIN_FEATURE
+        return rows
 
 
 class PartialObserver:

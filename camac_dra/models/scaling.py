@@ -3,11 +3,12 @@
 Networks carry a frozen mean and scale of what they see, and of returns: they travel with the weights, are
 saved with the policy, and stay fixed while a fragment is sampled and learned from. Between fragments the
 moments of all batches are merged (Chan, Golub and LeVeque 1983), so the order in which runners report does
-not matter.
+not matter. ``robust_moments.py`` keeps outliers out of the moments of observations.
 """
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
@@ -15,7 +16,11 @@ import numpy as np
 import torch
 from torch import nn
 
-MIN_STD = 1e-6  # features that do not vary (padding, fixed weights) are centred, not blown up
+from camac_dra.utils.errors import TrainingDivergedError
+
+ROUNDING = 2.0**-22  # of the mean: a smaller standard deviation is float32's rounding error
+_MIN_STD = 2.0**-126  # the smallest normal float32, whose reciprocal is still finite
+_MAX_EXACT = 2.0**24  # beyond it, float32's rounding errors exceed 1
 TRUST = 10_000  # rows that the scaling of a network counts for which was trained elsewhere
 
 
@@ -37,8 +42,9 @@ class RunningMoments:
         """Return the moments of ``rows`` (n, F)."""
         if not len(rows):
             return cls.empty(rows.shape[1])
+        rows = rows.double()  # squares of very large or small numbers do not fit into float32
         mean = rows.mean(0)
-        found = torch.stack([mean, (rows - mean).square_().sum(0)]).double().cpu().numpy()
+        found = torch.stack([mean, (rows - mean).square_().sum(0)]).cpu().numpy()
         return cls(float(len(rows)), *found)
 
     @classmethod
@@ -67,9 +73,23 @@ class RunningMoments:
 
     @property
     def std(self) -> np.ndarray:
-        """(F,) standard deviation, and 1 where nothing was seen yet or nothing varies."""
+        """(F,) standard deviation.
+
+        Features that do not vary beyond rounding (padding, fixed weights) are centred, not blown up: they get
+        1, or their own size where their rounding errors exceed 1.
+        """
         deviation = np.sqrt(self.squares / max(self.count, 1.0))
-        return np.where(deviation < MIN_STD, 1.0, deviation)
+        size = np.abs(self.mean)
+        constant = deviation < np.maximum(ROUNDING * size, _MIN_STD)
+        return np.where(constant, np.where(size > _MAX_EXACT, size, 1.0), deviation)
+
+    def check_finite(self, name: str) -> None:
+        """Raise ``TrainingDivergedError`` unless the moments of ``name`` are finite as float32."""
+        if not (np.abs([self.mean, self.std]) <= np.finfo(np.float32).max).all():
+            raise TrainingDivergedError(
+                f"the mean and standard deviation of {name} must be finite, got NaN or infinity; the scaling "
+                "was not changed"
+            )
 
 
 class ObservationScaler(nn.Module):
@@ -102,7 +122,12 @@ class ObservationScaler(nn.Module):
 
     @torch.no_grad()
     def set_moments(self, moments: RunningMoments) -> None:
-        """Freeze these moments until the next call."""
+        """Freeze these moments until the next call.
+
+        Raises:
+            TrainingDivergedError: they are not finite.
+        """
+        moments.check_finite("observations")
         self.mean.copy_(torch.from_numpy(moments.mean))
         self.scale.copy_(torch.from_numpy(1.0 / moments.std))
 
@@ -122,6 +147,15 @@ class EntityScaler(ObservationScaler):
         """Return the features (rows, F) of the entities (..., E, F + 1) that are real."""
         entities = x.flatten(0, -2)
         return entities[entities[:, -1] > 0.5][:, :-1]
+
+
+def stacked(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
+    """Return one scaler for observations (..., N, *shape) of N agents, each with a scaler of its own."""
+    joint = copy.deepcopy(scalers[0])
+    shape = (len(scalers), 1, -1) if isinstance(joint, EntityScaler) else (len(scalers), -1)
+    joint.mean = torch.stack([scaler.mean for scaler in scalers]).reshape(shape)
+    joint.scale = torch.stack([scaler.scale for scaler in scalers]).reshape(shape)
+    return joint
 
 
 class ReturnScaler(nn.Module):
@@ -157,7 +191,11 @@ class ReturnScaler(nn.Module):
 
         ``values`` are the last layers of each network that predicts values in these units: where a value is
         the sum of several layers' outputs, all of them.
+
+        Raises:
+            TrainingDivergedError: the moments are not finite.
         """
+        moments.check_finite("returns")
         mean, std = float(moments.mean[0]), float(moments.std[0])
         factor, shift = float(self.std) / std, (float(self.mean) - mean) / std
         for layers in values:

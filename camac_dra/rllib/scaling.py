@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
-from functools import reduce
 from typing import Any
 
 import numpy as np
 import torch
 from ray.rllib.callbacks.callbacks import RLlibCallback
+from ray.rllib.core.columns import Columns
 from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 
+from camac_dra.models.acting import Actor
+from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
-from camac_dra.rllib.episodes import ArrayEpisodes, unmasked
-from camac_dra.utils.errors import CapabilityError
+from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes, members, unmasked
+from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
 _NO_LIMIT = 1e9  # finite, since target networks follow it by weighted means
 
@@ -26,7 +29,7 @@ class _FromRaw(ObservationScaler):
     def __init__(self, size: int) -> None:
         super().__init__(size)
         self.register_buffer("limit", torch.tensor(_NO_LIMIT))
-        self.sampled = RunningMoments.empty(size)  # since they were last put together
+        self._sampled: RobustMoments | TrainingDivergedError = RobustMoments.empty(size)
 
     @property
     def scales(self) -> bool:
@@ -41,6 +44,20 @@ class _FromRaw(ObservationScaler):
         """Freeze these moments until the next call."""
         super().set_moments(moments)
         self.limit.fill_(self.clip)
+
+    def record(self, observations: torch.Tensor) -> None:
+        """Add observations (rows, *shape) to the moments that `take` returns."""
+        if isinstance(self._sampled, RobustMoments):
+            try:
+                self._sampled = self._sampled.add(self.rows(observations))
+            except TrainingDivergedError as error:
+                self._sampled = error  # RLlib would restart a remote env runner that raises, and go on
+
+    def take(self) -> RobustMoments | TrainingDivergedError:
+        """Return the moments recorded since the last call, or the reason why there are none."""
+        sampled = self._sampled
+        self._sampled = RobustMoments.empty(len(self.mean))
+        return sampled
 
 
 class _EntitiesFromRaw(_FromRaw, EntityScaler):
@@ -59,65 +76,83 @@ class ObservationScaling(RLlibCallback):
 
         config.callbacks([partial(ConflictResolution, "max_min"), ObservationScaling])
 
-    All policies scale alike. The scaling changes after each ``train()`` and holds still while networks learn.
+    Each policy scales by what its own agents saw, without outliers. The scaling changes after each
+    ``train()`` and holds still while networks learn.
     """
 
     def __init__(self) -> None:
         """Begin without any observation."""
-        self._moments: RunningMoments | None = None
+        self._moments: dict[str, RobustMoments] = {}  # by module
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
         """Refuse networks that cannot scale what they see, with `CapabilityError`."""
-        _first(algorithm.env_runner.module)
+        _actors(algorithm.env_runner.module)
 
     def on_sample_end(self, *, env_runner: Any, samples: list[Any], **kwargs: Any) -> None:
         """Take down the moments of what was seen."""
-        actor = _first(env_runner.module).actor
-        scaler = actor.observation_scaler
-        for seen in _observations(samples):
-            rows = scaler.rows(torch.from_numpy(seen).reshape(-1, *actor.input_shape))
-            scaler.sampled = scaler.sampled.merge(RunningMoments.of(rows))
+        seen = defaultdict(list)
+        for name, observations in _observations(samples):
+            seen[name].append(observations)
+        for name, actor in _actors(env_runner.module).items():
+            if name in seen:
+                observations = torch.from_numpy(np.concatenate(seen[name]))
+                actor.observation_scaler.record(observations.reshape(-1, *actor.input_shape))
 
     def on_train_result(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Put the moments of all env runners together, and have all networks scale by them."""
-        if self._moments is None:  # those of a training that was restored, or none
-            self._moments = _first(algorithm.env_runner.module).actor.observation_scaler.moments()
-        found = algorithm.env_runner_group.foreach_env_runner(_take)
-        self._moments = moments = reduce(RunningMoments.merge, found, self._moments)
-        if moments.count:
+        """Put the moments of all env runners together, and have all networks scale by them.
+
+        Raises:
+            TrainingDivergedError: an observation was not finite; the scaling stays as it was.
+        """
+        for name, actor in _actors(algorithm.env_runner.module).items():
+            if name not in self._moments:  # those of a training that was restored, or none
+                self._moments[name] = RobustMoments.continuing(actor.observation_scaler.moments())
+        for found in algorithm.env_runner_group.foreach_env_runner(_take):
+            for name, sampled in found.items():
+                if isinstance(sampled, TrainingDivergedError):
+                    raise TrainingDivergedError(f"policy {name!r}: {sampled}")
+                self._moments[name] = self._moments[name].merge(sampled)
+        if any(each.count for each in self._moments.values()):
+            moments = {name: each.without_outliers() for name, each in self._moments.items()}
             algorithm.learner_group.foreach_learner(lambda learner: _set(learner.module, moments))
             algorithm.env_runner_group.foreach_env_runner(lambda runner: _set(runner.module, moments))
 
 
-def _first(module: MultiRLModule) -> Any:
-    """Return one of the networks, which all scale alike."""
-    first = next(iter(module.values())).unwrapped()
-    if not hasattr(first, "actor"):
+def _actors(module: MultiRLModule) -> dict[str, Any]:
+    """Return the actors of the networks of `network_spec`, by module; others are left as they are."""
+    networks = {name: network.unwrapped() for name, network in module.items()}
+    actors = {name: network.actor for name, network in networks.items() if _has_scaler(network)}
+    if not actors:
+        first = next(iter(networks.values()))
         raise CapabilityError(
             f"callbacks: ObservationScaling needs networks of network_spec, got a {type(first).__name__}"
         )
-    return first
+    return actors
 
 
-def _take(env_runner: Any) -> RunningMoments:
-    """Return what an env runner has taken down, and have it begin anew."""
-    scaler = _first(env_runner.module).actor.observation_scaler
-    sampled, scaler.sampled = scaler.sampled, RunningMoments.empty(len(scaler.mean))
-    return sampled
+def _has_scaler(network: Any) -> bool:
+    return isinstance(getattr(network, "actor", None), Actor)
 
 
-def _set(module: MultiRLModule, moments: RunningMoments) -> None:
-    for network in module.values():
+def _take(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedError]:
+    """Return what an env runner has taken down, by module, and have it begin anew."""
+    return {name: actor.observation_scaler.take() for name, actor in _actors(env_runner.module).items()}
+
+
+def _set(module: MultiRLModule, moments: dict[str, RunningMoments]) -> None:
+    for name, network in module.items():
         for part in network.unwrapped().modules():
             if isinstance(part, _FromRaw):
-                part.set_moments(moments)
+                part.set_moments(moments[name])
 
 
-def _observations(samples: list[Any]) -> Iterator[np.ndarray]:
-    """Yield what agents saw (rows, *shape)."""
+def _observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
+    """Yield modules, each with observations (rows, *shape) of its agents."""
     for episode in samples:
         if isinstance(episode, ArrayEpisodes):
-            yield episode.seen()
+            observations = episode.columns[Columns.OBS][:-1]  # (T, B, N, *shape)
+            for name, who in members(episode.modules):
+                yield name, observations[:, :, who][episode.columns[ACTIVE][:, :, who]]
             continue
         for single in episode.agent_episodes.values():
-            yield np.asarray(unmasked(single.get_observations()), np.float32)
+            yield single.module_id, np.asarray(unmasked(single.get_observations()), np.float32)

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from torch import nn
 
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
+from camac_dra.utils.errors import TrainingDivergedError
 
 
 @given(
@@ -70,3 +71,20 @@ def test_new_return_units_keep_the_predictions_in_real_units() -> None:
         torch.testing.assert_close(scaler.to_returns(output(features)), before, rtol=1e-4, atol=1e-4)
     returns = torch.randn(5)
     torch.testing.assert_close(scaler.to_returns(scaler.from_returns(returns)), returns)
+
+
+@pytest.mark.parametrize("unit", [1e-25, 1e-9, 1e20])
+def test_returns_are_scaled_alike_in_all_units(unit: float) -> None:
+    scaler = ReturnScaler()
+    returns = torch.tensor([[1.0], [3.0]]) * unit
+    scaler.set_moments(RunningMoments.of(returns), [])
+    torch.testing.assert_close(scaler.from_returns(returns), torch.tensor([[-1.0], [1.0]]))
+
+
+@pytest.mark.parametrize(("mean", "squares"), [(np.nan, 1.0), (0.0, np.inf), (0.0, np.nan), (1e39, 1.0)])
+def test_scalers_refuse_moments_that_are_not_finite(mean: float, squares: float) -> None:
+    moments = RunningMoments(2.0, np.array([mean]), np.array([squares]))
+    with pytest.raises(TrainingDivergedError, match="observations"):
+        ObservationScaler(1).set_moments(moments)
+    with pytest.raises(TrainingDivergedError, match="returns"):
+        ReturnScaler().set_moments(moments, [])

@@ -77,6 +77,8 @@ class Auction(PPO):
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
         """Let winners pay, and learn from what is left; nothing comes after the end of an episode."""
+        for name in self.policies:
+            self.initialize_return_scale(name, fragments)  # payments are in the critic's units
         settled = [
             replace(f, terminated=f.terminated | f.done[:, :, None], rewards=f.rewards - self._paid(f))
             for f in fragments

@@ -21,6 +21,7 @@ from torch import nn
 
 from camac_dra.models.acting import Actor
 from camac_dra.models.files import arrays_of, plain
+from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
@@ -34,6 +35,7 @@ Batch = dict[str, torch.Tensor]  # columns (rows, ...)
 Figures = dict[str, Any]  # by name: numbers, or tensors ()
 
 RETURN_MEMORY = 20  # iterations after which returns are forgotten by the units of values
+TINY_REWARD = 0.1  # rewards below it would drown in the outputs of an untrained critic
 FINAL_SHARE = 0.01  # of the learning rate, where an exponential decay ends
 
 
@@ -68,6 +70,12 @@ class Fragment:
     def agent_steps(self) -> int:
         """Rows that belong into a batch."""
         return int(np.count_nonzero(self.active))
+
+    def observed_by(self, who: slice | np.ndarray) -> np.ndarray:
+        """Return the observations (rows, *shape) upon which the agents ``who`` decided."""
+        observations = self.observations[:-1, :, who]
+        active = self.active[:, :, who]
+        return observations.reshape(-1, *observations.shape[3:]) if active.all() else observations[active]
 
 
 class Learner(ABC):
@@ -120,8 +128,11 @@ class Learner(ABC):
         }
         seed = np.random.SeedSequence([config.training.seed, 2**31]).generate_state(1)
         self.generator = torch.Generator().manual_seed(int(seed[0]))
-        scaler = next(iter(self.policies.values())).observation_scaler
-        self._observation_moments = RunningMoments.empty(0) if scaler is None else scaler.moments()
+        self._observation_moments = {
+            name: RobustMoments.continuing(policy.observation_scaler.moments())
+            for name, policy in self.policies.items()
+            if policy.observation_scaler is not None
+        }
         scalers = {name: getattr(policy, "return_scaler", None) for name, policy in self.policies.items()}
         self._return_moments = {
             name: RunningMoments.empty(1) if scaler is None else scaler.moments()
@@ -224,18 +235,36 @@ class Learner(ABC):
                     )
 
     def scale_observations(self, fragments: list[Fragment]) -> None:
-        """Scale observations by all that was seen so far, until the next call; all policies do it alike."""
-        first = next(iter(self.policies.values()))
-        if first.observation_scaler is None:
-            return
-        for fragment in fragments:
-            rows = as_tensor(fragment.observations[:-1]).reshape(-1, *first.input_shape)
-            if not fragment.active.all():
-                rows = rows[as_tensor(fragment.active.reshape(-1))]
-            moments = RunningMoments.of(first.observation_scaler.rows(rows))
-            self._observation_moments = self._observation_moments.merge(moments)
-        for policy in self.policies.values():
-            policy.observation_scaler.set_moments(self._observation_moments)
+        """Scale each policy's observations by all that its agents have seen so far, until the next call.
+
+        Raises:
+            TrainingDivergedError: an observation is not finite.
+        """
+        for name, moments in self._observation_moments.items():
+            policy = self.policies[name]
+            with of_policy(name):
+                for fragment in fragments:
+                    seen = as_tensor(fragment.observed_by(self.team.members(name)))
+                    moments = moments.add(
+                        policy.observation_scaler.rows(seen.reshape(-1, *policy.input_shape))
+                    )
+                policy.observation_scaler.set_moments(moments.without_outliers())
+            self._observation_moments[name] = moments
+
+    def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
+        """Return the size of a policy's largest reward if that is tiny but not 0, else 1."""
+        who = self.team.members(name)
+        largest = max(float(np.abs(fragment.rewards[:, :, who]).max(initial=0.0)) for fragment in fragments)
+        return largest if 0.0 < largest < TINY_REWARD else 1.0
+
+    def initialize_return_scale(self, name: str, fragments: list[Fragment]) -> None:
+        """Have a policy's untrained critic predict in the `reward_unit`; call it before values are used.
+
+        Returns are bootstrapped from the critic, so tiny rewards would take hundreds of iterations to show.
+        """
+        scaler = self.policies[name].return_scaler
+        if scaler is not None and not self._return_moments[name].count:
+            scaler.std.fill_(self.reward_unit(name, fragments))
 
     def scale_returns(self, name: str, returns: torch.Tensor, layers: Iterable[Sequence[nn.Linear]]) -> None:
         """Have the units of a policy's values follow such returns, see `ReturnScaler.set_moments`."""
@@ -254,7 +283,9 @@ class Learner(ABC):
         return {
             "weights": {name: plain(policy.state_dict()) for name, policy in self.policies.items()},
             "optimizers": {name: optimizer.state_dict() for name, optimizer in self.optimizers.items()},
-            "observation_moments": plain(asdict(self._observation_moments)),
+            "observation_sums": {
+                name: plain(asdict(each)) for name, each in self._observation_moments.items()
+            },
             "return_moments": {name: plain(asdict(each)) for name, each in self._return_moments.items()},
             "generator": self.generator.get_state(),
         }
@@ -267,7 +298,7 @@ class Learner(ABC):
         for name, policy in self.policies.items():
             policy.load_state_dict(state["weights"][name])
             self.optimizers[name].load_state_dict(state["optimizers"][name])
-        self._observation_moments = RunningMoments(**arrays_of(state["observation_moments"]))
+        self._observation_moments = {name: _stored_moments(state, name) for name in self._observation_moments}
         moments = state["return_moments"]
         self._return_moments = {name: RunningMoments(**arrays_of(moments[name])) for name in self.policies}
         self.generator.set_state(state["generator"])
@@ -283,6 +314,13 @@ class Learner(ABC):
     def lost_on_resume(self) -> str | None:
         """Say what a training that was just resumed begins without, None where nothing is missing."""
         return None
+
+
+def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
+    """Return the moments of a policy's observations in a learner's state."""
+    if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
+        return RobustMoments.continuing(RunningMoments(**arrays_of(state["observation_moments"])))
+    return RobustMoments(**arrays_of(state["observation_sums"][name]))
 
 
 @contextmanager

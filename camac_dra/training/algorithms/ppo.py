@@ -16,7 +16,7 @@ import torch
 from camac_dra.models.acting import Actor
 from camac_dra.models.distributions import IMPOSSIBLE, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
-from camac_dra.models.scaling import ReturnScaler
+from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stacked
 from camac_dra.training.algorithms.learner import (
     Batch,
     Figures,
@@ -30,6 +30,7 @@ from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.utils.errors import TrainingDivergedError
 
 VALUE_WEIGHT = 0.5  # of the value loss beside that of the policy
+MIN_SPREAD = 1e-4  # reward units: advantages that vary less are noise, and are not blown up
 
 
 class ActorCritic(Actor):
@@ -135,18 +136,27 @@ class PPO(Learner):
         """
         policy: ActorCritic = self.policies[name]
         who, model, training = self.team.members(name), self.config.model, self.config.training
-        parts = [columns_of(f, policy, who, model.gamma, training.gae_lambda) for f in fragments]
+        self.initialize_return_scale(name, fragments)
+        scaler = self._team_scaler() if policy.sees_everybody else None
+        parts = [columns_of(f, policy, who, model.gamma, training.gae_lambda, scaler) for f in fragments]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
         advantages, returns = counted(batch, "advantages"), counted(batch, "targets")
         if len(advantages) < 2:
             return batch
         mean = advantages.mean(0)  # () or (C,)
-        spread = (advantages - mean).square().mean().sqrt()
-        batch["advantages"] = (batch["advantages"] - mean) / max(1e-4, float(spread))
+        spread = float((advantages - mean).double().square().mean().sqrt())
+        min_spread = MIN_SPREAD * self.reward_unit(name, fragments)
+        batch["advantages"] = (batch["advantages"] - mean) / max(min_spread, spread)
         if policy.return_scaler is not None:
             self.scale_returns(name, returns, [[policy.value.output]])
             batch["targets"] = policy.return_scaler.from_returns(batch["targets"])
         return batch
+
+    def _team_scaler(self) -> ObservationScaler | None:
+        """Return the scaler of all agents' observations, each by its own policy's moments, if they scale."""
+        policies = [self.policies[self.team.policies[number]] for number in self.team.assignment]
+        scalers = [policy.observation_scaler for policy in policies]
+        return None if scalers[0] is None else stacked(scalers)
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
         """Return the loss () of a policy and its critic on a minibatch, and figures worth a curve.
@@ -204,20 +214,26 @@ class PolicyGradient(PPO):
 
 
 def columns_of(
-    fragment: Fragment, policy: ActorCritic, who: slice | np.ndarray, gamma: float, gae_lambda: float
+    fragment: Fragment,
+    policy: ActorCritic,
+    who: slice | np.ndarray,
+    gamma: float,
+    gae_lambda: float,
+    team_scaler: ObservationScaler | None = None,
 ) -> Batch:
     """Return the columns of a fragment for the policy of the agents ``who``, with plain advantages, and
     targets in real units.
 
     Rows of inactive agents are left out; rows are ordered by time, copy, agent. Where the network has memory,
-    columns are sequences (B * n, T, ...) instead.
+    columns are sequences (B * n, T, ...) instead. ``team_scaler`` scales the observations of all agents for
+    a critic that sees them; None: the policy's own scaler does.
 
     Raises:
         TrainingDivergedError: rewards, observations or values are not finite.
     """
     active = fragment.active[:, :, who]  # (T, B, n)
-    x, joint = _seen(policy, fragment.observations, who)  # (T + 1, B, n, ...)
-    finals, final_joint = _seen(policy, fragment.final_observations[None], who)  # (1, D, n, ...)
+    x, joint = _seen(policy, fragment.observations, who, team_scaler)  # (T + 1, B, n, ...)
+    finals, final_joint = _seen(policy, fragment.final_observations[None], who, team_scaler)  # (1, D, n, ...)
     after, ended = _remembered(policy, fragment, x, finals, who) if policy.reads_features else (x, finals)
     values, final_values = _returns(policy, after, joint), _returns(policy, ended, final_joint)[0]
     advantages = generalized_advantages(
@@ -262,7 +278,10 @@ def counted(batch: Batch, name: str) -> torch.Tensor:
 
 
 def _seen(
-    policy: ActorCritic, observations: np.ndarray, who: slice | np.ndarray
+    policy: ActorCritic,
+    observations: np.ndarray,
+    who: slice | np.ndarray,
+    team_scaler: ObservationScaler | None,
 ) -> tuple[torch.Tensor, torch.Tensor | None]:
     """Return scaled observations (T, B, n, ...) and, for a critic that sees everybody, all own rows
     (T, B, n, N * F).
@@ -270,7 +289,10 @@ def _seen(
     given = as_tensor(observations, policy.device)
     if not policy.sees_everybody:
         given = given[:, :, who]
-    x = policy.scaled(given.flatten(0, 2)).unflatten(0, given.shape[:3])
+    if team_scaler is None:
+        x = policy.scaled(given.flatten(0, 2)).unflatten(0, given.shape[:3])
+    else:
+        x = team_scaler(given.reshape(*given.shape[:3], *policy.input_shape))
     if not policy.sees_everybody:
         return x, None
     joint, x = own_rows(x, policy.input_shape).flatten(2), x[:, :, who]

@@ -69,6 +69,7 @@ class ReplayLearner(Learner):
             with of_policy(name):
                 for fragment in fragments:
                     _check_finite(fragment, self.team.members(name))
+            self.initialize_return_scale(name, fragments)
         rows = 0
         for name, buffer in self.buffers.items():
             for fragment in fragments:

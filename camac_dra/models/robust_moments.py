@@ -1,0 +1,192 @@
+"""Running moments of observations that leave out outliers.
+
+Values are summed by the magnitude of their distance from a typical one. Nothing is discarded, so what counts
+as an outlier is decided anew on all data so far: the first values after a lasting shift of level are
+outliers only until there are enough of them. Without outliers the result is the plain mean and variance.
+
+Axes: F features, K magnitudes.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property, reduce
+
+import numpy as np
+import torch
+
+from camac_dra.models.scaling import ROUNDING, RunningMoments
+from camac_dra.utils.errors import TrainingDivergedError
+
+GAP = 3  # magnitudes between outliers and all other values: a factor of 16 to 64
+RARE_SHARE = 0.01  # rarer values are over 10 standard deviations out, and clipped, even if they are counted
+FEW = 32  # values that are rare whatever their share, if there are twice as many others
+_CHUNK = 2**18  # numbers that are summed at once, which bounds the memory of the float64 copy
+_MIN_ROWS = 256  # of a chunk, and of the sample from which pivots are taken
+
+
+@dataclass(frozen=True)
+class RobustMoments:
+    """Sums from which `without_outliers` takes moments; immutable, like `RunningMoments`.
+
+    Outliers are the values of a feature that lie `GAP` magnitudes beyond all its other values, and are rare
+    among those that differ from its pivot. So the ones of a sparse feature are no outliers, however rare.
+    """
+
+    count: float  # rows
+    pivot: np.ndarray  # (F,) float64, a typical value of the first rows
+    magnitudes: np.ndarray  # (K,) ascending; magnitude k holds the distances from 4^(k - 1) to 4^k
+    sums: np.ndarray  # (3, K, F) float64: number, sum and sum of squares of the non-zero deviations
+
+    @classmethod
+    def empty(cls, size: int) -> RobustMoments:
+        """Return the sums of no rows, for ``size`` features."""
+        return cls(0.0, np.zeros(size), np.zeros(0, np.int64), np.zeros((3, 0, size)))
+
+    @classmethod
+    def continuing(cls, moments: RunningMoments) -> RobustMoments:
+        """Return the sums of rows without outliers of which only the moments are known."""
+        size = len(moments.mean)
+        varied = moments.count * (moments.squares > 0.0)
+        reach = 4.0 * np.sqrt(moments.squares / max(moments.count, 1.0))  # a guess at the largest distance
+        sums = np.stack([varied, np.zeros(size), moments.squares])
+        return cls(moments.count, moments.mean, *_table(size, np.arange(size), _magnitude(reach), sums))
+
+    def add(self, rows: torch.Tensor) -> RobustMoments:
+        """Return the sums with ``rows`` (n, F) added.
+
+        Raises:
+            TrainingDivergedError: a value is not finite.
+        """
+        if not len(rows):
+            return self
+        rows = rows.cpu()
+        if not self.count:
+            return self._begin(rows)
+        step = max(_MIN_ROWS, _CHUNK // max(1, len(self.pivot)))
+        return reduce(RobustMoments._add_chunk, rows.split(step), self)
+
+    def merge(self, other: RobustMoments) -> RobustMoments:
+        """Return the sums of the rows of both."""
+        if not self.count:
+            return other
+        if not other.count:
+            return self
+        shift = other.pivot - self.pivot  # (F,)
+        at_pivot = np.zeros((3, 1, len(shift)))
+        at_pivot[0] = other.count - other.sums[0].sum(0)
+        number, first, second = np.concatenate([at_pivot, other.sums], axis=1)  # (K + 1, F) each
+        moved = np.stack([number, first + number * shift, second + shift * (2.0 * first + number * shift)])
+        reach = np.append(0.0, 0.5 * 4.0**other.magnitudes)[:, None] + np.abs(shift)  # (K + 1, F)
+        held = (number > 0.0) & (reach > 0.0)
+        return self._plus(other.count, np.nonzero(held)[1], _magnitude(reach[held]), moved[:, held])
+
+    def without_outliers(self) -> RunningMoments:
+        """Return the moments of all values but the outliers."""
+        varied, beyond = self._counts
+        within = varied.sum(0) - beyond  # (K, F)
+        rare = beyond <= np.maximum(RARE_SHARE * within, np.minimum(FEW, within / 2.0))
+        occupied = np.where(varied > 0.0, self.magnitudes[:, None], -np.inf)
+        previous = np.maximum.accumulate(occupied[:-1])  # (K - 1, F) the next lower magnitude with values
+        is_outlier = np.zeros(varied.shape, bool)
+        is_outlier[1:] = np.logical_or.accumulate(rare[1:] & (occupied[1:] >= _above_gap(previous)))
+        count = np.maximum(self.count - (self.sums[0] * is_outlier).sum(0), 1.0)  # (F,)
+        first, second = (self.sums[1:] * ~is_outlier).sum(1) / count
+        variance = np.maximum(second - first * first, 0.0)
+        return RunningMoments(self.count, self.pivot + first, variance * self.count)
+
+    @cached_property
+    def _counts(self) -> tuple[np.ndarray, np.ndarray]:
+        """The number of values (K, F) of each magnitude, and of at least each; rounding errors are none."""
+        varied = self.sums[0] * (4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING * np.abs(self.pivot))
+        return varied, varied[::-1].cumsum(0)[::-1]
+
+    def _safe_distance(self) -> np.ndarray:
+        """Return the distance (F,) from the pivot below which values cannot be outliers."""
+        _, beyond = self._counts
+        common = beyond > max(FEW, RARE_SHARE * self.count)
+        reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)
+        return np.maximum(reach, ROUNDING * np.abs(self.pivot))
+
+    def _begin(self, rows: torch.Tensor) -> RobustMoments:
+        """Add the first rows (n, F), beginning with a sample that shows which values are common."""
+        is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
+        sample = rows[is_sampled]
+        started = RobustMoments(0.0, _typical(sample.numpy()), self.magnitudes, self.sums)
+        return started._add_chunk(sample).add(rows[~is_sampled])
+
+    def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
+        """Add rows (n, F): possible outliers one by one, and the other values of a feature as one entry."""
+        deviations = rows.to(torch.float64, copy=True).sub_(torch.from_numpy(self.pivot))
+        near = _summary(deviations)  # (4, F)
+        _check_finite(near[0])
+        safe = self._safe_distance()
+        doubtful = np.flatnonzero(near[0] > safe)
+        part = rows.numpy()[:, doubtful] - self.pivot[doubtful]
+        is_far = np.abs(part) > safe[doubtful]
+        far = part[is_far]
+        if len(doubtful):
+            near[:, doubtful] = _summary(torch.from_numpy(np.where(is_far, 0.0, part)))
+        features = np.concatenate([np.arange(len(safe)), np.broadcast_to(doubtful, part.shape)[is_far]])
+        entries = np.concatenate([near, [far, np.ones_like(far), far, far * far]], axis=1)
+        return self._plus(len(rows), features, _magnitude(entries[0]), entries[1:])
+
+    def _plus(
+        self, rows: float, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
+    ) -> RobustMoments:
+        """Return the sums with entries (3, m) added, each of one feature (m,) and magnitude (m,)."""
+        size = len(self.pivot)
+        added_magnitudes, added = _table(size, features, magnitudes, sums)
+        both = np.union1d(self.magnitudes, added_magnitudes)
+        total = np.zeros((3, len(both), size))
+        total[:, both.searchsorted(self.magnitudes)] = self.sums
+        total[:, both.searchsorted(added_magnitudes)] += added
+        return RobustMoments(self.count + rows, self.pivot, both, total)
+
+
+def _summary(deviations: torch.Tensor) -> np.ndarray:
+    """Return the largest size, number of non-zeros, sum and sum of squares (4, F), overwriting the input."""
+    first = deviations.sum(0)
+    squares = deviations.square_()
+    farthest = squares.amax(0).sqrt()
+    second = squares.sum(0)
+    return torch.stack([farthest, squares.sign_().sum(0), first, second]).numpy()
+
+
+def _table(
+    size: int, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the magnitudes (K,) that occur among entries (3, m), and the totals (3, K, F) of the entries."""
+    lowest = magnitudes.min(initial=0)
+    span = magnitudes.max(initial=0) - lowest + 1
+    cells = (magnitudes - lowest) * size + features
+    table = np.stack([np.bincount(cells, weights, span * size) for weights in sums]).reshape(3, span, size)
+    occurring = np.flatnonzero(table[0].any(1))
+    return occurring + lowest, table[:, occurring]
+
+
+def _magnitude(distances: np.ndarray) -> np.ndarray:
+    """Return k for each non-zero distance, such that 4^(k - 1) <= |distance| < 4^k."""
+    return (np.frexp(distances)[1].astype(np.int64) + 1) >> 1
+
+
+def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
+    """Return the magnitude from which a gap separates values from these; infinite where there are none."""
+    return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
+
+
+def _typical(values: np.ndarray) -> np.ndarray:
+    """Return the value (F,) of median size among rows (n, F); a row of zeros outvotes a lone outlier."""
+    _check_finite(np.abs(values).max(0))
+    sample = np.concatenate([np.zeros_like(values[:1]), values])
+    middle = (len(sample) - 1) // 2
+    median = np.abs(sample).argpartition(middle, axis=0)[middle]
+    return sample[median, np.arange(len(median))].astype(np.float64)
+
+
+def _check_finite(extremes: np.ndarray) -> None:
+    if not np.isfinite(extremes).all():
+        raise TrainingDivergedError(
+            "observations must be finite to be scaled, got NaN or infinity in feature "
+            f"{np.flatnonzero(~np.isfinite(extremes))[0]}"
+        )

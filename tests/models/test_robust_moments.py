@@ -1,0 +1,129 @@
+"""Moments of observations: plain on ordinary data, independent of units, and robust to outliers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import reduce
+
+import numpy as np
+import pytest
+import torch
+
+from camac_dra.models.robust_moments import RobustMoments
+from camac_dra.models.scaling import ObservationScaler, RunningMoments
+from camac_dra.utils.errors import TrainingDivergedError
+
+Draw = Callable[[np.random.Generator, int], np.ndarray]
+
+DENSE: dict[str, Draw] = {
+    "normal": lambda rng, n: rng.normal(size=n),
+    "bit": lambda rng, n: np.arange(n) % 2.0,
+    "offset": lambda rng, n: 1e6 + np.arange(n) % 2.0,
+    "exponential": lambda rng, n: rng.exponential(size=n),
+}
+ORDINARY: dict[str, Draw] = {
+    **DENSE,
+    "one_hot": lambda rng, n: 1.0 * (np.arange(n) == n - 7),
+    "sparse": lambda rng, n: rng.exponential(size=n) * (rng.random(n) < 0.003),
+    "heavy_tails": lambda rng, n: rng.lognormal(0.0, 2.0, n),
+    "constant_at_first": lambda rng, n: 3.0 + rng.normal(size=n) * (np.arange(n) > 0.9 * n),
+    "shift_of_level": lambda rng, n: rng.normal(size=n) + 1e5 * (np.arange(n) > 0.98 * n),
+    "two_levels": lambda rng, n: rng.random(n) * np.where(rng.random(n) < 0.05, 1e4, 1.0),
+}
+
+
+def column(values: np.ndarray) -> torch.Tensor:
+    return torch.from_numpy(values.astype(np.float32))[:, None]
+
+
+def added(parts: Iterable[np.ndarray]) -> RunningMoments:
+    return reduce(RobustMoments.add, map(column, parts), RobustMoments.empty(1)).without_outliers()
+
+
+def merged(parts: Iterable[np.ndarray]) -> RunningMoments:
+    each = [RobustMoments.empty(1).add(column(part)) for part in parts]
+    return reduce(RobustMoments.merge, each).without_outliers()
+
+
+def scaled(values: np.ndarray) -> torch.Tensor:
+    scaler = ObservationScaler(1)
+    scaler.set_moments(added(np.array_split(values, 3)))
+    return scaler(column(values))
+
+
+def assert_moments_of(values: np.ndarray, moments: RunningMoments) -> None:
+    exact = column(values).double().numpy()
+    assert moments.std[0] == pytest.approx(exact.std(), rel=1e-3, abs=0.0)
+    assert moments.mean[0] == pytest.approx(exact.mean(), rel=0.0, abs=1e-4 * exact.std())
+
+
+@pytest.mark.parametrize("combine", [added, merged])
+@pytest.mark.parametrize("unit", [1.0, 1e-30, 1e-9, 1e20])
+@pytest.mark.parametrize("kind", ORDINARY)
+def test_data_without_outliers_has_its_plain_moments(kind: str, unit: float, combine: Callable) -> None:
+    values = ORDINARY[kind](np.random.default_rng(0), 20_000) * unit
+    assert_moments_of(values, combine(np.array_split(values, 20)))
+
+
+@pytest.mark.parametrize("combine", [added, merged])
+@pytest.mark.parametrize("outlier", [1e9, -1e30])
+@pytest.mark.parametrize(("size", "fragments"), [(1, 60), (10, 1), (160, 5), (150_000, 2)])
+@pytest.mark.parametrize("place", [0, -1])
+@pytest.mark.parametrize("kind", DENSE)
+def test_an_outlier_is_left_out(
+    kind: str, place: int, size: int, fragments: int, outlier: float, combine: Callable
+) -> None:
+    values = DENSE[kind](np.random.default_rng(0), size * fragments)
+    values[place] = outlier
+    assert_moments_of(np.delete(values, place), combine(np.split(values, fragments)))
+
+
+@pytest.mark.parametrize("kind", ["sparse", "heavy_tails", "constant_at_first", "shift_of_level"])
+def test_outliers_of_several_sizes_are_left_out_of_difficult_features(kind: str) -> None:
+    values = ORDINARY[kind](np.random.default_rng(1), 20_000)
+    places = [3, 4, 5, 7000, 19_999]
+    values[places] = 1e9, 1e9, 1e9, -1e30, 1e15
+    assert_moments_of(np.delete(values, places), added(np.array_split(values, 20)))
+
+
+def test_a_burst_is_left_out_once_it_is_rare() -> None:
+    values = np.random.default_rng(0).normal(size=20_000)
+    values[100:164] = 1e9
+    assert_moments_of(values[values < 1e9], added(np.array_split(values, 40)))
+
+
+def test_an_outlier_leaves_other_features_alone() -> None:
+    rows = torch.rand(100, 2, generator=torch.Generator().manual_seed(0)) * torch.tensor([1.0, 1e9])
+    rows[5, 0] = 1e9
+    moments = RobustMoments.empty(2).add(rows).without_outliers()
+    assert moments.std[0] < 1.0
+    assert moments.std[1] == pytest.approx(float(rows[:, 1].std(correction=0)))
+
+
+@pytest.mark.parametrize("level", [1e-9, 0.1, 1000.0, 1e20])
+def test_rounding_errors_are_not_blown_up(level: float) -> None:
+    exact = np.float32(level)
+    values = exact + np.spacing(exact) * np.random.default_rng(0).integers(-1, 2, 900)
+    assert scaled(values).abs().max() < 1e-3
+    assert scaled(np.full(900, level)).abs().max() == 0.0
+
+
+@pytest.mark.parametrize("offset", [1e3, 1e6, 1e7])
+def test_a_bit_on_a_large_offset_survives(offset: float) -> None:
+    found = scaled(offset + np.arange(900) % 2)
+    assert found[1] - found[0] >= 1.0
+
+
+def test_plain_moments_are_continued() -> None:
+    values = np.random.default_rng(0).normal(5.0, 2.0, 2000)
+    earlier = RobustMoments.continuing(RunningMoments.of(column(values[:1000])))
+    assert_moments_of(values, earlier.add(column(np.append(values[1000:], 1e9))).without_outliers())
+
+
+@pytest.mark.parametrize("value", [np.nan, np.inf, -np.inf])
+@pytest.mark.parametrize("place", [0, 999])
+def test_values_that_are_not_finite_are_refused(value: float, place: int) -> None:
+    rows = torch.zeros(1000, 3)
+    rows[place, 2] = value
+    with pytest.raises(TrainingDivergedError, match="feature 2"):
+        RobustMoments.empty(3).add(rows)

@@ -1,0 +1,71 @@
+"""`ObservationScaling` keeps moments by module; a user's layers behave alike in sampling and in learning."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from ray.rllib.core.columns import Columns
+from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
+
+from camac_dra.rllib import ObservationScaling
+from camac_dra.rllib.env_runner import ArrayEnvRunner
+from camac_dra.utils.errors import TrainingDivergedError
+from tests.rllib.small import small
+from tests.training.mode_dependent import ModeDependent
+
+
+def scale(runner: Any, samples: list[Any]) -> None:
+    """Call back as an algorithm does whose only env runner returned these samples."""
+    algorithm = SimpleNamespace(
+        env_runner=runner,
+        env_runner_group=SimpleNamespace(foreach_env_runner=lambda call: [call(runner)]),
+        learner_group=SimpleNamespace(foreach_learner=lambda call: []),
+    )
+    callback = ObservationScaling()
+    callback.on_sample_end(env_runner=runner, samples=samples)
+    callback.on_train_result(algorithm=algorithm)
+
+
+def test_each_module_scales_by_the_arrays_of_its_own_agents() -> None:
+    runner = ArrayEnvRunner(config=small("PPOArrays", "per_agent").callbacks([]))
+    (episodes,) = runner.sample(num_timesteps=40)
+    observations = episodes.columns[Columns.OBS]
+    observations *= np.array([1e-9, 1.0, 1e6, 1e20], np.float32)[:, None]
+    expected = observations[:-1, :, :, 0].astype(np.float64).std((0, 1))
+    observations[0, 0, 1, 0] = 1e30
+    scale(runner, [episodes])
+    found = [1.0 / runner.module[name].actor.observation_scaler.scale[0] for name in episodes.modules]
+    np.testing.assert_allclose(found, expected, rtol=0.2)
+
+
+def test_each_module_scales_by_the_episodes_of_its_own_agents() -> None:
+    runner = MultiAgentEnvRunner(config=small("PPO", "by_group").callbacks([]))
+    samples = runner.sample(num_timesteps=20)
+    scale(runner, samples)
+    singles = [single for episode in samples for single in episode.agent_episodes.values()]
+    for name, module in runner.module.items():
+        seen = np.concatenate([single.get_observations() for single in singles if single.module_id == name])
+        np.testing.assert_allclose(module.actor.observation_scaler.mean, seen.mean(0), rtol=1e-4, atol=1e-6)
+
+
+def test_an_observation_that_is_not_finite_stops_training() -> None:
+    runner = ArrayEnvRunner(config=small("PPOArrays").callbacks([]))
+    (episodes,) = runner.sample(num_timesteps=20)
+    episodes.columns[Columns.OBS][1, 0, 0, 2] = np.nan
+    with pytest.raises(TrainingDivergedError, match=r"'shared'.* feature 2"):
+        scale(runner, [episodes])
+    assert not runner.module["shared"].actor.observation_scaler.scales
+
+
+@pytest.mark.parametrize("layer", ["Dropout", "BatchNorm1d"])
+def test_modules_learn_with_the_probabilities_of_sampling(layer: str) -> None:
+    runner = ArrayEnvRunner(config=small("PPOArrays", type=ModeDependent, options={"layer": layer}))
+    module = runner.module["shared"]
+    batch = {Columns.OBS: torch.randn(10, *module.actor.input_shape)}
+    sampled = module.forward_exploration(batch)[Columns.ACTION_DIST_INPUTS]
+    module.inference_only = False
+    torch.testing.assert_close(module.forward_train(batch)[Columns.ACTION_DIST_INPUTS], sampled)
