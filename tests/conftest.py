@@ -77,6 +77,15 @@ def config_path(pytestconfig: pytest.Config) -> Path:
     return path.resolve()
 
 
+@pytest.fixture
+def cuda(monkeypatch: pytest.MonkeyPatch) -> Iterator[Any]:
+    """Give the test one simulated GPU, a `SimulatedCuda`."""
+    from tests.simulated_cuda import simulate_cuda  # loads torch
+
+    with simulate_cuda(monkeypatch) as simulator:
+        yield simulator
+
+
 def live_actors() -> dict[str, str]:
     """Return class names of all actors that are not dead, by actor id."""
     from ray._private import state  # the public state API needs the dashboard

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -14,6 +14,7 @@ from torch.nn import functional
 
 from camac_dra.models.base import BaseModel
 from camac_dra.models.checkpoints import TrainedPolicy
+from camac_dra.models.devices import device_of
 from camac_dra.models.files import load_weights
 from camac_dra.models.replay_buffer import ExperienceBuffer
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMoments
@@ -31,7 +32,7 @@ class DQNAgent(BaseModel):
     generator, but not the replayed transitions. A `Trainer` trains the networks as its configuration says;
     of what is said here of learning it takes the ``learning_rate``, and `update` takes all. With
     ``normalize_observations`` a frozen scaling of states is part of the model; a `Trainer` sets it, or `load`
-    from a checkpoint.
+    from a checkpoint. Methods that take arrays work on whichever device the model is.
     """
 
     def __init__(
@@ -79,7 +80,7 @@ class DQNAgent(BaseModel):
     @torch.no_grad()
     def get_q_values(self, state: np.ndarray) -> np.ndarray:
         """Return the Q-values (..., action_size) float32 of states (..., state_size)."""
-        return self(torch.as_tensor(np.asarray(state, np.float32))).numpy()
+        return self(torch.as_tensor(_as_array(state), device=device_of(self.online))).cpu().numpy()
 
     def select_action(self, state: np.ndarray, epsilon: float = 0.0) -> int:
         """Return a random action with probability ``epsilon``, else the one of the highest Q-value.
@@ -94,6 +95,14 @@ class DQNAgent(BaseModel):
     def _optimizer(self) -> torch.optim.Optimizer:
         """Made when it is first needed: the first one of a process takes seconds to import."""
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
+
+    def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:
+        """Take the optimiser's state along whenever torch moves or casts the weights."""
+        super()._apply(fn, recurse)
+        if "_optimizer" in vars(self):
+            # Loading puts the state of each parameter on that parameter's device.
+            self._optimizer.load_state_dict(self._optimizer.state_dict())
+        return self
 
     def update(
         self, state: np.ndarray, action: int, reward: float, next_state: np.ndarray, done: bool
@@ -114,15 +123,16 @@ class DQNAgent(BaseModel):
             raise ModelError(f"reward must be finite, got {reward}")
         self._memory.add((self._checked(state), int(action), reward, self._checked(next_state), done))
         drawn = self._memory.draw(min(self.batch_size, len(self._memory)))
-        next_states = torch.from_numpy(drawn.next_states)
+        device = device_of(self.online)
+        next_states = torch.as_tensor(drawn.next_states, device=device)
         with torch.no_grad():
             following = best_values(
                 self.target(self._scaled(next_states)), self(next_states) if self.double_q else None
             )
-        targets = torch.from_numpy(drawn.rewards + self.gamma * drawn.discounts * following[:, 0].numpy())
-        q = self(torch.from_numpy(drawn.states))  # (rows, A)
-        chosen = q.gather(1, torch.from_numpy(drawn.actions)[:, None])[:, 0]
-        loss = functional.smooth_l1_loss(chosen, targets)
+        targets = drawn.rewards + self.gamma * drawn.discounts * following[:, 0].cpu().numpy()
+        q = self(torch.as_tensor(drawn.states, device=device))  # (rows, A)
+        chosen = q.gather(1, torch.as_tensor(drawn.actions, device=device)[:, None])[:, 0]
+        loss = functional.smooth_l1_loss(chosen, torch.as_tensor(targets, device=device))
         if not torch.isfinite(loss):
             raise TrainingDivergedError(f"loss of the Q-values must be finite, got {loss.item()}")
         self._optimizer.zero_grad()
@@ -134,7 +144,7 @@ class DQNAgent(BaseModel):
         return loss.item()
 
     def _checked(self, state: np.ndarray) -> np.ndarray:
-        array = np.asarray(state, np.float32).reshape(-1)
+        array = _as_array(state).reshape(-1)
         if array.size != self.input_size:
             raise ModelError(f"state must be {self.input_size} finite numbers, got {array.size} numbers")
         if not np.isfinite(array).all():
@@ -167,6 +177,7 @@ class DQNAgent(BaseModel):
         before = self.observation_scaler
         scaled = trained.scales_observations
         self.observation_scaler = (before or ObservationScaler(self.input_size)) if scaled else None
+        self.to(device_of(self.online))  # a new scaler is on the CPU
         try:
             load_weights(self, weights, str(trained.path))
         except CheckpointError:
@@ -212,3 +223,8 @@ class DQNAgent(BaseModel):
             self._optimizer.load_state_dict(state["optimizer"])
         self.updates, self._rng.bit_generator.state = state["updates"], state["rng"]
         self._memory.clear()
+
+
+def _as_array(state: np.ndarray | torch.Tensor) -> np.ndarray:
+    """Return a state as a float32 array, also if it is a tensor on a GPU."""
+    return np.asarray(state.detach().cpu() if isinstance(state, torch.Tensor) else state, np.float32)

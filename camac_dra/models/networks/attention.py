@@ -58,7 +58,8 @@ class AttentionNetwork(EntityModel):
         self.output = None
         if output_size is not None and self.mixer is not None:
             self.output = linear(self.mixer.output_size, output_size, 1.0, generator)
-        self._weights: torch.Tensor | None = None
+        self._weights: torch.Tensor | None
+        self.register_buffer("_weights", None, persistent=False)  # a buffer moves with the network
 
     def forward(
         self,

@@ -1,0 +1,71 @@
+"""Moving networks between the CPU and a GPU.
+
+``Module.to`` moves only parameters and buffers. The functions here also move the tensors that a network keeps
+in ordinary attributes, such as constants and its last activations.
+"""
+
+from __future__ import annotations
+
+import copy
+from collections import deque
+from collections.abc import Callable
+from typing import Any, TypeVar
+
+import torch
+from torch import nn
+from torch.overrides import TorchFunctionMode
+
+Network = TypeVar("Network", bound=nn.Module)
+
+_TORCH_ATTRIBUTES = frozenset(vars(nn.Module()))
+
+
+def device_of(network: nn.Module) -> torch.device:
+    """Return the device of a network's weights; the CPU if it has none."""
+    return next((parameter.device for parameter in network.parameters()), torch.device("cpu"))
+
+
+def move_to(network: Network, device: torch.device | str) -> Network:
+    """Move a network in place, with the tensors in its attributes and their containers; return it."""
+    network.to(device)
+    for module in network.modules():
+        attributes = vars(module)
+        for name in attributes.keys() - _TORCH_ATTRIBUTES:
+            attributes[name] = _moved(attributes[name], device)
+    return network
+
+
+def _moved(value: Any, device: torch.device | str) -> Any:
+    """Return ``value`` with its tensors on ``device``; mutable containers are changed in place."""
+    if isinstance(value, torch.Tensor):
+        return value.to(device)
+    if isinstance(value, list | deque):
+        for index, item in enumerate(list(value)):
+            value[index] = _moved(item, device)
+    elif isinstance(value, dict):
+        for key, item in list(value.items()):
+            value[key] = _moved(item, device)
+    elif type(value) is tuple:
+        return tuple(_moved(item, device) for item in value)
+    return value
+
+
+def copy_to_cpu(network: Network) -> Network:
+    """Return a deep copy that holds no tensor of a GPU, so that a machine without one can unpickle it."""
+    with _CopyingToCpu():
+        copied = copy.deepcopy(network)
+    return copied.to("cpu")  # parameters copy themselves without asking the mode
+
+
+class _CopyingToCpu(TorchFunctionMode):
+    """Makes ``deepcopy`` put tensors on the CPU, whatever object holds them.
+
+    They are detached, because torch refuses to copy an activation that still has its graph.
+    """
+
+    def __torch_function__(
+        self, func: Callable[..., Any], types: Any, args: tuple[Any, ...] = (), kwargs: Any = None
+    ) -> Any:
+        if func is torch.Tensor.__deepcopy__:
+            return args[0].detach().to("cpu", copy=True)
+        return func(*args, **(kwargs or {}))

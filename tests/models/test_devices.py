@@ -1,0 +1,40 @@
+"""Tensors outside parameters and buffers move, and are copied, with their network."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import torch
+
+from camac_dra.models.base import BaseModel
+from camac_dra.models.devices import copy_to_cpu, move_to
+from tests.simulated_cuda import SimulatedCuda
+
+
+class Keeping(BaseModel):
+    """Has constants in plain attributes, and keeps its last activation with the graph."""
+
+    def __init__(self, input_size: int, output_size: int) -> None:
+        super().__init__(input_size, output_size)
+        self.layer = torch.nn.Linear(input_size, output_size)
+        self.scale = torch.ones(output_size)
+        self.shifts = {"all": [(torch.zeros(output_size),)]}
+        self.last = SimpleNamespace()
+
+    def forward(self, state: torch.Tensor) -> torch.Tensor:
+        self.last.scores = self.layer(state) * self.scale + self.shifts["all"][0][0]
+        return self.last.scores
+
+
+def test_constants_move_with_their_network(cuda: SimulatedCuda) -> None:
+    network = torch.nn.Sequential(Keeping(3, 2))
+    assert cuda.holds(move_to(network, "cuda")(torch.ones(3, device="cuda")))
+    assert not cuda.holds(move_to(network, "cpu")(torch.ones(3)))
+
+
+def test_a_copy_holds_nothing_of_the_gpu_and_the_original_stays_there(cuda: SimulatedCuda) -> None:
+    network = move_to(Keeping(3, 2), "cuda")
+    scores = network(torch.ones(3, device="cuda"))
+    copied = copy_to_cpu(network)
+    assert (cuda.count_in(network), cuda.count_in(copied)) == (5, 0)
+    assert torch.equal(copied(torch.ones(3)), scores.cpu())

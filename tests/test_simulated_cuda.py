@@ -1,0 +1,70 @@
+"""The simulated GPU refuses what CUDA refuses, and allows what it allows."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+
+from tests.simulated_cuda import SimulatedCuda
+
+Operation = Callable[[torch.Tensor, torch.Tensor], Any]  # of a vector on the GPU and one on the CPU
+
+REFUSED: dict[str, tuple[Operation, str]] = {
+    "sum": (lambda gpu, cpu: gpu + cpu, "same device"),
+    "result": (lambda gpu, cpu: gpu.exp()[:2] * cpu[:2], "same device"),
+    "list": (lambda gpu, cpu: torch.cat([cpu, gpu]), "same device"),
+    "layer": (lambda gpu, cpu: torch.nn.Linear(3, 1).to("cuda")(cpu), "same device"),
+    "copied": (lambda gpu, cpu: copy.deepcopy(gpu) + cpu, "same device"),
+    "written_scalar": (lambda gpu, cpu: cpu.sum().add_(gpu.sum()), "same device"),
+    "scatter": (lambda gpu, cpu: gpu.__setitem__(torch.arange(3), cpu), "same device"),
+    "index": (lambda gpu, cpu: cpu[gpu.long()], "indices"),
+    "numpy": (lambda gpu, cpu: gpu.numpy(), "to numpy"),
+    "asarray": (lambda gpu, cpu: np.asarray(gpu), "to numpy"),
+    "draw": (lambda gpu, cpu: torch.rand(3, device="cuda", generator=torch.Generator()), "generator"),
+    "fill": (lambda gpu, cpu: gpu.normal_(generator=torch.Generator()), "generator"),
+}
+ALLOWED: dict[str, tuple[Operation, str]] = {
+    "scalar": (lambda gpu, cpu: gpu * cpu.sum(), "cuda"),
+    "index": (lambda gpu, cpu: gpu[cpu.long()], "cuda"),
+    "like": (lambda gpu, cpu: cpu.to(gpu) + torch.zeros_like(gpu), "cuda"),
+    "upload": (lambda gpu, cpu: gpu.copy_(cpu), "cuda"),
+    "download": (lambda gpu, cpu: cpu.copy_(gpu), "cpu"),
+    "cpu": (lambda gpu, cpu: gpu.cpu() + cpu, "cpu"),
+    "source": (lambda gpu, cpu: (torch.as_tensor(cpu, device="cuda"), cpu)[1], "cpu"),
+    "slice": (lambda gpu, cpu: (cpu.__setitem__(slice(None), gpu), cpu)[1], "cpu"),
+}
+
+pytestmark = pytest.mark.usefixtures("cuda")
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_mixing_devices_is_refused(name: str) -> None:
+    operation, message = REFUSED[name]
+    with pytest.raises((RuntimeError, TypeError), match=message):
+        operation(torch.ones(3, device="cuda"), torch.ones(3))
+
+
+@pytest.mark.parametrize("name", ALLOWED)
+def test_scalars_indices_and_copies_may_cross(name: str) -> None:
+    operation, device = ALLOWED[name]
+    assert operation(torch.ones(3, device="cuda"), torch.ones(3)).device.type == device
+
+
+def test_an_optimiser_whose_state_stayed_behind_is_refused() -> None:
+    layer = torch.nn.Linear(3, 1)
+    optimizer = torch.optim.Adam(layer.parameters(), fused=True)
+    layer(torch.ones(3)).backward()
+    optimizer.step()
+    layer.to("cuda")
+    with pytest.raises(RuntimeError, match="same device"):
+        optimizer.step()
+
+
+def test_device_tensors_are_found_in_any_object(cuda: SimulatedCuda) -> None:
+    assert cuda.count_in(SimpleNamespace(kept=[torch.ones(1), {"deep": torch.ones(1).cuda()}])) == 1
