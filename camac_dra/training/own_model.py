@@ -21,6 +21,7 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, Team
 from camac_dra.training.algorithms.dqn import EpsilonGreedyHead, QNetworks
 from camac_dra.training.algorithms.ppo import ActorCritic
+from camac_dra.training.overrides import changes_outputs
 from camac_dra.utils.config_loader import as_dict, build_config, import_path
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
@@ -38,6 +39,8 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
         raise ModelError(f"model must be a BaseModel, got {model!r}")
     kinds = {DQNAgent: "dqn", PolicyNetwork: "actor_critic"}
     known = next((name for kind, name in kinds.items() if isinstance(model, kind)), None)
+    if changes_outputs(model):
+        known = None  # only its own class can make it again
     given = as_dict(config) if isinstance(config, Config) else config
     whole = copy.copy(given) if isinstance(given, dict) else dict(given)
     problem = env.core.config
@@ -61,7 +64,7 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
     )
     whole["model"] = {**asked, "recurrent_size": None, **described, **_learning_rate(model, asked)}
     # A model has one value for all that an agent asks for.
-    scaled = isinstance(model, DQNAgent | PolicyNetwork) and made_of.get("normalize_observations", False)
+    scaled = known is not None and made_of.get("normalize_observations", False)
     own = {"normalize_observations": scaled, "factored_credit": False, "policies": SHARED}
     whole["training"] = {**(whole.get("training") or {}), **own}
     whole["environment"] = problem.model_dump()
@@ -81,11 +84,15 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
             "coordination.protocol must name the protocol by which env agrees, got 'none' with a "
             f"{type(env.core.agreement).__name__}"
         )
-    return _connected(checked, env)
+    return up_to_date(checked, env)
 
 
-def _connected(config: Config, env: Environment) -> Config:
-    """Return the configuration with the edges that ``env.topology`` was given since it was made."""
+def up_to_date(config: Config, env: Environment) -> Config:
+    """Return the configuration with the mechanism and the edges that ``env`` was given since it was made."""
+    mechanism = env.core.config.mechanism
+    if mechanism != config.environment.mechanism:
+        config = config.with_value("environment.mechanism", mechanism)
+        config = config.with_value("coordination.conflict_resolver", None)  # its other name
     edges = [
         EdgeConfig(agents=[env.agent_ids[int(a)], env.agent_ids[int(b)]], weight=weight)
         for a, b, weight in env.topology.changes.tolist()
@@ -154,8 +161,27 @@ def networks_around(model: BaseModel, team: Team, seed: int) -> Actor:
     if isinstance(model, DQNAgent):
         head = EpsilonGreedyHead.of(team.action_space)
         return QNetworks(model.online, model.target, head, model.observation_scaler)
+    if isinstance(model, PolicyNetwork) and changes_outputs(model):
+        return _ThroughForward(model)
     if isinstance(model, PolicyNetwork):
         return ActorCritic(actor, model.value, model.return_scaler)
     scores = actor.head.num_outputs
     output = linear(scores, 1, 1.0, torch.Generator().manual_seed(seed))
     return ActorCritic(actor, critic_of(ModelTorso(copy.deepcopy(model), scores), output))
+
+
+class _ThroughForward(ActorCritic):
+    """The networks of a `PolicyNetwork` whose ``forward`` is the user's, and expects raw observations."""
+
+    def __init__(self, model: PolicyNetwork) -> None:
+        super().__init__(model.actor, model.value, model.return_scaler)
+        self.torso = ModelTorso(model)
+        self.output = None
+
+    def scaled(self, observations: torch.Tensor) -> torch.Tensor:
+        """Return raw observations as rows: the model scales them itself."""
+        return observations.reshape(-1, *self.input_shape)
+
+    def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
+        """Return the values (rows,) of raw observations."""
+        return super().values(super().scaled(x), joint)

@@ -2,29 +2,41 @@
 
 from __future__ import annotations
 
+import math
 import weakref
-from collections.abc import Mapping
-from contextlib import ExitStack
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import Any
 
 import numpy as np
+import torch
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.faces.dicts import Environment
+from camac_dra.environment.faces.sequential import SequentialEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint, fitting, read_checkpoint, write_checkpoint
+from camac_dra.models.devices import device_of, move_to
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, Team
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.environments import vector_factory
-from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.comparison import held_out_measures, selection_seed, validation_episodes
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.metrics import LOSSES, RECENT_EPISODES, MetricsTracker, Row, team_reward
-from camac_dra.training.own_model import networks_around, whole_config
+from camac_dra.training.overrides import (
+    check_environment,
+    check_model,
+    environment_change,
+    overridden,
+    warn_of_unused_changes,
+)
+from camac_dra.training.own_environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
+from camac_dra.training.own_model import networks_around, up_to_date, whole_config
 from camac_dra.training.progress import Display
 from camac_dra.training.ray_session import quiet_ray, ray_session
 from camac_dra.training.training_loop import Status, TrainingLoop
@@ -33,6 +45,7 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelErr
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.needs import refuse_excess, sampled, to_play, to_train
 from camac_dra.utils.schema import Config
+from camac_dra.utils.validation import say_once
 
 Series = dict[str, list[float]]  # a number per episode, by name
 
@@ -43,9 +56,13 @@ class Trainer:
     A `DQNAgent` learns by Q-learning with replay, a `PolicyNetwork` by PPO with its own value network as the
     critic, any other `BaseModel` that scores actions by PPO with a critic of the same class, upon
     observations as they are. Training plays many copies of the environment at once, made from its
-    configuration and with the edges that its topology has by now; ``env`` itself is left alone, but its
-    agents agree from now on as they do in training. The model is trained in place: afterwards it holds the
-    trained weights.
+    configuration and with its current edges and mechanism; ``env`` itself is left alone, but its agents agree
+    from now on as they do in training. The model is trained in place: afterwards it holds the trained
+    weights, on the device that it was on before.
+
+    If copies would lack something of ``env``, such as the ``step`` of a subclass or a wrapper, training and
+    evaluation play ``env`` itself. That is slower, uses no workers, and ends its running episode. If that
+    ``step`` changes rewards, agents learn from what it returns.
 
     The configuration says how to learn. What it says of networks, of scaling observations and of several
     policies is replaced by what the model is. With ``early_stopping``, the model is evaluated every
@@ -71,9 +88,12 @@ class Trainer:
                 ``env``.
 
         Raises:
-            ConfigurationError: a setting is wrong, or contradicts the environment.
-            ModelError: the model's sizes are not the environment's, or it is of another kind.
+            ConfigurationError: a setting is wrong or contradicts the environment, or ``env`` is none.
+            ModelError: the model's sizes are not the environment's, it is of another kind, or it is a
+                `DQNAgent` whose ``forward`` computes other Q-values than its layers.
         """
+        check_environment(env)
+        check_model(model)
         self.config = whole_config(env, model, config)
         refuse_excess(self.config, to_train)
         self.env, self.model = env, model
@@ -83,12 +103,47 @@ class Trainer:
             env.core.agreement = make_agreement(self.config)
         self.metrics_tracker = MetricsTracker()
         self.episodes = self.env_steps = self._calls = 0
-        team = Team.of(env.core)
+        team = Team.of(SequentialEnvironment(env, 1, 1))  # with the spaces of a subclass
+        device = device_of(model)
         networks = networks_around(model, team, self.config.training.seed)
         self._policy = JointPolicy([networks], team)
         self._learner = learner_class(self.config.model.type)(self.config, team, {SHARED: networks})
+        self._move_to(device)
         self._algorithm: ArrayAlgorithm | None = None  # while episodes are played one by one
         self._stop: Any = lambda: None
+        self._core = env.core  # which the configuration describes
+        self._sequential = False  # whether ``env`` itself is played, and not copies
+        self._follow_environment()
+
+    def _follow_environment(self) -> None:
+        """Take over what has changed in ``env``, which may happen between any two calls."""
+        warn_of_unused_changes(self.env)
+        config = up_to_date(self.config, self.env)
+        change = environment_change(self.env) if self.env.core is self._core else "core"
+        if change is not None:
+            say_once(
+                f"{type(self.env).__name__} has its own {change}, so the Trainer plays it directly, "
+                "one episode at a time and without workers, which is slower than playing copies"
+            )
+        sequential = change is not None
+        if config != self.config or sequential != self._sequential:
+            self._close()
+        self.config = config
+        self._sequential = sequential
+
+    @contextmanager
+    def _on_learner_device(self) -> Iterator[None]:
+        """Borrow the model for the block, so that the user's code always finds it where it was."""
+        device = device_of(self.model)
+        self._move_to(self._learner.device)
+        try:
+            yield
+        finally:
+            self._move_to(device)
+
+    def _move_to(self, device: torch.device | str) -> None:
+        for network in (self.model, *self._policy.actors):
+            move_to(network, device)
 
     # Training
 
@@ -120,13 +175,32 @@ class Trainer:
         length = self.config.environment.max_episode_length
         if num_steps is not None:
             length = min(length, check_whole("num_steps", num_steps, 1, ConfigurationError))
-        most = sampled(self.config)[0] * max(1, self.config.training.num_workers)
-        copies = -(-num_episodes // -(-num_episodes // most))
+        self._warn_of_skipped_methods()
+        self._follow_environment()
         self._close()
         try:
-            return self._train(num_episodes, length, copies, num_episodes, 0)
+            with self._on_learner_device():
+                return self._train(num_episodes, length, self._round(num_episodes, length), num_episodes, 0)
         finally:
             self._close()
+
+    def _round(self, num_episodes: int, length: int) -> int:
+        """Return the episodes in a round, so that ``num_episodes`` divide evenly into rounds."""
+        most = sampled(self.config)[0] * max(1, self.config.training.num_workers)
+        if self._sequential:  # a round is then one iteration, with about the steps that copies would make
+            config = self.config.with_value("environment.max_episode_length", length)
+            steps = self._learner.sampled(config.with_value("training.num_episodes", num_episodes))[1]
+            most = max(1, min(most, num_episodes) * min(steps, length) // length)
+        return math.ceil(num_episodes / math.ceil(num_episodes / most))
+
+    def _warn_of_skipped_methods(self) -> None:
+        """Warn a subclass that expects `train` to call methods which it does not."""
+        name = type(self).__name__
+        own = overridden(self, Trainer, ["train_episode", "evaluate", "score"])
+        if "train_episode" in own:
+            say_once(f"train does not call {name}.train_episode: to use it, call it in a loop of your own")
+        if "evaluate" in own and "score" not in own and self.config.training.early_stopping:
+            say_once(f"training.early_stopping goes by score, and not by {name}.evaluate: override score too")
 
     def train_episode(self) -> dict[str, float]:
         """Train on one episode; return its reward, loss and measures by name.
@@ -135,7 +209,9 @@ class Trainer:
         plays and learns is kept for the next call, until `train`, a checkpoint, or the end of the trainer.
         """
         total, length = self.config.training.num_episodes, self.config.environment.max_episode_length
-        played = self._train(1, length, 1, total, min(self.env_steps, total * length))
+        self._follow_environment()
+        with self._on_learner_device():
+            played = self._train(1, length, 1, total, min(self.env_steps, total * length))
         return {name: values[-1] for name, values in played.items()}
 
     def _train(self, num_episodes: int, length: int, copies: int, total: int, env_steps: int) -> Series:
@@ -160,7 +236,7 @@ class Trainer:
         return played
 
     def _make_algorithm(self, length: int, copies: int, total: int) -> ArrayAlgorithm:
-        """Return what plays ``copies`` episodes side by side for the learner, kept until `_close`."""
+        """Return what plays rounds of ``copies`` episodes for the learner, kept until `_close`."""
         self._refuse_other_scaling()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
@@ -170,10 +246,25 @@ class Trainer:
             "environment.max_episode_length": length,
             "training.seed": int(seed[0]),
             "training.num_episodes": total,
-            "training.num_envs": -(-copies // max(1, training.num_workers)),
         }.items():
             config = config.with_value(path, value)
-        steps = min(self._learner.sampled(config)[1], length)
+        make = self._sequential_algorithm if self._sequential else self._vector_algorithm
+        self._algorithm = make(config, copies)
+        return self._algorithm
+
+    def _sequential_algorithm(self, config: Config, num_episodes: int) -> ArrayAlgorithm:
+        """Return an algorithm that plays so many episodes of ``env`` itself in each iteration."""
+        steps = num_episodes * config.environment.max_episode_length
+        for name, value in {"num_envs": 1, "num_workers": 0, "fragment_length": steps}.items():
+            config = config.with_value(f"training.{name}", value)
+        self._learner.config = config
+        return SequentialAlgorithm(config, self.env, self._learner)
+
+    def _vector_algorithm(self, config: Config, num_envs: int) -> ArrayAlgorithm:
+        """Return an algorithm that plays so many copies, shared among the workers."""
+        training = config.training
+        config = config.with_value("training.num_envs", math.ceil(num_envs / max(1, training.num_workers)))
+        steps = min(self._learner.sampled(config)[1], config.environment.max_episode_length)
         config = config.with_value("training.fragment_length", steps)
         self._learner.config = config
         quiet_ray()
@@ -185,7 +276,6 @@ class Trainer:
             # Nobody has to close a trainer. At the end of the process Ray ends by itself, and before us.
             self._stop = stop = weakref.finalize(self, session.pop_all().close)
             stop.atexit = False
-        self._algorithm = algorithm
         return algorithm
 
     def _close(self) -> None:
@@ -229,7 +319,13 @@ class Trainer:
         self._refuse_other_scaling()
         to_play(self.config, num_episodes).refuse_excess(f"num_episodes {num_episodes}")
         seed = self.config.training.evaluation_seed
-        found = evaluate(self._policy, self.config.held_out(), num_episodes, seed).means()
+        self._follow_environment()
+        with self._on_learner_device():
+            if self._sequential:
+                with held_out_data(self.env.core):
+                    found = evaluate_sequentially(self._policy, self.env, num_episodes, seed).means()
+            else:
+                found = evaluate(self._policy, self.config.held_out(), num_episodes, seed).means()
         for name, value in found.items():
             self.metrics_tracker.set_value(f"evaluation/{name}", value)
         return found
@@ -237,7 +333,13 @@ class Trainer:
     def score(self) -> float:
         """Return what training is to raise, on the episodes on which ``early_stopping`` looks at it."""
         self._refuse_other_scaling()
-        return float(held_out_measures(self.config, self._policy)["score"])
+        self._follow_environment()
+        with self._on_learner_device():
+            if not self._sequential:
+                return float(held_out_measures(self.config, self._policy)["score"])
+            episodes = validation_episodes(self.config)
+            result = evaluate_sequentially(self._policy, self.env, episodes, selection_seed(self.config))
+        return result.means()["avg_reward"]
 
     def _refuse_other_scaling(self) -> None:
         """Raise `ModelError` where the model scales otherwise since it was given, by what it loaded."""
@@ -298,7 +400,7 @@ class Trainer:
                 f"{path}: belongs to another model: {state.get('model')}, this one is {own}"
             )
         self._close()
-        with fitting(path):
+        with fitting(path), self._on_learner_device():  # where the optimiser's state belongs
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])
             self._learner.set_memory(None)

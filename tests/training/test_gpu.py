@@ -1,0 +1,186 @@
+"""Every algorithm and network on a simulated GPU: train, checkpoint, resume, evaluate."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+
+from camac_dra.environment import Environment
+from camac_dra.models import AttentionNetwork, DQNAgent, PolicyNetwork
+from camac_dra.models.base import BaseModel
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training import Trainer
+from camac_dra.training.algorithms.learner import learner_of
+from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.experiment import Experiment, SessionOptions
+from camac_dra.training.training_loop import Status
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.model import KNOWN_MODELS
+from tests.simulated_cuda import SimulatedCuda
+from tests.training.custom_model import CustomModel
+
+SMALL = {
+    "environment.max_episode_length": 4,
+    "model.hidden_sizes": [8],
+    "training.num_episodes": 4,
+    "training.num_envs": 2,
+    "training.fragment_length": 4,
+    "training.num_gpus": 1.0,
+    "training.evaluation_interval": None,
+    "training.evaluation_episodes": 1,
+    "training.checkpoint_interval": 1,
+    "training.keep_checkpoints": 5,
+}
+QUEUES = {"environment.num_agents": 3}
+GRAPH = {**QUEUES, "environment.observation_type": "graph", "environment.topology": "ring"}
+FACTORED = {**QUEUES, "environment.action_type": "multi_discrete", "training.factored_credit": True}
+CONTINUOUS = {**QUEUES, "environment.action_type": "continuous"}
+MASKS = {"environment.factory": "tests.training.foreign_environments.Forbidding"}
+UNEQUAL = {"environment.factory": "tests.training.foreign_environments.Signals"}
+PADDED_MASKS = {**MASKS, "environment.factory_options": {"several": True, "in_infos": True}}
+REPLAY = {"training.batch_size": 8, "training.num_epochs": 1}
+
+# The shipped configuration to start from, and what differs from it.
+RUNS: dict[str, tuple[str, dict[str, Any]]] = {
+    "actor_critic": ("default", QUEUES),
+    "policy_gradient": ("policy_gradient", {**QUEUES, "training.optimizer": "rmsprop"}),
+    "attention": ("attention", GRAPH),
+    "gnn": ("gnn", GRAPH),
+    "gnn_mean": ("gnn", {**GRAPH, "model.aggregation": "mean", "training.optimizer": "sgd"}),
+    "communication": ("communication", {**GRAPH, "training.critic": "centralized"}),
+    "choice": ("edge", {"environment.num_agents": 4}),
+    "recurrent": ("default", {**FACTORED, "model.recurrent_size": 4}),
+    "per_agent": ("default", {**QUEUES, "training.policies": "per_agent", "training.critic": "centralized"}),
+    "continuous": ("default", CONTINUOUS),
+    "own_network": ("default", {**QUEUES, "model.type": "tests.training.custom_model.CustomModel"}),
+    "masks": ("default", PADDED_MASKS),
+    "unequal_agents": ("default", {**UNEQUAL, "training.policies": "per_agent", "model.recurrent_size": 4}),
+    "dqn": ("dqn", {**QUEUES, **REPLAY}),
+    "dqn_factored": ("dqn", {**FACTORED, **REPLAY, "model.by_resource": True}),
+    "dqn_masks": ("dqn", {**PADDED_MASKS, **REPLAY}),
+    "sac": ("sac", {**CONTINUOUS, **REPLAY}),
+    "auction": ("cloud", {"model.type": "auction", "training.gae_lambda": 1.0}),
+    "market": ("market", {**QUEUES, **REPLAY}),
+    "slack_market": ("market", {**QUEUES, "environment.patience": 2, "training.num_epochs": 1}),
+    "evolution": ("evolution", {**QUEUES, "training.population": 2}),
+}
+
+
+def config_of(name: str, folder: Path) -> Config:
+    shipped, settings = RUNS[name]
+    return build_config(shipped, {**SMALL, **settings, "training.output_dir": str(folder)})
+
+
+def test_the_runs_cover_every_model_type(tmp_path: Path) -> None:
+    assert {config_of(name, tmp_path).model.type for name in RUNS} >= set(KNOWN_MODELS)
+
+
+@pytest.mark.parametrize("name", RUNS)
+def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(
+    name: str, cuda: SimulatedCuda, tmp_path: Path
+) -> None:
+    config = config_of(name, tmp_path)
+    devices = {learner_of(config).on_gpu}
+    assert devices == {config.model.type not in ("market", "evolution")}
+    with Experiment.start(config) as experiment:
+        assert experiment.train() is Status.COMPLETE
+        run = experiment.run.path
+    assert set(cuda.optimizer_steps) == devices
+
+    cuda.optimizer_steps.clear()
+    with Experiment.resume(
+        run / "checkpoints" / "iteration_000001", options=SessionOptions(trust=True)
+    ) as experiment:
+        assert experiment.train() is Status.COMPLETE
+        policy = experiment.algorithm.joint_policy()
+        assert cuda.count_in([policy, experiment.loop.snapshot()]) == 0
+        last = experiment.run.checkpoints.latest()
+    assert set(cuda.optimizer_steps) == devices
+
+    saved = load_policy(last, trust=True)
+    assert held_out_measures(config, saved)["score"] == held_out_measures(config, policy)["score"]
+
+
+# Trainer
+
+PROBLEM = {"num_agents": 3, "max_episode_length": 4}
+ON_GPU = {"training": {"num_gpus": 1, "batch_size": 8, "num_epochs": 1}}
+FEATURES, LEVELS = 64, 10
+
+MODELS: dict[str, Callable[[], BaseModel]] = {
+    "dqn": lambda: DQNAgent(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True),
+    "policy": lambda: PolicyNetwork(
+        FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, normalize_returns=True
+    ),
+    "attention": lambda: AttentionNetwork(FEATURES, 2, output_size=LEVELS, width=8),
+    "own": lambda: CustomModel(FEATURES, LEVELS),
+}
+
+
+@pytest.mark.parametrize("name", MODELS)
+def test_a_trainer_learns_on_the_gpu_and_leaves_the_model_on_the_cpu(
+    name: str, cuda: SimulatedCuda, tmp_path: Path
+) -> None:
+    model = MODELS[name]()
+    trainer = Trainer(Environment(PROBLEM), model, ON_GPU)
+    assert cuda.count_in(model) == 0
+    trainer.train(2)
+    trainer.save_checkpoint(tmp_path / "checkpoint")
+    score = trainer.evaluate(1)["avg_reward"]
+    assert cuda.count_in(model) == 0
+    assert model.outputs(torch.zeros(1, FEATURES)).detach().numpy().shape == (1, LEVELS)
+
+    resumed = Trainer(Environment(PROBLEM), MODELS[name](), ON_GPU)
+    resumed.load_checkpoint(tmp_path / "checkpoint")
+    assert resumed.evaluate(1)["avg_reward"] == score
+    resumed.train_episode()
+    assert set(cuda.optimizer_steps) == {True}
+
+
+def test_a_trainer_on_the_cpu_returns_a_model_to_its_gpu(cuda: SimulatedCuda) -> None:
+    model = MODELS["policy"]().to("cuda")
+    Trainer(Environment(PROBLEM), model, {}).train(1)
+    assert set(cuda.optimizer_steps) == {False}
+    assert all(map(cuda.holds, model.state_dict().values()))
+
+
+# Models that the user moves
+
+
+def test_a_dqn_agent_acts_and_learns_alike_wherever_it_is(cuda: SimulatedCuda, tmp_path: Path) -> None:
+    moving, staying = (DQNAgent(3, 2, hidden_sizes=(4,), seed=0) for _ in range(2))
+    state = np.arange(3.0)
+    for device in ("cpu", "cuda", "cpu", "cuda"):
+        moving.to(device)
+        assert moving.update(state, 1, 1.0, state, False) == staying.update(state, 1, 1.0, state, False)
+        assert moving.select_action(torch.tensor(state, device=device)) == staying.select_action(state)
+    assert cuda.optimizer_steps[::2] == [False, True, False, True]
+
+    moving.save(tmp_path / "agent.pt")
+    moving.load(tmp_path / "agent.pt")
+    assert np.array_equal(moving.get_q_values(state), staying.get_q_values(state))
+    assert np.isfinite(moving.update(state, 1, 1.0, state, False))
+
+
+def test_a_dqn_agent_on_the_gpu_takes_over_the_scaler_of_a_run(cuda: SimulatedCuda, tmp_path: Path) -> None:
+    trained = MODELS["dqn"]()
+    trainer = Trainer(Environment(PROBLEM), trained, ON_GPU)
+    trainer.train(1)
+    trainer.save_checkpoint(tmp_path / "checkpoint")
+    agent = DQNAgent(FEATURES, LEVELS, hidden_sizes=(8,)).to("cuda")
+    agent.load(tmp_path / "checkpoint" / "model_weights.pt")
+    assert np.array_equal(agent.get_q_values(np.ones(FEATURES)), trained.get_q_values(np.ones(FEATURES)))
+
+
+def test_attention_weights_move_with_their_network_and_are_not_saved(cuda: SimulatedCuda) -> None:
+    network = AttentionNetwork(4, 2).to("cuda")
+    names = set(network.state_dict())
+    network(torch.zeros(1, 3, 4, device="cuda"))
+    assert set(network.state_dict()) == names
+    assert network.cpu().get_attention_weights().numpy().shape == (1, 2, 3, 3)

@@ -1,0 +1,355 @@
+"""The user's code in what a `Trainer` is given is used, or the user is told that it is not."""
+
+from __future__ import annotations
+
+import copy
+import threading
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from gymnasium import spaces
+
+from camac_dra.environment import Environment
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models import DQNAgent, PolicyNetwork
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training import Trainer
+from camac_dra.training.algorithms.learner import Fragment
+from camac_dra.training.environments import vector_environment
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError, ModelError
+from camac_dra.utils.validation import say_once
+
+AGENTS, STEPS, FEATURES, LEVELS = 3, 5, 64, 4
+PROBLEM = {"num_agents": AGENTS, "max_episode_length": STEPS, "action_size": LEVELS}
+FINE = -1000.0
+
+
+@pytest.fixture(autouse=True)
+def _warn_again() -> None:
+    say_once.cache_clear()
+
+
+def policy(features: int = FEATURES) -> PolicyNetwork:
+    return PolicyNetwork(features, LEVELS, hidden_sizes=(8,), seed=0)
+
+
+def dqn() -> DQNAgent:
+    return DQNAgent(FEATURES, LEVELS, hidden_sizes=(8,), seed=0)
+
+
+def fragments_of(trainer: Trainer) -> list[Fragment]:
+    """Return a list that collects what the trainer learns from."""
+    seen: list[Fragment] = []
+    learn = trainer._learner.learn
+
+    def record(fragments: list[Fragment], env_steps: int) -> Any:
+        seen.extend(fragments)
+        return learn(fragments, env_steps)
+
+    trainer._learner.learn = record  # type: ignore[method-assign]
+    return seen
+
+
+def fined(answer: Any) -> Any:
+    observations, rewards, dones, info = answer
+    return observations, dict.fromkeys(rewards, FINE), dones, info
+
+
+class Fining(Environment):
+    def step(self, actions: Any) -> Any:
+        return fined(super().step(actions))
+
+
+class Logging(Environment):
+    """Holds a lock, so it cannot be copied; its ``reset`` takes no seed."""
+
+    def __init__(self, config: Any) -> None:
+        super().__init__(config)
+        self.lock = threading.Lock()
+        self.log: list[float] = []
+
+    def reset(self) -> Any:  # type: ignore[override]
+        return super().reset()
+
+    def step(self, actions: Any) -> Any:
+        answer = super().step(actions)
+        self.log.append(sum(answer[1].values()))
+        return answer
+
+
+class Wrapper:
+    def __init__(self, env: Environment) -> None:
+        self.env = env
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.env, name)
+
+
+class FiningWrapper(Wrapper):
+    def step(self, actions: Any) -> Any:
+        return fined(self.env.step(actions))
+
+
+def with_step(change: Callable[[Any], Any]) -> Environment:
+    env = Environment(PROBLEM)
+    step = env.step
+    env.step = lambda actions: change(step(actions))  # type: ignore[method-assign]
+    return env
+
+
+# Environments
+
+FINING: dict[str, Callable[[], Any]] = {
+    "subclass": lambda: Fining(PROBLEM),
+    "instance": lambda: with_step(fined),
+    "wrapper": lambda: FiningWrapper(Environment(PROBLEM)),
+    "wrapped_subclass": lambda: Wrapper(Fining(PROBLEM)),
+}
+
+
+@pytest.mark.parametrize("model", [policy, dqn])
+@pytest.mark.parametrize("name", FINING)
+def test_the_rewards_of_an_own_step_are_learned_and_reported(name: str, model: Any) -> None:
+    trainer = Trainer(FINING[name](), model(), {"training": {"num_epochs": 1, "num_envs": 2}})
+    fragments = fragments_of(trainer)
+    total = FINE * AGENTS * STEPS
+    assert trainer.train(4)["episode_rewards"] == [total] * 4
+    assert trainer.train_episode()["episode_rewards"] == total
+    assert all((fragment.rewards == FINE).all() for fragment in fragments)
+    assert trainer.evaluate(2)["avg_reward"] == total
+    assert trainer.score() == total
+
+
+def test_a_step_patched_on_the_class_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
+    step = Environment.step
+    monkeypatch.setattr(Environment, "step", lambda self, actions: fined(step(self, actions)))
+    assert Trainer(Environment(PROBLEM), policy(), {}).evaluate(1)["avg_reward"] == FINE * AGENTS * STEPS
+
+
+def test_agents_learn_what_an_own_step_pays_for() -> None:
+    class Paying(Environment):
+        def step(self, actions: Any) -> Any:
+            observations, _, dones, info = super().step(actions)
+            return observations, {agent: float(a == 2) for agent, a in actions.items()}, dones, info
+
+    trainer = Trainer(
+        Paying(PROBLEM),
+        policy(),
+        {"model": {"learning_rate": 0.02, "gamma": 0.0}, "training": {"num_envs": 4}},
+    )
+    trainer.train(40)
+    assert trainer.evaluate(2)["avg_reward"] == AGENTS * STEPS
+
+
+@pytest.mark.parametrize("protocol", ["none", "centralized"])
+def test_a_step_that_only_logs_sees_earnings_and_agents_learn_from_credited_rewards(protocol: str) -> None:
+    config = {"environment": PROBLEM, "coordination": {"protocol": protocol}}
+    env = Logging(config)
+    trainer = Trainer(env, policy(), config)
+    fragments = fragments_of(trainer)
+    reward = trainer.train_episode()["episode_rewards"]
+    assert reward == pytest.approx(sum(env.log))
+
+    twin = vector_environment(trainer.config, 1, 0)
+    twin.set_state({**env.core.get_state(), "calls": {}})
+    credited = np.stack([twin.step(actions).rewards for actions in fragments[0].actions])
+    assert fragments[0].rewards == pytest.approx(credited)
+    assert credited.sum() != pytest.approx(reward)
+
+
+def test_a_step_that_only_logs_is_evaluated_as_its_parent_is_on_held_out_data() -> None:
+    config = build_config("cloud", {"environment.max_episode_length": STEPS, "model.type": "actor_critic"})
+    assert config.held_out() != config
+    env = Logging(config.environment)
+    size = int(np.prod(env.observation_space.shape))
+    model = PolicyNetwork(size, int(env.action_space.n), seed=0)
+    expected = Trainer(Environment(config.environment), model, {}).evaluate(1)
+    assert Trainer(env, model, {}).evaluate(1) == pytest.approx(expected)
+    assert len(env.log) == STEPS
+    assert env.core.config == config.environment
+
+
+def test_one_seed_gives_one_training_with_new_episodes_and_no_workers() -> None:
+    training = {"num_envs": 1, "num_workers": 1, "early_stopping": True, "evaluation_interval": 1}
+    config = {"training": {**training, "evaluation_episodes": 1}}
+    first, second = (Trainer(Logging(PROBLEM), policy(), config).train(3, 4) for _ in range(2))
+    assert first == second
+    assert len(set(first["episode_rewards"])) == 3
+
+
+def test_overridden_observations_and_their_space_are_used() -> None:
+    class Blind(Environment):
+        def observations(self, everybody: bool = False) -> Any:
+            return dict.fromkeys(super().observations(everybody), np.ones(2))
+
+    env = Blind(PROBLEM)
+    with pytest.raises(ConfigurationError, match=r"Blind.reset .* set its observation_space"):
+        Trainer(env, policy(), {}).train(1)
+    env.observation_space = spaces.Box(0.0, 1.0, (2,))
+    trainer = Trainer(env, policy(2), {})
+    fragments = fragments_of(trainer)
+    trainer.train(1)
+    assert (fragments[0].observations == 1.0).all()
+
+
+def test_an_episode_that_an_own_step_ends_is_terminated_and_one_cut_off_is_not() -> None:
+    class Short(Environment):
+        def step(self, actions: Any) -> Any:
+            observations, rewards, _, info = super().step(actions)
+            return observations, rewards, {"__all__": self.core.state.time == 2}, info
+
+    trainer = Trainer(Short(PROBLEM), policy(), {})
+    fragments = fragments_of(trainer)
+    assert len(trainer.train(3)["episode_rewards"]) == 3
+    assert trainer.env_steps == 3 * 2
+    assert fragments[0].terminated.sum() == 3 * AGENTS
+    trainer.train(3, num_steps=1)
+    assert not fragments[1].terminated.any()
+
+
+@pytest.mark.parametrize(
+    ("change", "message"),
+    [
+        (lambda a: (*a, {}), "four dicts"),
+        (lambda a: (a[0], {"nobody": 1.0}, *a[2:]), "rewards only for env.agent_ids.*'nobody' in step 1"),
+        (lambda a: (a[0], {"agent_1": np.nan}, *a[2:]), "finite number.*'agent_1' in step 1"),
+        (lambda a: ({"agent_2": np.full(FEATURES, np.inf)}, *a[1:]), "finite observations.*'agent_2'"),
+    ],
+)
+def test_wrong_answers_of_an_own_step_are_refused(change: Any, message: str) -> None:
+    env = with_step(change)
+    rewarder = env.core.rewarder
+    with pytest.raises(ConfigurationError, match=message):
+        Trainer(env, policy(), {}).train(1)
+    assert env.core.rewarder is rewarder
+
+
+class FiningCore(VectorEnvironment):
+    def step(self, actions: np.ndarray) -> Any:
+        result = super().step(actions)
+        result.rewards[:] = FINE
+        return result
+
+
+CHANGES: dict[str, Callable[[Environment], Any]] = {
+    "mechanism": lambda env: env.core.set_mechanism("first_come"),
+    "limit": lambda env: env.core.constraints.agent_limit.fill(1.0),
+    "agreement": lambda env: setattr(env.core, "agreement", lambda requests, context: 0.1 * requests),
+    "other_core": lambda env: setattr(env, "core", Environment({**env.config, "holding_cost": 0.9}).core),
+    "core": lambda env: setattr(env, "core", FiningCore(env.core.config, autoreset=False)),
+}
+
+
+@pytest.mark.parametrize("name", CHANGES)
+def test_changes_after_the_trainer_was_made_count_as_in_a_loop_by_hand(name: str, tmp_path: Path) -> None:
+    env = Environment({**PROBLEM, "max_episode_length": 30, "constraints": {"agent_limits": {"cpu": 1e6}}})
+    agent = dqn()
+    with torch.no_grad():
+        agent.online.advantage.bias[-1] = 100.0  # so that agents compete
+    trainer = Trainer(env, agent, {})
+    before = trainer.evaluate(1)["avg_reward"]
+    CHANGES[name](env)
+    env.reset(trainer.config.training.evaluation_seed)
+    actions = dict.fromkeys(env.agent_ids, LEVELS - 1)
+    by_hand = sum(sum(env.step(actions)[1].values()) for _ in range(30))
+    assert trainer.evaluate(1)["avg_reward"] == pytest.approx(by_hand)
+    assert by_hand != pytest.approx(before)
+    trainer.save_checkpoint(tmp_path / "checkpoint")
+    load_policy(tmp_path / "checkpoint")
+
+
+def test_added_methods_and_plain_wrappers_train_exactly_as_before(caplog: pytest.LogCaptureFixture) -> None:
+    class Extended(Environment):
+        def describe(self) -> str:
+            return "mine"
+
+        def render(self, mode: str = "human") -> None:
+            pass
+
+    envs: list[Any] = [Environment(PROBLEM), Extended(PROBLEM), Wrapper(Environment(PROBLEM))]
+    plain, *others = (Trainer(env, policy(), {}).train(2) for env in envs)
+    assert others == [plain, plain]
+    assert not caplog.text
+
+
+def test_changes_without_effect_are_named(caplog: pytest.LogCaptureFixture) -> None:
+    class Requesting(Environment):
+        def step_requests(self, requests: Any) -> Any:
+            return fined(super().step_requests(requests))
+
+    env = Requesting(PROBLEM)
+    env.config["seed"] = 99
+    env.resources.capacities[env.resource_ids[0]] = 1.0
+    Trainer(env, policy(), {})
+    for name in ("Requesting.step_requests", "env.config['seed']", "env.resources.capacities"):
+        assert name in caplog.text
+
+
+def test_an_object_that_is_no_environment_is_refused() -> None:
+    with pytest.raises(ConfigurationError, match="env must be an Environment"):
+        Trainer(PROBLEM, policy(), {})  # type: ignore[arg-type]
+
+
+# Models and trainers
+
+
+class Forbidding(PolicyNetwork):
+    def forward(self, state: torch.Tensor) -> torch.Tensor:
+        return super().forward(state).masked_fill(torch.arange(LEVELS) < 2, -1e9)
+
+
+def test_the_forward_of_a_policy_network_is_trained_and_saved(tmp_path: Path) -> None:
+    model = Forbidding(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, seed=0)
+    before = copy.deepcopy(model.state_dict())
+    trainer = Trainer(Environment(PROBLEM), model, {})
+    fragments = fragments_of(trainer)
+    trainer.train(4)
+    assert set(fragments[0].actions.flat) == {2, 3}
+    assert not any(torch.equal(value, before[name]) for name, value in model.state_dict().items())
+
+    trainer.save_checkpoint(tmp_path / "checkpoint")
+    states = torch.from_numpy(fragments[0].observations).flatten(0, 2)
+    for actor in (load_policy(tmp_path / "checkpoint").actors[0], trainer._policy.actors[0]):
+        assert torch.equal(actor(states).t(), model(states))
+
+
+def test_a_dqn_agent_with_other_q_values_is_refused() -> None:
+    class Negated(DQNAgent):
+        def forward(self, state: torch.Tensor) -> torch.Tensor:
+            return -super().forward(state)
+
+    with pytest.raises(ModelError, match=r"Negated.forward .* derive from BaseModel"):
+        Trainer(Environment(PROBLEM), Negated(FEATURES, LEVELS), {})
+
+
+@pytest.mark.parametrize("method", ["update", "select_action", "forward"])
+def test_a_method_of_a_model_that_is_not_called_is_named(
+    method: str, caplog: pytest.LogCaptureFixture
+) -> None:
+    subclass = type(
+        "Own",
+        (DQNAgent,),
+        {
+            method: lambda self, *args: getattr(DQNAgent, method)(self, *args)  # noqa: PLW0108
+        },
+    )
+    Trainer(Environment(PROBLEM), subclass(FEATURES, LEVELS), {})
+    assert f"Own overrides {method}" in caplog.text
+
+
+def test_methods_of_a_trainer_that_train_does_not_call_are_named(caplog: pytest.LogCaptureFixture) -> None:
+    class Own(Trainer):
+        def train_episode(self) -> dict[str, float]:
+            return super().train_episode()
+
+        def evaluate(self, num_episodes: int) -> dict[str, float]:
+            return super().evaluate(num_episodes)
+
+    Own(Environment(PROBLEM), policy(), {"training": {"early_stopping": True}}).train(1)
+    assert "Own.train_episode" in caplog.text
+    assert "Own.evaluate" in caplog.text
