@@ -16,10 +16,10 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 import ray
-from ray.actor import ActorMethod
-from ray.exceptions import ActorDiedError, GetTimeoutError, RayError, RaySystemError
+from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
 
 from camac_dra.coordination.bus.client import Client
+from camac_dra.coordination.bus.ray_connection import RayConnection
 from camac_dra.coordination.bus.shard import TICK_SECONDS, Shard, shard_of
 from camac_dra.coordination.bus.wire import Download, Hello, Latest, Slot, Upload
 from camac_dra.utils.errors import BusArgumentError
@@ -36,28 +36,8 @@ RETRY_SECONDS = 0.05
 LOOK_SECONDS = 0.1
 GATHER_SECONDS = 0.005  # before a push, for more to join it, when there is much to say
 MUCH = 32  # messages in the last push
-AT_THE_END = (RayError, SystemExit)  # what Ray raises in a thread whose cluster ends
+SHUT_DOWN = "ray.shutdown() was called under it: close the bus before"
 _log = logging.getLogger(__name__)
-
-
-def _without_start(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Return a function of Ray's that fails where there is no cluster, instead of starting one.
-
-    `ray.shutdown` may come at any moment, and threads are at work until they notice.
-    """
-    return getattr(function, "__wrapped__", function)
-
-
-_get, _wait, _context, _remote = map(
-    _without_start, (ray.get, ray.wait, ray.get_runtime_context, ActorMethod._remote)
-)
-
-
-def _call(method: ActorMethod, *arguments: Any) -> Any:
-    """Call an actor's method, and return what its answer will be."""
-    if not ray.is_initialized():  # a call would end the process
-        raise RaySystemError("the cluster is gone")
-    return _remote(method, arguments)
 
 
 class ShardActor:
@@ -143,9 +123,10 @@ class RayCarrier:
         self.client: Client
         self._actors, self._owner, self._started_ray = list(actors), owner, started_ray
         self._closing = threading.Event()
+        self._stopped = False
         self._events = [threading.Event() for _ in actors]
         self._threads: list[threading.Thread] = []
-        self._worker = _context().get_worker_id()
+        self._connection = RayConnection(self._interrupt)
 
     @property
     def num_shards(self) -> int:
@@ -157,9 +138,8 @@ class RayCarrier:
         self.client = client
         for number in range(len(self._actors)):
             for work in (self._poll, self._push):
-                thread = threading.Thread(
-                    target=work, args=(number,), name=f"camac-bus-{work.__name__}-{number}", daemon=True
-                )
+                name = f"camac-bus-{work.__name__}-{number}"
+                thread = threading.Thread(target=self._run, args=(work, number), name=name, daemon=True)
                 thread.start()
                 self._threads.append(thread)
 
@@ -173,6 +153,13 @@ class RayCarrier:
         """Leave it to the threads, which carry anyway."""
 
     # -- the two threads of a shard ----
+
+    def _run(self, work: Callable[[int], None], number: int) -> None:
+        """Run one of the two loops; after `ray.shutdown`, wake the callers that wait for the bus."""
+        with self._connection.in_use():
+            work(number)
+        if self._connection.ended:
+            self.client.close(SHUT_DOWN)
 
     def _push(self, number: int) -> None:
         """Push one upload after the other, so that they arrive in order."""
@@ -194,14 +181,12 @@ class RayCarrier:
             busy = sum(segment.run.length for segment in upload.segments) > MUCH
             size = sum(len(segment.run.block) for segment in upload.segments)
             try:
-                pushed = _call(self._actors[number].push, upload)
+                pushed = self._actors[number].push.remote(upload)
                 seconds = LOST_SECONDS * (1 + size / LOST_BYTES)
                 known = self._await(pushed, number, upload.session, seconds)
                 if client.has_upload(number):
                     event.set()
-            except (Exception, SystemExit) as error:
-                if not isinstance(error, AT_THE_END) and not self._left_alone():
-                    raise
+            except RayError:
                 known = False
             if not known and client.links[number].session == upload.session:
                 client.suspend(number)  # the polling thread begins a new session
@@ -211,8 +196,10 @@ class RayCarrier:
         deadline = time.monotonic() + seconds
         link = self.client.links[number]
         while link.ready and link.session == session and time.monotonic() < deadline:
-            if _wait([pushed], timeout=RETRY_SECONDS)[0]:
-                return bool(_get(pushed))
+            if ray.wait([pushed], timeout=RETRY_SECONDS)[0]:
+                return bool(ray.get(pushed))
+            if self._left_alone():
+                break
         return False
 
     def _poll(self, number: int) -> None:
@@ -222,10 +209,10 @@ class RayCarrier:
         while not self._closing.is_set() and not self._left_alone():
             try:
                 if not link.ready:
-                    answer = _call(actor.hello, client.begin_session(number))
-                    client.welcome(number, _get(answer, timeout=LOST_SECONDS))
-                answer = _call(actor.poll, client.name, link.session, POLL_SECONDS)
-                download = _get(answer, timeout=POLL_SECONDS + patience)
+                    answer = actor.hello.remote(client.begin_session(number))
+                    client.welcome(number, ray.get(answer, timeout=LOST_SECONDS))
+                answer = actor.poll.remote(client.name, link.session, POLL_SECONDS)
+                download = ray.get(answer, timeout=POLL_SECONDS + patience)
                 patience = LOST_SECONDS
                 if download == SAY_HELLO:
                     client.suspend(number)
@@ -233,9 +220,7 @@ class RayCarrier:
                     client.deliver(number, download)
                 if client.has_upload(number):
                     self.wake(number)
-            except (Exception, SystemExit) as error:
-                if not isinstance(error, AT_THE_END) and not self._left_alone():
-                    raise
+            except RayError as error:
                 if isinstance(error, GetTimeoutError) and link.ready:
                     patience = min(2 * patience, MOST_PATIENCE)  # a large answer on a slow network
                 client.suspend(number)
@@ -251,7 +236,7 @@ class RayCarrier:
         deadline = time.monotonic() + RETURN_SECONDS
         while not self._left_alone() and not self._closing.is_set() and time.monotonic() < deadline:
             try:
-                _get(_call(actor.ask, "stats"), timeout=LOST_SECONDS)
+                ray.get(actor.ask.remote("stats"), timeout=LOST_SECONDS)
                 return True
             except ActorDiedError as error:
                 if "ray.kill" in str(error) or "out of scope" in str(error) or "owner" in str(error):
@@ -262,11 +247,27 @@ class RayCarrier:
         return False
 
     def _left_alone(self) -> bool:
-        """Return whether this process has left the cluster of the bus; then the bus is at its end."""
-        if ray.is_initialized() and _context().get_worker_id() == self._worker:
-            return False
-        self._end("ray.shutdown() was called under it: close the bus before")
-        return True
+        """Return whether `ray.shutdown` has begun; no new call to Ray may start then."""
+        return self._connection.ended
+
+    def _interrupt(self) -> None:
+        """Close the bus because Ray shuts down. It takes no lock of the client: a signal handler may be the
+        caller.
+        """
+        if self._threads:
+            self.client.closed = self.client.closed or SHUT_DOWN
+        self._stop_threads()
+
+    def _stop_threads(self) -> None:
+        """Make the threads end soon, and say good-bye to the shards."""
+        running = bool(self._threads) and not self._stopped
+        self._stopped = True
+        self._closing.set()
+        for event in self._events:
+            event.set()
+        if running:
+            for actor in self._actors:
+                actor.ask.remote("forget", self.client.name)  # wakes the polls too
 
     def _end(self, why: str) -> None:
         if not self._closing.is_set():
@@ -279,23 +280,23 @@ class RayCarrier:
         """Return the answers to a question that may be asked twice, by shard; without those that did not
         come in time.
         """
+        with self._connection.in_use():  # around the call: dropping an object reference enters Ray too
+            return self._gather(numbers, call, timeout)
+
+    def _gather(self, numbers: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
         links = [self.client.links[number] for number in numbers]
         down = any(link.incarnation and not link.ready for link in links)  # then there is no answer to expect
         deadline = time.monotonic() + timeout + (0.0 if down else ANSWER_SECONDS)
         answers: dict[int, Any] = {}
         missing = list(numbers)
         while missing and not self._left_alone():
-            try:
-                asked = {number: call(number) for number in missing}
-                left = max(deadline - time.monotonic(), 0.0)
-                _wait(list(asked.values()), num_returns=len(asked), timeout=left)
-            except Exception:  # what Ray raises without a cluster
-                if not self._left_alone():
-                    raise
+            asked = {number: call(number) for number in missing}
+            self._wait_for(list(asked.values()), deadline)
+            if self._left_alone():
                 break
             for number, answer in asked.items():
                 try:
-                    answers[number] = _get(answer, timeout=0)
+                    answers[number] = ray.get(answer, timeout=0)
                 except RayError as error:
                     if not isinstance(error, GetTimeoutError):
                         _log.debug("Shard %d did not answer: %s", number, error)
@@ -306,12 +307,20 @@ class RayCarrier:
                 time.sleep(RETRY_SECONDS)
         return answers
 
+    def _wait_for(self, answers: list[Any], deadline: float) -> None:
+        """Wait for all answers, in short steps so that closing the bus ends the wait."""
+        while True:
+            left = max(deadline - time.monotonic(), 0.0)
+            _, pending = ray.wait(answers, num_returns=len(answers), timeout=min(left, LOOK_SECONDS))
+            if not pending or left <= LOOK_SECONDS or self._closing.is_set():
+                return
+
     def ask(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
         """Return the answers of all shards, or of one, to a call of a method of theirs, as far as they come
         in time.
         """
         numbers = range(self.num_shards) if shard is None else [shard]
-        answers = self._ask(numbers, lambda n: _call(self._actors[n].ask, method, *arguments), timeout)
+        answers = self._ask(numbers, lambda n: self._actors[n].ask.remote(method, *arguments), timeout)
         return list(answers.values())
 
     def register(self, number: int, agent_id: str) -> tuple[str, int]:
@@ -320,7 +329,7 @@ class RayCarrier:
         """
         session = self.client.links[number].session
         actor, client = self._actors[number], self.client.name
-        found = self._ask([number], lambda _: _call(actor.register, client, session, agent_id), LOST_SECONDS)
+        found = self._ask([number], lambda _: actor.register.remote(client, session, agent_id), LOST_SECONDS)
         return found.get(number, "wait"), session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
@@ -332,7 +341,7 @@ class RayCarrier:
 
         def read(number: int) -> Any:
             left = max(deadline - time.monotonic(), 0.0)
-            return _call(self._actors[number].read_latest, asked[number], at_least, left)
+            return self._actors[number].read_latest.remote(asked[number], at_least, left)
 
         found: dict[Slot, Latest] = {}
         for number, values in self._ask(list(asked), read, timeout).items():
@@ -345,7 +354,10 @@ class RayCarrier:
             raise BusArgumentError(
                 f"number: must be of the {self.num_shards} actors of the bus, got {number!r}"
             )
-        ray.kill(self._actors[number], no_restart=False)
+        with self._connection.in_use():
+            if self._left_alone():
+                self.client.check_open()
+            ray.kill(self._actors[number], no_restart=False)
 
     def handle(self) -> list[Any]:
         """Return what another process needs to reach the bus."""
@@ -353,18 +365,14 @@ class RayCarrier:
 
     def close(self) -> None:
         """Say good-bye to the shards and end the threads; who owns the bus ends it for all."""
-        alone = self._left_alone()
-        self._closing.set()
-        for event in self._events:
-            event.set()
-        if self._threads and not alone:
-            for actor in self._actors:
-                _call(actor.ask, "forget", self.client.name)  # wakes the polls too
-        for thread in self._threads:
-            if thread is not threading.current_thread():
-                thread.join(POLL_SECONDS + LOST_SECONDS)  # who asks Ray after its end, ends the process
-        if self._owner and not alone:
-            for actor in self._actors:
-                ray.kill(actor, no_restart=True)
-        if self._started_ray and not alone:
+        with self._connection.in_use():
+            if not self._left_alone():
+                self._stop_threads()
+            for thread in self._threads:
+                if thread is not threading.current_thread():
+                    thread.join(POLL_SECONDS + LOST_SECONDS)
+            if self._owner and not self._left_alone():
+                for actor in self._actors:
+                    ray.kill(actor, no_restart=True)
+        if self._started_ray and not self._left_alone():
             ray.shutdown()

@@ -1,0 +1,81 @@
+"""Keeps `ray.shutdown` from freeing Ray's core worker while a thread of the bus is inside it.
+
+Ray does not wait for other threads. One that is blocked in `ray.get` or `ray.wait` wakes up in freed memory,
+where it may hang or crash; one that calls Ray a moment later ends the process or starts a new cluster.
+Checking for a cluster before each call cannot prevent either, so the shutdown has to wait for the bus.
+
+Ray has no public hook for that. The private ``disconnect``, which `ray.shutdown` calls before it frees the
+core worker, is wrapped when this module is imported.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import logging
+import os
+import threading
+import time
+import weakref
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from ray._private import worker
+
+DRAIN_SECONDS = 30.0  # longer than any single call of the bus to Ray
+CHECK_SECONDS = 0.005
+_log = logging.getLogger(__name__)
+_connections: weakref.WeakSet[RayConnection] = weakref.WeakSet()
+
+
+class RayConnection:
+    """One bus's use of Ray in this process.
+
+    A thread calls Ray only inside `in_use`, and only if it finds ``ended`` false after entering.
+    """
+
+    def __init__(self, interrupt: Callable[[], None]) -> None:
+        """Begin to watch for a shutdown, at which ``interrupt`` must make all threads leave `in_use`."""
+        self.ended = False
+        self._interrupt = interrupt
+        self._threads: set[int] = set()
+        _connections.add(self)
+
+    @contextlib.contextmanager
+    def in_use(self) -> Iterator[None]:
+        """Make `ray.shutdown` in another thread wait until the block ends."""
+        thread = threading.get_ident()
+        try:
+            self._threads.add(thread)
+            yield
+        finally:
+            self._threads.discard(thread)
+
+    def end(self) -> None:
+        """Interrupt the threads that use Ray, and wait for them for up to `DRAIN_SECONDS`."""
+        if self.ended:
+            return
+        self.ended = True
+        self._interrupt()
+        deadline = time.monotonic() + DRAIN_SECONDS
+        while self._threads - {threading.get_ident()}:  # a signal handler may have interrupted this thread
+            if time.monotonic() > deadline:
+                _log.warning("The message bus still uses Ray %g s after ray.shutdown() began", DRAIN_SECONDS)
+                return
+            time.sleep(CHECK_SECONDS)
+
+
+def _after_the_buses(disconnect: Callable[..., None]) -> Callable[..., None]:
+    """Return Ray's ``disconnect``, preceded by the end of all connections."""
+
+    @functools.wraps(disconnect)
+    def wrapper(*arguments: Any, **options: Any) -> None:
+        for connection in list(_connections):
+            connection.end()
+        disconnect(*arguments, **options)
+
+    return wrapper
+
+
+worker.disconnect = _after_the_buses(worker.disconnect)
+os.register_at_fork(after_in_child=_connections.clear)  # the threads and sessions are the parent's
