@@ -62,9 +62,11 @@ class MessageBus(OpenBus):
     ``publish`` and ``latest`` carry newest values: one for each topic of a sender, as long as its process
     lives. They may be lost, and never block.
 
-    A message is a snapshot of the moment of ``send``, of up to 16 MiB. All methods may be called from any
-    thread. A bus pickles to a handle on the same bus, for Ray tasks and actors; the process that created it
-    ends it with ``close``. A process that was forked is refused.
+    A message is a snapshot of the moment of ``send``, of up to 16 MiB. A view of a tensor counts with its
+    own size. Classes and functions of a script or notebook travel with the message, as in Ray's own calls.
+
+    All methods may be called from any thread. A bus pickles to a handle on the same bus, for Ray tasks and
+    actors; the process that created it ends it with ``close``. A process that was forked is refused.
     """
 
     def __init__(
@@ -182,8 +184,8 @@ class MessageBus(OpenBus):
         if type(sender_id) is not str or type(recipient_id) is not str or not (sender_id and recipient_id):
             _check_name("sender_id", sender_id)
             _check_name("recipient_id", recipient_id)
-        payload = self._encoded(message)
         direct = self._journal is None and not self._client.closed
+        payload = encode(message, self._portable) if direct else self._encoded(message)
         if direct and self._client.outbox.send(sender_id, recipient_id, (payload,)):
             return True
         return self._admit(sender_id, [(recipient_id, payload)], seconds)[0]
@@ -219,9 +221,10 @@ class MessageBus(OpenBus):
         return [name for (name, _), sent in zip(items, admitted, strict=True) if sent]
 
     def _encoded(self, message: dict[str, Any]) -> bytes:
-        payload = encode(message)
-        if self._journal is not None:
-            self._journal.check_data(message, payload)
+        if self._journal is None:
+            return encode(message, self._portable)
+        payload = encode(message)  # plain data needs no definitions, and a refusal can name the class
+        self._journal.check_data(message, payload)
         return payload
 
     def _admit(self, sender: str, items: Sequence[tuple[str, bytes]], seconds: float) -> list[bool]:
@@ -347,7 +350,7 @@ class MessageBus(OpenBus):
         _check_name("topic", topic)
         check_whole("version:", version, 0, BusArgumentError, optional="for the next")
         self._client.check_open()
-        self._client.publish(sender_id, topic, encode(message), version)
+        self._client.publish(sender_id, topic, encode(message, self._portable), version)
 
     def latest(self, sender_id: str, topic: str) -> tuple[int, dict[str, Any]] | None:
         """Return version and value of (sender, topic), or None where nothing was published."""

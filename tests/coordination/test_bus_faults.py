@@ -229,6 +229,78 @@ print(set(said), failed, ray.is_initialized(), [t.name for t in threading.enumer
     assert done.stdout.splitlines()[-1:] == [f"{ {why} } [] False []"], done.stdout + done.stderr
 
 
+SHUTS_DOWN = """
+import sys, threading, time, traceback, ray
+from ray._private import worker
+from camac_dra.coordination import MessageBus
+def inside_ray():
+    frames = sys._current_frames()
+    return sorted(
+        thread.name for thread in threading.enumerate()
+        if thread.name.startswith(("camac-bus-_poll", "reader")) and thread.ident in frames
+        and any(frame.filename == worker.__file__ for frame in traceback.extract_stack(frames[thread.ident]))
+    )
+bus = MessageBus(num_shards=1)
+bus.register("a")
+options = {"keys": [("a", "topic")], "at_least": 1, "timeout": 600.0}
+reader = threading.Thread(target=bus.latest_many, kwargs=options, name="reader", daemon=True)
+reader.start()
+while len(inside_ray()) < 2:
+    time.sleep(0.01)
+reset = worker._internal_kv_reset  # the last step of ray.shutdown before it frees the core worker
+worker._internal_kv_reset = lambda: (print("inside Ray:", inside_ray(), flush=True), reset())
+ray.shutdown()
+worker._internal_kv_reset = reset
+reader.join(20.0)
+print("reader waits:", reader.is_alive())
+"""
+
+
+def test_no_thread_is_inside_ray_when_its_core_worker_is_freed(ray_cluster: Any) -> None:
+    """Such a thread wakes up in freed memory, and hangs or crashes depending on what is there by then."""
+    done = in_another_process(ray_cluster, SHUTS_DOWN)
+    assert (done.returncode, done.stdout) == (0, "inside Ray: []\nreader waits: False\n"), done.stderr
+
+
+SENDS_ITS_CLASSES = """
+import collections, dataclasses, enum, ray
+from camac_dra.coordination import MessageBus
+class Side(enum.Enum):
+    BUY = 1
+Price = collections.namedtuple("Price", "amount")
+@dataclasses.dataclass
+class Offer:
+    side: Side
+    price: Price
+    def total(self):
+        return self.price.amount + FEE
+def local_value():
+    class Local:
+        units = 3
+    return Local()
+@ray.remote(num_cpus=0)
+def answer(bus):
+    message = bus.receive("buyer")
+    (offer,) = message["offers"][Side.BUY]
+    bus.send("buyer", "seller", {"offer": Offer(Side.BUY, Price(2))})
+    _, state = bus.latest_many([("seller", "state")], at_least=1, timeout=30.0)[0]
+    return type(offer) is Offer, offer.total(), message["local"].units, state["side"] is Side.BUY
+FEE = 10
+with MessageBus(timeout=30.0, num_shards=1) as bus:
+    bus.publish("seller", "state", {"side": Side.BUY})
+    bus.send("seller", "buyer", {"offers": {Side.BUY: [Offer(Side.BUY, Price(5))]}, "local": local_value()})
+    print(*ray.get(answer.remote(bus)))
+    FEE = 20
+    reply = bus.receive("seller")["offer"]
+    print(reply == Offer(Side.BUY, Price(2)), reply.total(), bus.dead_letters())
+"""
+
+
+def test_classes_of_a_script_reach_another_process_and_come_back(ray_cluster: Any) -> None:
+    done = in_another_process(ray_cluster, SENDS_ITS_CLASSES)
+    assert done.stdout.splitlines()[-2:] == ["True 15 3 True", "True 22 []"], done.stdout + done.stderr
+
+
 def test_a_local_bus_does_not_reach_other_processes() -> None:
     with MessageBus(backend="local") as bus:
         passed = pickle.dumps(bus)

@@ -126,7 +126,7 @@ class Inbox:
             self.unreported.add(life)
         if index + 1 == length:
             self._arrived.popleft()
-        return Delivery(life, number, letter)
+        return tuple.__new__(Delivery, (life, number, letter))  # half the cost of ``Delivery(...)``
 
     def wait(self, deadline: float) -> None:
         """Wait until there is something, the inbox is closed, or that time of the monotonic clock."""

@@ -27,6 +27,7 @@ from operator import attrgetter
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
+from camac_dra.coordination.bus import definitions
 from camac_dra.coordination.bus.wire import Letter, LetterRun
 from camac_dra.migrations import journal as earlier
 from camac_dra.utils.errors import JournalError, MessageError
@@ -69,6 +70,8 @@ class _DataOnly(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) == ("torch.storage", "_load_from_bytes"):
             return _numbers_of_tensor
+        if module == definitions.__name__:
+            raise pickle.UnpicklingError("a local class or function is no plain data")
         if (module, name) not in _DATA:
             raise pickle.UnpicklingError(f"{module}.{name} is no plain data")
         return super().find_class(module, name)
@@ -156,7 +159,8 @@ class Journal:
         except Exception as error:
             raise MessageError(
                 "message: must be plain data (numbers, text, containers, arrays, tensors) where the bus has "
-                f"a journal, got {sorted(map(str, message))}: {error}"
+                f"a journal, got {sorted(map(str, message))}: {error}; send its values instead, for example "
+                "with dataclasses.asdict"
             ) from error
 
     def add(self, recipient: str, life: str, first: int, letters: Sequence[Letter]) -> None:

@@ -120,6 +120,7 @@ class OpenBus:
         """Begin to carry, first what a dead process has left in the journal."""
         self._identity, self._settings, self._carrier = identity, settings, carrier
         self._patience = min(settings.timeout, FOR_EVER)
+        self._portable = settings.backend == "ray"  # whether messages may reach other processes
         self._journal: Journal | None = None
         try:
             self._journal = None if journal is None else Journal(journal)

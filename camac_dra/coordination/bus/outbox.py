@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import numpy as np
 
+from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.wire import Ack, Block, Letter, LetterRun, Segment
 from camac_dra.utils.errors import MessageError
@@ -33,8 +34,8 @@ RUN_BYTES = 512 * 2**10  # a run of messages ends where it exceeds this
 DEAD_KEPT, DEAD_BYTES = 10_000, 64 * 2**20  # of dead letters
 
 
-def encode(message: dict[str, Any]) -> bytes:
-    """Return the message as it is now, pickled.
+def encode(message: dict[str, Any], portable: bool = False) -> bytes:
+    """Return the message as it is now, pickled; ``portable``: for other processes too.
 
     Raises:
         MessageError: it is no dict, cannot be pickled, or is too large.
@@ -42,20 +43,20 @@ def encode(message: dict[str, Any]) -> bytes:
     if not isinstance(message, dict):
         raise MessageError(f"message: must be a dict, got {type(message).__name__}")
     try:
-        payload = pickle.dumps(message, 5)
+        payload = dumps(message, portable)
     except Exception as error:
-        culprit = _culprit(message)
+        culprit = _culprit(message, portable)
         raise MessageError(f"message: must be what pickle can encode, got {culprit}: {error}") from error
     if len(payload) > MESSAGE_BYTES:
         raise MessageError(f"message: must take at most {MESSAGE_BYTES:,} bytes, got {len(payload):,}")
     return payload
 
 
-def _culprit(message: dict[str, Any]) -> str:
+def _culprit(message: dict[str, Any], portable: bool) -> str:
     """Return which entry of the message cannot be encoded."""
     for key, value in message.items():
         try:
-            pickle.dumps((key, value), 5)
+            dumps((key, value), portable)
         except Exception:  # noqa: BLE001  whatever a user's __reduce__ raises
             return f"{key!r}: {type(value).__name__}"
     return "a dict"

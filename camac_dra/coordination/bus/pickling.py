@@ -1,0 +1,120 @@
+"""Turns messages into bytes that `pickle.loads` reads.
+
+Unlike with `pickle.dumps`, a view of a tensor leaves the rest of its storage behind, and classes and
+functions that the recipient cannot import travel by value (see `definitions`).
+"""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from types import FunctionType, SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from camac_dra.coordination.bus.definitions import has_usable_name, reduce_definition
+
+if TYPE_CHECKING:
+    import torch
+
+PROTOCOL = 5
+_DEFINITIONS = (type, FunctionType)
+
+
+class _MessagePickler(pickle.Pickler):
+    """A reusable pickler. Numbers, strings and built-in containers never reach its Python code."""
+
+    def __init__(self, portable: bool) -> None:
+        self.chunks: list[bytes] = []
+        self._portable = portable
+        self._named: set[Any] = set()  # importable classes and functions
+        self._ordinary_types: set[type] = {np.ndarray}
+        super().__init__(SimpleNamespace(write=self.chunks.append), PROTOCOL)
+
+    def reducer_override(self, value: Any) -> Any:
+        """Return how to pickle a value, or `NotImplemented` for the usual way."""
+        if type(value) in self._ordinary_types:
+            return NotImplemented
+        if isinstance(value, _DEFINITIONS):
+            return NotImplemented if value in self._named else self._reduce_definition(value)
+        if isinstance(value, np.dtype) and value.isbuiltin == 1 and value.kind in "biufc":
+            return np.dtype, (value.str,)  # numpy's long form takes more time than a small array's numbers
+        if _is_tensor(value):
+            return _reduce_tensor(value)
+        if isinstance(value, np.generic) or type(value) in self._named:
+            self._ordinary_types.add(type(value))
+        return NotImplemented
+
+    def _reduce_definition(self, definition: Any) -> Any:
+        if not has_usable_name(definition, self._portable):
+            return reduce_definition(definition)
+        if definition.__module__ != "__main__":  # a notebook may give the name to another class
+            self._named.add(definition)
+        return NotImplemented
+
+
+_idle: tuple[list[_MessagePickler], ...] = ([], [])  # indexed by ``portable``
+
+
+def dumps(value: Any, portable: bool) -> bytes:
+    """Return a value pickled; ``portable``: for processes with another ``__main__`` too. Thread-safe."""
+    idle = _idle[portable]
+    try:
+        pickler = idle.pop()  # making a pickler takes longer than pickling a small message
+    except IndexError:
+        pickler = _MessagePickler(portable)
+    pickler.dump(value)
+    payload = b"".join(pickler.chunks)
+    pickler.chunks.clear()
+    pickler.memo = {}  # unlike ``clear_memo``, this shrinks the table after a large message
+    idle.append(pickler)
+    return payload
+
+
+def _is_tensor(value: Any) -> bool:
+    """Return whether a value is a tensor, without importing torch."""
+    return isinstance(value, getattr(sys.modules.get("torch"), "Tensor", ()))
+
+
+def _reduce_tensor(tensor: torch.Tensor) -> Any:
+    """Return the reduce value of a tensor without the part of its storage that it does not show."""
+    import torch
+
+    if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _own_bytes(tensor):
+        return NotImplemented
+    plain = torch.Tensor.as_subclass(tensor, torch.Tensor).detach()
+    rebuild, arguments = _compact(plain).requires_grad_(tensor.requires_grad).__reduce_ex__(PROTOCOL)
+    if type(tensor) is torch.Tensor and not vars(tensor):
+        return rebuild, arguments
+    rebuild_with_state, (_, kind, _, state) = tensor.__reduce_ex__(PROTOCOL)
+    return rebuild_with_state, (rebuild, kind, arguments, state)
+
+
+def _pickles_its_storage(tensor: torch.Tensor) -> bool:
+    """Return False for parameters, sparse tensors and other wrappers: they pickle the tensors inside them."""
+    import torch
+
+    kind = type(tensor)
+    return (
+        kind.__reduce_ex__ is torch.Tensor.__reduce_ex__
+        and kind.__torch_dispatch__ is torch.Tensor.__torch_dispatch__
+        and tensor.layout is torch.strided
+        and not tensor.is_nested
+    )
+
+
+def _own_bytes(tensor: torch.Tensor) -> int:
+    """Return the size of a tensor's elements; an expanded dimension counts once."""
+    size = tensor.element_size()
+    for length, stride in zip(tensor.shape, tensor.stride(), strict=True):
+        size *= length if stride else min(length, 1)
+    return size
+
+
+def _compact(tensor: torch.Tensor) -> torch.Tensor:
+    """Return a copy in a storage of `_own_bytes`; expanded dimensions stay expanded."""
+    if 0 not in tensor.stride():
+        return tensor.clone()
+    distinct = tuple(slice(None) if stride else slice(1) for stride in tensor.stride())
+    return tensor[distinct].clone().expand(tensor.shape)
