@@ -116,8 +116,10 @@ def warn_of_unused_changes(env: Environment) -> None:
         "env.resources.capacities": (env.resources.capacities, problem.capacities),
     }
     for path, (record, settings) in records.items():
+        if not isinstance(record, Mapping) or record == settings:
+            continue
         for key, value in settings.items():
-            if isinstance(record, Mapping) and plain(record.get(key, value)) != plain(value):
+            if plain(record.get(key, value)) != plain(value):
                 say_once(
                     f"{path}[{key!r}] was changed to {shown(record[key])}, which has no effect on env or on "
                     "training: make a new environment with that setting"

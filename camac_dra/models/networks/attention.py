@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import torch
 
@@ -58,8 +58,13 @@ class AttentionNetwork(EntityModel):
         self.output = None
         if output_size is not None and self.mixer is not None:
             self.output = linear(self.mixer.output_size, output_size, 1.0, generator)
-        self._weights: torch.Tensor | None
-        self.register_buffer("_weights", None, persistent=False)  # a buffer moves with the network
+        self._weights: torch.Tensor | None = None  # of the last call; no buffer, since it is no state
+
+    def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> AttentionNetwork:
+        """Take the last attention weights along whenever torch moves or casts the network."""
+        if self._weights is not None:
+            self._weights = fn(self._weights)
+        return super()._apply(fn, recurse)
 
     def forward(
         self,
