@@ -4,21 +4,24 @@ from __future__ import annotations
 
 import ctypes
 import importlib.metadata
+import math
 import os
 import platform
 import shlex
 import subprocess
 import sys
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import cache
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Any
 
 from camac_dra import __version__
 
 COMMIT = "commit.txt"  # beside an installed package's metadata, see setup.py
-CGROUP = Path("/sys/fs/cgroup/memory.max")
+CGROUPS = Path("/sys/fs/cgroup")
+OWN_CGROUPS = Path("/proc/self/cgroup")  # lines of ID:CONTROLLERS:PATH; version 2 names no controllers
 MMAP_THRESHOLD = -3  # glibc's names for mallopt are not exported
 TRIM_THRESHOLD = -1
 LARGEST_POOLED = 32 * 2**20  # bytes; larger arrays still go back to the system at once
@@ -26,22 +29,26 @@ LARGEST_KEPT = 512 * 2**20  # bytes of free memory that a process keeps at most
 
 
 def available_cores() -> int:
-    """Return the cores this process may use, which can be fewer than the machine has."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
+    """Return the cores this process may use, by its affinity and its CPU quota.
+
+    A fractional quota is rounded down, as Ray does, but not below one.
+    """
+    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    return max(1, int(min(cores, _cpu_limit())))
 
 
 def memory_bytes() -> int | None:
     """Return the memory that this process may use, or None where the system does not tell."""
+    physical = physical_memory_bytes()
+    return None if physical is None else int(min(physical, _memory_limit()))
+
+
+def physical_memory_bytes() -> int | None:
+    """Return the machine's memory, whatever this process's limit, or None where the system does not tell."""
     try:
-        whole = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+        return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     except (ValueError, OSError, AttributeError):
         return None
-    try:
-        return min(whole, int(CGROUP.read_text()))  # a container's limit; "max" is none
-    except (OSError, ValueError):
-        return whole
 
 
 def gib(size: float) -> str:
@@ -136,3 +143,54 @@ def _processor() -> str:
         lines = []
     models = [line.partition(":")[2].strip() for line in lines if line.startswith("model name")]
     return models[0] if models else platform.processor()
+
+
+# Control groups, versions 1 and 2. A limit binds all groups below it: a container has it on the root of the
+# hierarchy that it sees, Slurm and systemd on the process's own group or a parent. The smallest one counts.
+
+
+def _cpu_limit() -> float:
+    """Return the CPU quota in cores, which may be fractional; infinity where there is none."""
+    quotas = [_words(group / "cpu.max") for group in _groups("")]
+    quotas += [
+        _words(group / "cpu.cfs_quota_us") + _words(group / "cpu.cfs_period_us") for group in _groups("cpu")
+    ]
+    cores = [int(quota[0]) / int(quota[1]) for quota in quotas if _is_limit(quota, 2)]
+    return min(cores, default=math.inf)
+
+
+def _memory_limit() -> float:
+    """Return the memory limit in bytes; infinity, or in version 1 about 2**63, where there is none."""
+    limits = [_words(group / "memory.max") for group in _groups("")]
+    limits += [_words(group / "memory.limit_in_bytes") for group in _groups("memory")]
+    return min((int(limit[0]) for limit in limits if _is_limit(limit, 1)), default=math.inf)
+
+
+def _groups(controller: str) -> Iterator[Path]:
+    """Yield the folders of this process's group and its parents, for a controller of version 1 or ``""``.
+
+    Some may not exist: a container can see its group's path on the host, but has that group as its root.
+    """
+    yield CGROUPS / controller
+    for line in _text(OWN_CGROUPS).splitlines():
+        controllers, _, path = line.partition(":")[2].partition(":")
+        if controller in controllers.split(","):
+            group = PurePosixPath(path.lstrip("/"))
+            for name in {controller, controllers}:  # cpu is usually, not always, a link to cpu,cpuacct
+                yield from (CGROUPS / name / each for each in (group, *group.parents))
+
+
+def _is_limit(words: list[str], count: int) -> bool:
+    """Return whether these are ``count`` positive numbers; ``max`` and ``-1`` mean no limit."""
+    return len(words) == count and all(word.isdecimal() and int(word) > 0 for word in words)
+
+
+def _words(file: Path) -> list[str]:
+    return _text(file).split()
+
+
+def _text(file: Path) -> str:
+    try:
+        return file.read_text(encoding="utf-8", errors="surrogateescape")
+    except OSError:
+        return ""
