@@ -52,7 +52,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     """Build the environments of training and evaluation, before anything is written.
 
     Returns who acts in them. ``team`` is that of a checkpoint from which the training resumes. With
-    ``gpu_elsewhere`` this machine need not have the GPU.
+    ``gpu_elsewhere``, on a cluster, this machine need not have the GPU or room for the sampling processes.
 
     Raises:
         ConfigurationError: a setting is wrong, the training needs more memory or time than there is,
@@ -62,7 +62,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     """
     if team is None:
         mention_unused(config)
-    refuse_excess(config, partial(to_train, sizes=learner_of(config).sampled))
+    refuse_excess(config, partial(to_train, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere))
     if config.environment.reward_fn is not None:
         _try_reward(config.environment)
     if gpu_elsewhere:

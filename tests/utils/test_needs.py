@@ -5,14 +5,16 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
+from gymnasium import spaces
 
 from camac_dra.environment.faces.dicts import Environment
 from camac_dra.training.environments import prove
 from camac_dra.utils import needs
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.needs import refuse_excess, sampled, to_train
+from camac_dra.utils.needs import refuse_excess, sampled, to_judge, to_train
 
 GIB, ROOT = 2**30, Path(__file__).resolve().parents[2]
 
@@ -86,3 +88,90 @@ def test_copies_and_fragments_shrink_with_many_agents(agents: int, copies: int, 
     assert sampled(build_config(None, {"environment.num_agents": agents})) == (copies, steps)
     chosen = {"environment.num_agents": agents, "training.num_envs": 7, "training.fragment_length": 9}
     assert sampled(build_config(None, chosen)) == (7, 9)
+
+
+# Somebody else's environment
+
+
+class Pictures:
+    """Has the spaces of agents that see pictures, the last one the largest; it cannot be played."""
+
+    def __init__(self, agents: int = 4, side: int = 100, actions: int = 3, nested: bool = False) -> None:
+        self.possible_agents = [f"camera_{index}" for index in range(agents)]
+        self._side, self._actions, self._nested = side, actions, nested
+
+    def observation_space(self, agent: str) -> spaces.Space[Any]:
+        side = self._side if agent == self.possible_agents[-1] else 1
+        picture = spaces.Box(0, 255, (side, side, 3), np.uint8)
+        return spaces.Dict(picture=picture) if self._nested else picture
+
+    def action_space(self, agent: str) -> spaces.Space[Any]:
+        return spaces.Discrete(self._actions)
+
+
+PICTURES = {"environment.factory": f"{__name__}.Pictures", "environment.max_episode_length": 100}
+ONE_ROW = {"training.num_envs": 1, "training.fragment_length": 1, "training.evaluation_episodes": 1}
+PICTURE = 100 * 100 * 3 * 4  # bytes
+
+
+def pictures(settings: dict[str, Any], **options: Any) -> Any:
+    return build_config(None, {**PICTURES, **settings, "environment.factory_options": options})
+
+
+@pytest.mark.parametrize("nested", [False, True])
+def test_pictures_are_refused_with_their_size_and_the_settings_to_lower(
+    monkeypatch: pytest.MonkeyPatch, nested: bool
+) -> None:
+    monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
+    sizes = r"20 agents that observe 30,000 numbers each: would need about 1\d\.\d GiB"
+    with pytest.raises(ConfigurationError, match=rf"{sizes}.*lower: training.num_envs, training.fragment_l"):
+        prove(pictures({}, agents=20, nested=nested))
+    refuse_excess(pictures({"training.num_envs": 4}, agents=20), to_train)
+
+
+def test_pictures_that_fit_keep_the_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
+    refuse_excess(pictures({}), to_train)
+    assert sampled(pictures({})) == (32, 50)
+
+
+@pytest.mark.parametrize(
+    ("settings", "least"),
+    [
+        ({"training.num_envs": 100, "training.fragment_length": 100}, 3 * 100 * 100 * 4 * PICTURE),
+        ({"model.hidden_sizes": [4096]}, 2 * 4 * 4096 * PICTURE),  # weights, gradients, Adam's moments
+        ({"model.hidden_sizes": [4096], "training.policies": "per_agent"}, 4 * 2 * 4 * 4096 * PICTURE),
+        ({"model.type": "dqn"}, 200_000 * 2 * PICTURE),
+    ],
+)
+def test_every_large_part_counts(settings: dict[str, Any], least: int) -> None:
+    assert to_train(pictures(ONE_ROW)).memory < least < to_train(pictures(ONE_ROW | settings)).memory
+    assert to_train(pictures(ONE_ROW | settings)).memory < 5 * least
+
+
+def test_many_actions_count() -> None:
+    assert to_train(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
+
+
+def test_sampling_processes_count_unless_they_are_on_a_cluster() -> None:
+    config = pictures({"training.num_workers": 4})
+    fragment = 50 * 32 * 4 * PICTURE
+    assert to_train(config).memory > to_train(config, on_cluster=True).memory + 4 * 2 * fragment
+
+
+def test_a_short_training_needs_only_the_replay_that_it_fills(monkeypatch: pytest.MonkeyPatch) -> None:
+    config = pictures({**ONE_ROW, "model.type": "dqn", "training.num_episodes": 1})
+    monkeypatch.setattr(needs, "physical_memory_bytes", lambda: 64 * GIB)
+    assert to_train(config).memory < GIB
+    monkeypatch.setattr(needs, "physical_memory_bytes", lambda: 16 * GIB)  # too little to reserve the buffer
+    assert to_train(config).memory > 16 * GIB
+
+
+def test_evaluation_counts_the_copies_that_play_at_a_time() -> None:
+    one, many = (to_judge(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200))
+    assert many == 32 * one > 32 * 4 * PICTURE
+
+
+def test_checking_a_configuration_does_not_call_its_factory(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(f"{__name__}.Pictures", lambda: pytest.fail("the factory was called"))
+    assert sampled(pictures({})) == (32, 50)

@@ -1,0 +1,96 @@
+"""How many agents a problem has, and how large their observations and actions are."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from importlib import import_module
+from string import digits
+from typing import Any
+
+from camac_dra.utils.schema import EnvironmentConfig
+
+
+@dataclass(frozen=True)
+class ProblemSizes:
+    """Counts that decide how much memory a problem takes; sizes are of one agent, the largest.
+
+    Attributes:
+        agents: all that may appear.
+        groups: how many policies ``by_group`` makes, about.
+        observation: numbers in an observation.
+        row: numbers in one row of it, for networks that read it row by row.
+        own: numbers of it that a centralised critic reads.
+        action: choices of a discrete action, or components of a continuous one.
+    """
+
+    agents: int
+    groups: int
+    observation: int
+    row: int
+    own: int
+    action: int
+
+
+_measured: dict[tuple[Callable[..., Any], str], ProblemSizes] = {}  # by factory and options
+
+
+def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
+    """Return the sizes of a problem.
+
+    An ``environment.factory`` is imported and called, once per process: it must be trusted. One that does not
+    work gets the sizes of the default problem; building it for use says what is wrong.
+    """
+    if problem.factory is not None:
+        module, _, name = problem.factory.rpartition(".")
+        with suppress(Exception):  # whatever somebody else's code raises
+            return _measure(getattr(import_module(module), name), problem.factory_options)
+    return allocation_sizes(problem)
+
+
+def allocation_sizes(problem: EnvironmentConfig) -> ProblemSizes:
+    """Return the sizes of the allocation problem that these settings describe."""
+    own = 8 * problem.num_resources + 5
+    groups = max(1, problem.constraints.num_groups)
+    return ProblemSizes(problem.num_agents, groups, _observed(problem, own), own, own, problem.action_size)
+
+
+def _observed(problem: EnvironmentConfig, own: int) -> int:
+    if problem.observation_type == "graph":
+        crowded = problem.topology in ("fully_connected", "star", "random")
+        heard = min(problem.num_agents if crowded else 8, problem.max_neighbors or problem.num_agents)
+        return (1 + heard) * (own + 1)
+    full = problem.observation_type == "full"
+    needed = own * (1 + problem.num_agents) if full else own + 3 * problem.num_resources
+    return max(needed, problem.observation_size)
+
+
+def _measure(factory: Callable[..., Any], options: Mapping[str, Any]) -> ProblemSizes:
+    key = (factory, repr(options))
+    if key not in _measured:
+        env = factory(**options)
+        try:
+            _measured[key] = _sizes_of_spaces(env)
+        finally:
+            with suppress(Exception):  # some cannot be closed before their first reset
+                env.close()
+    return _measured[key]
+
+
+def _sizes_of_spaces(env: Any) -> ProblemSizes:
+    """Return the sizes of a PettingZoo environment, whose agents are all padded to the largest."""
+    from gymnasium.spaces import flatdim  # slow to load, and checking a configuration does not need it
+
+    agents = list(env.possible_agents)
+    largest = max(map(env.observation_space, agents), key=flatdim)
+    observation = int(flatdim(largest))
+    shape: tuple[int, ...] = largest.shape or ()
+    return ProblemSizes(
+        agents=len(agents),
+        groups=len({str(agent).rstrip(digits) for agent in agents}),
+        observation=observation,
+        row=shape[1] if len(shape) == 2 else observation,
+        own=observation,
+        action=max(int(flatdim(env.action_space(agent))) for agent in agents),
+    )
