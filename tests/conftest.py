@@ -8,6 +8,7 @@ an actor alive fails.
 from __future__ import annotations
 
 import os
+import signal
 
 # Before anything imports NumPy or torch: with more threads than cores, two processes run many times slower.
 for _name in ("OMP_NUM_THREADS", "MKL_NUM_THREADS", "OPENBLAS_NUM_THREADS", "NUMEXPR_NUM_THREADS"):
@@ -141,3 +142,11 @@ def _ray_is_shut_down() -> Iterator[None]:
     if ray is not None and getattr(ray, "is_initialized", bool)():
         ray.shutdown()
         pytest.fail("A test started Ray by itself and did not shut it down: use ray_cluster", pytrace=False)
+
+
+@pytest.fixture
+def hangup_not_ignored() -> Iterator[None]:
+    """Let SIGHUP reach the code under test even under ``nohup``, and fail if it does not handle it."""
+    before = signal.signal(signal.SIGHUP, lambda *_: pytest.fail("SIGHUP was not handled"))
+    yield
+    signal.signal(signal.SIGHUP, before)

@@ -142,7 +142,8 @@ def test_a_run_killed_in_mid_training_resumes_to_the_same_bits(root: Path, tmp_p
     assert [row["measures"] for row in rows[0]] == [row["measures"] for row in rows[1]]
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.usefixtures("hangup_not_ignored")
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_signals_save_a_checkpoint_and_end_cleanly(
     tmp_path: Path,
     small: str,

@@ -12,11 +12,10 @@ import os
 import signal
 import socket
 import sys
-import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from types import FrameType, TracebackType
+from types import TracebackType
 from typing import Any, TextIO
 
 from rich.box import SIMPLE_HEAD
@@ -30,6 +29,8 @@ from tensorboard.summary.writer.record_writer import RecordWriter
 from torch.utils.tensorboard import summary
 
 from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.signals import HANGUP, handling
+from camac_dra.utils.streams import TolerantStream
 
 SECONDS_BETWEEN_LINES = 10.0
 FILE_VERSION = "brain.Event:2"  # of TensorBoard events
@@ -41,8 +42,8 @@ class Display:
     """Shows how far a training is, a line from time to time; steps of all copies count."""
 
     def __init__(self, stream: TextIO | None = None, seconds: float = SECONDS_BETWEEN_LINES) -> None:
-        """Write to ``stream``; None: show nothing."""
-        self._stream = stream
+        """Write to ``stream``; None: show nothing. Lines that cannot be written are dropped."""
+        self._stream = None if stream is None else TolerantStream(stream)
         self._seconds = seconds
         self._total = 0
         self._last = 0.0
@@ -145,9 +146,10 @@ def time_text(seconds: float) -> str:
 
 
 class StopRequest:
-    """Ctrl-C and SIGTERM as requests that whoever works answers when it suits.
+    """Ctrl-C, SIGTERM and SIGHUP as requests that whoever works answers when it suits.
 
-    While active, the first SIGINT or SIGTERM only sets ``signal_number``; a second one interrupts at once.
+    While active, the first signal only sets ``signal_number``; another Ctrl-C or a second SIGTERM interrupts
+    at once. SIGHUP never does, and stays ignored under ``nohup``.
 
     Signals can be handled in the main thread alone: elsewhere this does nothing.
     """
@@ -156,31 +158,31 @@ class StopRequest:
         """``on_request`` is called at the first signal, to tell the user."""
         self.signal_number: int | None = None
         self._on_request = on_request
-        self._before: dict[int, Any] = {}
+        self._handlers = contextlib.ExitStack()
+        self._received: list[int] = []
 
     def __enter__(self) -> StopRequest:
-        if threading.current_thread() is threading.main_thread():
-            for number in (signal.SIGINT, signal.SIGTERM):
-                self._before[number] = signal.signal(number, self._handle)
+        numbers = (signal.SIGINT, signal.SIGTERM, *HANGUP)
+        self._received = self._handlers.enter_context(handling(numbers, self._handle))
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        for number, handler in self._before.items():
-            signal.signal(number, handler)
-        self._before = {}
+        self._handlers.close()
 
     def __bool__(self) -> bool:
         """Whether to stop."""
         return self.signal_number is not None
 
-    def _handle(self, number: int, frame: FrameType | None) -> None:
-        if self.signal_number is not None:
+    def _handle(self, number: int) -> None:
+        if self.signal_number is None:
+            self.signal_number = number
+            if self._on_request is not None:
+                self._on_request()
+        # systemd ends a session with SIGTERM and SIGHUP together, and Python handles the latter first.
+        elif number not in HANGUP and self._received != [*HANGUP, signal.SIGTERM]:
             raise KeyboardInterrupt
-        self.signal_number = number
-        if self._on_request is not None:
-            self._on_request()
 
 
 class EventWriter:

@@ -8,7 +8,6 @@ import logging
 import os
 import signal
 import socket
-import threading
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from importlib import import_module
@@ -27,6 +26,7 @@ from camac_dra.utils.ray_settings import (
     start_ray,
 )
 from camac_dra.utils.schema import Config
+from camac_dra.utils.signals import HANGUP, as_ctrl_c
 
 if TYPE_CHECKING:
     from ray.tune import PlacementGroupFactory
@@ -64,31 +64,13 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
     else:
         _connect(address, files)
     try:
-        with _sigterm_as_ctrl_c():
+        # Once Ray runs, SIGTERM would abort the process with a dump.
+        with as_ctrl_c((signal.SIGTERM, *HANGUP)):
             if address is not None:
                 check_nodes()
             yield
     finally:
         ray.shutdown()
-
-
-@contextmanager
-def _sigterm_as_ctrl_c() -> Iterator[None]:
-    """Have SIGTERM do what Ctrl-C does: once Ray runs, it would abort the process with a dump."""
-    if threading.current_thread() is not threading.main_thread():  # which alone gets signals
-        yield
-        return
-
-    def interrupt(*_: object) -> None:
-        if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # as in the background of a script
-            raise KeyboardInterrupt
-        signal.raise_signal(signal.SIGINT)
-
-    before = signal.signal(signal.SIGTERM, interrupt)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, before or signal.SIG_DFL)
 
 
 def _start(num_cpus: int) -> None:

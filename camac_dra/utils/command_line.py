@@ -6,12 +6,12 @@ from __future__ import annotations
 
 import argparse
 import codecs
-import contextlib
 import errno
 import io
 import os
 import shlex
 import sys
+import traceback
 import unicodedata
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -22,10 +22,13 @@ from camac_dra.migrations.settings import judged
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
 from camac_dra.utils.schema.catalog import nearest, settings
 from camac_dra.utils.schema.reading import read_value
+from camac_dra.utils.signals import HANGUP, as_ctrl_c
+from camac_dra.utils.streams import TolerantStream, tolerant_output
 from camac_dra.utils.validation import say_once
 
 PLAINER = "camac_dra.plainer"  # error handler for characters that the terminal's encoding lacks
 _PLAIN = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "---------||''\"\"", strict=True))
+SIGNALLED = 128  # plus the signal's number, as shells report it
 INTERRUPTED = 130  # what shells report for a program ended by Ctrl-C
 
 
@@ -83,45 +86,62 @@ def run_one_of(commands: Mapping[str, Command], parser: argparse.ArgumentParser,
 
 
 def run_command(command: Callable[[], int]) -> int:
-    """Run a command and return its exit code.
+    """Run a command and return its exit code, which is 0 only if it finished and its results were written.
 
     Errors that the package raises on purpose are written to standard error as one message, and give their own
-    code. Ctrl-C gives 130. Whoever reads our output may stop reading (``| head``): that is no error.
-    Everything else is a defect of ours and keeps its traceback. Characters that the terminal's encoding lacks
-    are replaced by similar ones. What goes to an output that the shell closed (``>&-``) is dropped.
+    code. A signal gives 128 plus its number. Everything else is a defect and keeps its traceback.
+
+    Output that cannot be written never ends the command. A reader may leave (``| head``, ``>&-``): that is no
+    error. Characters that the terminal's encoding lacks are replaced by similar ones.
     """
-    for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None:  # its number is free, and the next file opened would get all output
-            setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115 (until the process ends)
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
+        if isinstance(stream, io.TextIOWrapper) and not stream.closed:
             stream.reconfigure(errors=PLAINER)
-    try:
-        code = command()
-        sys.stdout.flush()
-    except CamacError as error:
-        _say_last(f"error: {error}")
-        return error.exit_code
-    except KeyboardInterrupt:
-        _say_last("interrupted")
-        return INTERRUPTED
-    except BrokenPipeError:
-        # Else the interpreter complains at its end.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return 0
-    except OSError as error:
-        if error.errno != errno.ENOSPC or error.filename is not None:
+    with tolerant_output() as stdout, as_ctrl_c(HANGUP) as signals:
+        try:
+            code = command()
+        except CamacError as error:
+            _say_last(f"error: {error}")
+            return error.exit_code
+        except KeyboardInterrupt:
+            _say_last("interrupted")
+            return SIGNALLED + signals[0] if signals else INTERRUPTED
+        except OSError as error:
+            if error.errno != errno.ENOSPC or error.filename is not None:
+                raise
+            _say_last("error: a file cannot be written, the disk is full")
+            return OutputError.exit_code
+        except SystemExit as error:
+            if not error.code and (code := _early_exit_code(error) or _output_code(stdout)):
+                return code
             raise
-        sys.stderr.write("error: standard output cannot be written, the disk is full\n")
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return OutputError.exit_code
-    return code
+        lost = _output_code(stdout)
+        return code or lost
+
+
+def _early_exit_code(error: SystemExit) -> int:
+    """Report a ``sys.exit(0)`` in the middle of a command and return 1; argparse's after ``--help`` is 0."""
+    frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
+    if frame.f_globals is vars(argparse):
+        return 0
+    _say_last(f"error: {frame.f_code.co_filename}, line {line}, called exit() before the command finished")
+    return 1
+
+
+def _output_code(stdout: TolerantStream) -> int:
+    """Report results that could not be written and return the exit code for that, or 0."""
+    stdout.flush()
+    error = stdout.loss()
+    if error is None:
+        return 0
+    reason = "the disk is full" if getattr(error, "errno", None) == errno.ENOSPC else error
+    _say_last(f"error: standard output cannot be written, {reason}")
+    return OutputError.exit_code
 
 
 def _say_last(message: str) -> None:
     """Write to standard error, after all standard output: in a log of both, that would follow at exit."""
-    with contextlib.suppress(OSError):
-        sys.stdout.flush()
+    sys.stdout.flush()
     sys.stderr.write(f"{message}\n")
 
 

@@ -9,10 +9,12 @@ import logging
 import os
 import secrets
 import socket
+import sys
 import time
 from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -52,7 +54,7 @@ def start_ray(**options: Any) -> None:
     set_surroundings()
     if not has_token():
         os.environ[TOKEN] = secrets.token_hex(32)
-    with _on_loopback():
+    with _on_loopback(), _in_own_process_groups():
         ray.init(address="local", include_dashboard=False, **{**QUIET, **options})
 
 
@@ -156,3 +158,22 @@ def _on_loopback() -> Iterator[None]:
         yield
     finally:
         ray_constants.ENABLE_RAY_CLUSTER = before
+
+
+@contextmanager
+def _in_own_process_groups() -> Iterator[None]:
+    """Start Ray's processes outside this process's group, which a closing terminal and ``timeout`` signal as
+    a whole: a last checkpoint needs them alive.
+
+    Contract with Ray: it starts them all with this class. On Linux the kernel ends them with this process;
+    elsewhere Ray finds them by the group, so they stay in it.
+    """
+    from ray._private import services
+
+    before = services.ConsolePopen
+    if sys.platform == "linux":
+        services.ConsolePopen = partial(before, process_group=0)  # type: ignore[assignment, misc]
+    try:
+        yield
+    finally:
+        services.ConsolePopen = before  # type: ignore[misc]

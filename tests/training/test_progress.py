@@ -23,6 +23,7 @@ from camac_dra.training.progress import (
     rate_text,
     time_text,
 )
+from camac_dra.utils.command_line import run_command
 from camac_dra.utils.errors import OutputError
 
 
@@ -92,6 +93,38 @@ def test_the_first_signal_asks_and_the_second_one_interrupts() -> None:
         assert (stop.signal_number, asked) == (signal.SIGTERM, [1])
         os.kill(os.getpid(), signal.SIGINT)
     assert signal.getsignal(signal.SIGINT) is before
+
+
+@pytest.mark.usefixtures("hangup_not_ignored")
+@pytest.mark.parametrize("names", ["HUP HUP", "INT HUP HUP", "TERM HUP", "HUP TERM HUP"])
+def test_a_hangup_asks_to_stop_and_never_hurries(names: str) -> None:
+    numbers = [signal.Signals[f"SIG{name}"] for name in names.split()]
+    with StopRequest() as stop:
+        for number in numbers:
+            signal.raise_signal(number)
+    assert stop.signal_number == numbers[0]
+
+
+@pytest.mark.usefixtures("hangup_not_ignored")
+def test_the_second_hangup_does_not_interrupt_the_cleanup_of_a_command() -> None:
+    def command() -> int:
+        with StopRequest():
+            signal.raise_signal(signal.SIGHUP)
+        signal.raise_signal(signal.SIGHUP)
+        return 7
+
+    assert run_command(command) == 7
+
+
+@pytest.mark.usefixtures("hangup_not_ignored")
+def test_under_nohup_a_hangup_stays_ignored() -> None:
+    def command() -> int:
+        with StopRequest() as stop:
+            signal.raise_signal(signal.SIGHUP)
+        return int(bool(stop))
+
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)
+    assert run_command(command) == 0
 
 
 def test_other_threads_are_left_alone() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import socket
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -12,6 +13,7 @@ import pytest
 import ray
 
 from camac_dra.training.ray_session import ray_session
+from camac_dra.utils.command_line import run_command
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.ray_settings import SURROUNDINGS
 
@@ -67,6 +69,26 @@ def test_sigterm_interrupts_what_runs_on_ray(started: list[dict[str, Any]], ctrl
         signal.signal(signal.SIGINT, usual)
     assert started[-1] == {"shutdown": True}
     assert signal.getsignal(signal.SIGTERM) is before
+
+
+@pytest.mark.usefixtures("hangup_not_ignored")
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGHUP])
+def test_a_command_on_ray_exits_with_the_code_of_its_signal(started: list[Any], number: int) -> None:
+    def command() -> int:
+        with ray_session(1):
+            signal.raise_signal(number)
+        return 0
+
+    assert run_command(command) == 128 + number
+    assert started[-1] == {"shutdown": True}
+
+
+@pytest.mark.ray
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere Ray needs them in the group")
+def test_signals_to_our_process_group_miss_the_processes_of_ray(ray_cluster: Any) -> None:
+    processes = ray._private.worker._global_node.all_processes
+    groups = {os.getpgid(processes[name][0].process.pid) for name in ("raylet", "gcs_server")}
+    assert os.getpgrp() not in groups
 
 
 def test_a_ray_that_does_not_start_is_a_message(

@@ -54,6 +54,23 @@ def test_a_search_finds_a_configuration_that_runs(
     assert Search(config, space, folder, samples=1).run(resume=True) == found
 
 
+def test_a_search_that_tune_leaves_unfinished_is_interrupted(
+    small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """After Ctrl-C, ``Tuner.fit`` returns as if all trials had run."""
+
+    def fit() -> list[Any]:
+        (tmp_path / "tune").mkdir()
+        return []
+
+    trials = [SimpleNamespace(is_finished=lambda: True), SimpleNamespace(is_finished=lambda: False)]
+    monkeypatch.setattr(Search, "_tuner", lambda *_, resume: SimpleNamespace(fit=fit))
+    monkeypatch.setattr(search.tune, "ExperimentAnalysis", lambda _: SimpleNamespace(trials=trials))
+    with pytest.raises(KeyboardInterrupt, match=r"^$"):
+        Search(small(), space, tmp_path, samples=1).run(resume=False)
+    assert (tmp_path / "results.csv").exists()
+
+
 def test_there_must_be_a_search_to_resume(small: Any, space: dict[str, Any], tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="--resume: there is no search in"):
         Search(small(), space, tmp_path / "search", samples=1).run(resume=True)

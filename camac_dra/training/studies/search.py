@@ -14,6 +14,7 @@ import json
 import math
 import random
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -75,6 +76,7 @@ class Search:
             ConfigurationError: there is a search in the folder already, none to resume, or one with other
                 settings, another space or another number of samples.
             OutputError: no trial was ever evaluated.
+            KeyboardInterrupt: it was stopped; it can be resumed.
         """
         begun = (self._folder / TUNE).is_dir()
         if resume and not begun:
@@ -90,7 +92,20 @@ class Search:
         else:
             atomic_write_text(self._folder / SEARCH, json.dumps(own, indent=2) + "\n")
         found = self._tuner(resume=resume).fit()
-        return self._report({Path(result.path).name: result.error for result in found if result.error})
+        errors = {Path(result.path).name: result.error for result in found if result.error}
+        if self._is_finished():
+            return self._report(errors)
+        with suppress(OutputError):  # no trial may have come as far as an evaluation
+            self._report(errors)
+        raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
+
+    def _is_finished(self) -> bool:
+        """Return whether every trial has ended, by Tune's record; without one there is nothing to resume."""
+        record = (self._folder / TUNE).resolve()
+        if not record.is_dir():
+            return True
+        trials = tune.ExperimentAnalysis(str(record)).trials
+        return sum(trial.is_finished() for trial in trials) >= self._samples * num_grid_points(self._space)
 
     def _begun_with(self) -> dict[str, Any]:
         try:

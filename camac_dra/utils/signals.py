@@ -1,0 +1,57 @@
+"""The signals that ask a process to stop: Ctrl-C (SIGINT), SIGTERM, and a terminal's hangup (SIGHUP).
+
+A hangup is nobody's wish to hurry, and comes twice, from the shell and from the kernel. So it counts only as
+the first signal. Under ``nohup`` it stays ignored.
+"""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from types import FrameType
+
+HANGUP: tuple[int, ...] = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows has none
+
+_received_by_block: dict[object, list[int]] = {}  # of every `handling` block that is open
+
+
+@contextmanager
+def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator[list[int]]:
+    """Call ``handler`` with each of these signals in the block.
+
+    Yields a list of the signals received so far, including those that inner blocks handled. Only the main
+    thread gets signals: elsewhere nothing is handled.
+    """
+    received: list[int] = []
+    if threading.current_thread() is not threading.main_thread():
+        yield received
+        return
+
+    def receive(number: int, frame: FrameType | None) -> None:
+        if number in HANGUP and received:
+            return
+        for each in _received_by_block.values():
+            each.append(number)
+        handler(number)
+
+    with ExitStack() as stack:
+        _received_by_block[receive] = received
+        stack.callback(_received_by_block.pop, receive)
+        for number in numbers:
+            if number not in HANGUP or signal.getsignal(number) is not signal.SIG_IGN:
+                before = signal.signal(number, receive)  # None: it was set outside Python
+                stack.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
+        yield received
+
+
+def as_ctrl_c(numbers: Iterable[int]) -> AbstractContextManager[list[int]]:
+    """Have these signals do what Ctrl-C does in the block; see `handling`."""
+    return handling(numbers, _press_ctrl_c)
+
+
+def _press_ctrl_c(number: int) -> None:
+    if not callable(signal.getsignal(signal.SIGINT)):  # ignored, as in the background of a script
+        raise KeyboardInterrupt
+    signal.raise_signal(signal.SIGINT)

@@ -1,0 +1,105 @@
+"""Output that cannot be written never ends a command, and exit code 0 means that the command finished."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import redirect_stderr, redirect_stdout, suppress
+from pathlib import Path
+from typing import TextIO
+
+import pytest
+from rich.console import Console
+
+from camac_dra.training.progress import Display
+from camac_dra.utils.__main__ import main
+from camac_dra.utils.command_line import run_command
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full and Linux's terminals")
+
+WRITERS: dict[str, Callable[[TextIO], object]] = {
+    "print": lambda stream: print("line", file=stream, flush=True),
+    "unflushed": lambda stream: stream.writelines(["line"]),
+    "bytes": lambda stream: stream.buffer.write(b"x" * 100_000),
+    "rich": lambda stream: Console(file=stream).print("line"),
+}
+
+
+@pytest.fixture
+def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[], None]]]:
+    """Yield a stream of the kind in the parameter, and a function that makes its reader leave."""
+    if request.param == "full disk":
+        reader, writer = os.open(os.devnull, os.O_RDONLY), os.open("/dev/full", os.O_WRONLY)
+    else:
+        reader, writer = os.pipe() if request.param == "pipe" else os.openpty()
+    with suppress(OSError), open(writer, "w") as stream:
+        yield stream, lambda: os.close(reader)
+
+
+@pytest.mark.parametrize("writer", WRITERS)
+@pytest.mark.parametrize("name", ["stdout", "stderr"])
+@pytest.mark.parametrize("broken", ["pipe", "terminal", "full disk"], indirect=True)
+def test_the_work_finishes_and_only_lost_results_are_an_error(
+    broken: tuple[TextIO, Callable[[], None]], name: str, writer: str, request: pytest.FixtureRequest
+) -> None:
+    stream, leave = broken
+    finished = []
+
+    def command() -> int:
+        leave()
+        for _ in range(2):
+            WRITERS[writer](getattr(sys, name))
+        finished.append(True)
+        return 0
+
+    with {"stdout": redirect_stdout, "stderr": redirect_stderr}[name](stream):
+        code = run_command(command)
+        assert getattr(sys, name) is stream
+    stream.flush()  # as Python does at exit
+    lost = name == "stdout" and request.node.callspec.params["broken"] == "full disk"
+    assert (finished, code) == ([True], 2 if lost else 0)
+
+
+@pytest.mark.parametrize("broken", ["pipe", "full disk"], indirect=True)
+def test_an_interrupted_command_keeps_its_code(broken: tuple[TextIO, Callable[[], None]]) -> None:
+    stream, leave = broken
+    leave()
+
+    def command() -> int:
+        print("Stopped with a checkpoint")
+        return 143
+
+    with redirect_stdout(stream), redirect_stderr(stream):
+        assert run_command(command) == 143
+
+
+@pytest.mark.parametrize("broken", ["full disk"], indirect=True)
+def test_help_on_a_full_disk_is_an_error(broken: tuple[TextIO, Callable[[], None]]) -> None:
+    stream, leave = broken
+    leave()
+    with redirect_stdout(stream):
+        assert main(["--help"]) == 2
+
+
+@pytest.mark.parametrize("broken", ["pipe"], indirect=True)
+def test_a_display_outside_a_command_drops_its_lines(broken: tuple[TextIO, Callable[[], None]]) -> None:
+    stream, leave = broken
+    leave()
+    Display(stream).say("progress")
+    with pytest.raises(BrokenPipeError, match="Broken pipe"):
+        stream.flush()
+
+
+def test_a_broken_pipe_of_the_users_code_is_an_error() -> None:
+    def command() -> int:
+        raise BrokenPipeError("the simulator is gone")
+
+    with pytest.raises(BrokenPipeError, match="simulator"):
+        run_command(command)
+
+
+@pytest.mark.parametrize("status", [None, 0])
+def test_an_exit_of_the_users_code_is_no_success(capsys: pytest.CaptureFixture[str], status: int) -> None:
+    assert run_command(lambda: sys.exit(status)) == 1
+    assert Path(__file__).name in capsys.readouterr().err
