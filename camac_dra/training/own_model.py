@@ -14,6 +14,7 @@ from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.acting import Actor
 from camac_dra.models.base import BaseModel, class_path
+from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.factory import ModelTorso, actor_of, critic_of, must_take
 from camac_dra.models.layers import linear
@@ -164,10 +165,10 @@ def networks_around(model: BaseModel, team: Team, seed: int) -> Actor:
     if isinstance(model, PolicyNetwork) and changes_outputs(model):
         return _ThroughForward(model)
     if isinstance(model, PolicyNetwork):
-        return ActorCritic(actor, model.value, model.return_scaler)
+        return ActorCritic(model.actor, model.value, model.return_scaler)
     scores = actor.head.num_outputs
     output = linear(scores, 1, 1.0, torch.Generator().manual_seed(seed))
-    return ActorCritic(actor, critic_of(ModelTorso(copy.deepcopy(model), scores), output))
+    return ActorCritic(actor, critic_of(ModelTorso(copy_to_cpu(model), scores), output))
 
 
 class _ThroughForward(ActorCritic):
