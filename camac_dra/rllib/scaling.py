@@ -95,8 +95,8 @@ class ObservationScaling(RLlibCallback):
             seen[name].append(observations)
         for name, actor in _actors(env_runner.module).items():
             if name in seen:
-                observations = torch.from_numpy(np.concatenate(seen[name]))
-                actor.observation_scaler.record(observations.reshape(-1, *actor.input_shape))
+                joined = torch.from_numpy(np.concatenate(seen[name]))
+                actor.observation_scaler.record(joined.reshape(-1, *actor.input_shape))
 
     def on_train_result(self, *, algorithm: Any, **kwargs: Any) -> None:
         """Put the moments of all env runners together, and have all networks scale by them.
