@@ -24,6 +24,7 @@ from camac_dra.environment.constraints import Constraints
 from camac_dra.environment.contest import Contest
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
+from camac_dra.environment.finite import check_finite
 from camac_dra.environment.measures import Totals, episode_measures
 from camac_dra.environment.objective import Objective, drawn_weights
 from camac_dra.environment.observation import make_observer
@@ -214,6 +215,7 @@ class VectorEnvironment:
 
         Raises:
             ActionError: actions do not fit, or the episode is over and ``autoreset`` is off.
+            ConfigurationError: the dynamics lead to a reward or an observation that is not finite.
         """
         self._refuse_if_over()
         requests = self.requests_from_actions(actions)
@@ -349,6 +351,7 @@ class VectorEnvironment:
         elif objective is not self._objective:
             earned = objective.values(*seen)
         rewards, by_resource, extra = self.rewarder.rewards(step, played, objective, earned, self._totals)
+        check_finite("reward", rewards, self.agent_ids, state, played.outcome)
         self._totals.reward += rewards.sum(axis=1)
         truncated = state.time + 1 >= self.episode_length
         draw = self._for_all(self.dynamics.draw(self._rngs["exogenous"], state.time + 1))
@@ -422,6 +425,7 @@ class VectorEnvironment:
     def _observe(self) -> np.ndarray:
         """Return observations of the current state; called once per step."""
         self.observations = self._observer.observe(self.state, self._rngs["communication"])
+        check_finite("observation", self.observations, self.agent_ids, self.state)
         return self.observations
 
     def _refuse_if_over(self) -> None:

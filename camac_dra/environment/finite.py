@@ -1,0 +1,61 @@
+"""Checks that keep NaN and infinity from reaching a learner.
+
+Axes: B parallel copies, N agents.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+
+from camac_dra.environment.state import EnvironmentState, Outcome
+from camac_dra.utils.errors import ConfigurationError
+
+FLOAT32_MAX = float(np.finfo(np.float32).max)  # learners compute in float32
+
+
+def all_finite(values: np.ndarray) -> bool:
+    """Return whether all values are finite in float32."""
+    # The sum of squares takes a fraction of the time of `np.isfinite`, and decides all ordinary cases.
+    if math.sqrt(np.vdot(values, values)) < FLOAT32_MAX:
+        return True
+    return bool((np.abs(values) <= FLOAT32_MAX).all())
+
+
+def check_finite(
+    what: str,
+    values: np.ndarray,
+    agent_ids: Sequence[str],
+    state: EnvironmentState,
+    outcome: Outcome | None = None,
+) -> None:
+    """Refuse observations or rewards (B, N, ...) of the allocation problem that are not finite in float32.
+
+    One agent's NaN spreads to the others through shared features and credit. The message therefore names its
+    source in the ``state`` or the ``outcome`` if there is one.
+
+    Raises:
+        ConfigurationError: a value is not finite.
+    """
+    if all_finite(values):
+        return
+    suspects = [*_from_dynamics(state, outcome), (f"the {what}", values)]
+    name, array = next((name, array) for name, array in suspects if not all_finite(array))
+    place = tuple(np.argwhere(~(np.abs(array) <= FLOAT32_MAX))[0])
+    agent = repr(agent_ids[place[1]]) if array.ndim > 1 and array.shape[1] == len(agent_ids) else "all agents"
+    raise ConfigurationError(
+        f"environment.dynamics: {what}s must be finite in float32, but {name} of {agent} is {array[place]}, "
+        f"at step {state.time} of the episode in copy {place[0]}"
+    )
+
+
+def _from_dynamics(state: EnvironmentState, outcome: Outcome | None) -> Iterator[tuple[str, np.ndarray]]:
+    """Yield the arrays (B or 1, N or 1, ...) that the dynamics returned, by name."""
+    for name in ("most", "pending", "price", "features"):
+        if (array := getattr(state.offer, name)) is not None and np.ndim(array):
+            yield f"Offer.{name}", np.asarray(array, np.float64)
+    for name in ("demanded", "served", "waiting", "lost") if outcome is not None else ():
+        if np.ndim(array := getattr(outcome, name)):
+            yield f"Outcome.{name}", np.asarray(array, np.float64)

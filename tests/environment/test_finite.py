@@ -1,0 +1,47 @@
+"""NaN and infinity from the user's own dynamics end at the environment's edge."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+from camac_dra.environment import VectorEnvironment
+from camac_dra.environment.finite import all_finite
+from camac_dra.utils.errors import ConfigurationError
+
+
+@pytest.mark.parametrize(
+    ("values", "expected"),
+    [([], True), ([3e38, -3e38], True), ([0.0, np.nan], False), ([np.inf, -np.inf], False), ([1e39], False)],
+)
+def test_finite_means_finite_in_float32(values: list[float], expected: bool) -> None:
+    assert all_finite(np.array(values)) is expected
+    with np.errstate(over="ignore"):
+        single = np.array(values, np.float32)
+    assert all_finite(single) is expected
+
+
+@pytest.mark.parametrize("number", ["nan", "inf", "1e60"])
+@pytest.mark.parametrize(
+    ("array", "step", "message"),
+    [
+        ("features", 0, "observations .* Offer.features"),
+        ("features", 3, "observations .* Offer.features"),  # the final observation
+        ("served", 1, "rewards .* Outcome.served"),  # marginal credit spreads it to all agents
+    ],
+)
+def test_the_agent_and_the_step_are_named(array: str, step: int, message: str, number: str) -> None:
+    options = {"array": array, "step": step, "number": number}
+    dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
+    env = VectorEnvironment({"num_agents": 3, "max_episode_length": 3, "dynamics": dynamics}, 2)
+
+    def play() -> None:
+        env.reset()
+        for _ in range(3):
+            env.step(np.ones((2, 3), int))
+
+    with (
+        np.errstate(all="ignore"),
+        pytest.raises(ConfigurationError, match=f"{message} of 'agent_2' .* step {step}"),
+    ):
+        play()
