@@ -215,16 +215,24 @@ class GaussianHead(ActionHead):
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         self.num_outputs = self.num_deviations = int(low.size)
         self.action_shape = (int(low.size),)
-        self._center = torch.as_tensor((high + low) / 2.0, dtype=torch.float32)  # (D,)
-        self._half_range = torch.as_tensor((high - low) / 2.0, dtype=torch.float32)  # (D,)
+        self._low = low.astype(np.float32)  # (D,)
+        self._high = high.astype(np.float32)  # (D,)
+        # In float64, since a sum of bounds may overflow their own type.
+        self._center = (np.add(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
+        self._half_range = (np.subtract(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
         """Read ``inputs`` (2 * D, rows) as means and logarithms of standard deviations."""
         return GaussianDistribution(inputs)
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
-        """Clip to [-1, 1] and map to the bounds of the space."""
-        return (actions.clamp(-1.0, 1.0) * self._half_range + self._center).numpy()
+        """Map [-1, 1] to the bounds of the space; actions at its ends or beyond are exactly the bounds."""
+        unit = actions.numpy()
+        with np.errstate(over="ignore"):
+            scaled = np.minimum(np.maximum(unit * self._half_range + self._center, self._low), self._high)
+        np.copyto(scaled, self._low, where=unit <= -1.0)
+        np.copyto(scaled, self._high, where=unit >= 1.0)
+        return scaled
 
 
 class BidHead(GaussianHead):

@@ -205,3 +205,45 @@ class Treasure(ParallelEnv):
         for agent, row in self._rows.items():
             seen[agent][row, self._rng.integers(5)] = self._map.high.max()
         return seen
+
+
+class Strict:
+    """Agents with the given action spaces, which no action may leave. Each step costs 1; the third ends all.
+
+    ``agents`` is never emptied. ``box`` gives the low, high and type of two agents' actions instead. In step
+    ``spoiled``, the second agent observes NaN.
+    """
+
+    def __init__(self, own: Any = None, box: Any = (0.1, 0.3, "float32"), spoiled: int | None = None) -> None:
+        own = own or [spaces.Box(box[0], box[1], (1,), np.dtype(box[2]).type)] * 2
+        self.own = {f"agent_{number}": space for number, space in enumerate(own)}
+        self.possible_agents = list(self.own)
+        self.agents = list(self.own)
+        self.spoiled = spoiled
+        self.view = spaces.Box(0.0, 3.0, (1,))
+
+    def observation_space(self, agent: str) -> spaces.Space:
+        return self.view
+
+    def action_space(self, agent: str) -> spaces.Space:
+        return self.own[agent]
+
+    def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
+        self.time = 0
+        return self._see(), {}
+
+    def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
+        for agent, space in self.own.items():
+            assert space.contains(actions[agent]), f"{actions[agent]!r} is not in {space}"
+        self.received = actions
+        self.time += 1
+        return self._see(), dict.fromkeys(self.own, -1.0), dict.fromkeys(self.own, self.time >= 3), {}, {}
+
+    def close(self) -> None:
+        pass
+
+    def _see(self) -> dict[str, np.ndarray]:
+        seen = {agent: np.float32([self.time]) for agent in self.own}
+        if self.time == self.spoiled:
+            seen["agent_1"][0] = np.nan
+        return seen

@@ -7,21 +7,16 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Collection, Hashable, Mapping
+from collections.abc import Callable, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.foreign.spaces import (
-    MASK,
-    CommonSpaces,
-    bounds_of,
-    possible_agents,
-    shorten,
-    stepped,
-)
+from camac_dra.environment.foreign.actions import fit_action
+from camac_dra.environment.foreign.checked import SETTING, CheckedEnvironment, Transition, possible_agents
+from camac_dra.environment.foreign.spaces import CommonSpaces, bounds_of
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.config_loader import import_callable
 from camac_dra.utils.errors import (
@@ -35,7 +30,6 @@ from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.validation import say_once
 
 _NEVER = -1  # in place of an episode's seed before the first reset
-_SETTING = "environment.factory"
 
 
 class ForeignVectorEnvironment:
@@ -45,13 +39,15 @@ class ForeignVectorEnvironment:
     `CommonSpaces`. Agents that died, left or have not come yet are absent: their actions are ignored, and
     the episode of a copy ends when nobody is left, or is cut off after ``max_steps``. The row of an absent
     agent stays its last observation (zeros where it had none), so that an agent which the environment
-    truncates alone is bootstrapped from there. What an agent earns after it left is not counted.
+    truncates alone is bootstrapped from there. What an agent earns while it is absent is not counted, with a
+    warning. `CheckedEnvironment` checks every answer.
 
     Every episode is started with a seed of its own, drawn from this environment's generator. `get_state`
     keeps the seeds and actions of the running episodes, and `set_state` plays them again: exact for
     environments that do the same under the same seed, and refused for others.
 
     Attributes:
+        copies: the B environments, with their latest observations and infos as they returned them.
         spaces: the agents' own spaces, and their conversion to and from the common ones.
         shows_rows: whether observations of two axes are rows with a mask in the last column, as our own
             `graph` and `field` observations are, and not grids; what the factory makes says so by the same
@@ -88,25 +84,17 @@ class ForeignVectorEnvironment:
         self.agent_ids = [str(name) for name in self._names]
         own = (list(map(space, self._names)) for space in (env.observation_space, env.action_space))
         self.spaces = CommonSpaces(self._names, *own)
-        for env in self.envs:
-            shorten(env)
         self.shows_rows = getattr(env, "shows_rows", False) is True
         self.single_observation_space = self.spaces.observation
         self.single_action_space = self.spaces.action
         self._index = {name: number for number, name in enumerate(self._names)}
-        self._max_steps, self._autoreset = max_steps, autoreset
+        self._autoreset = autoreset
         cells = (num_envs, len(self._names))
-        shape = self.single_observation_space.shape
-        self._observations = np.zeros((*cells, *shape), np.float32)  # (B, N, *observation_shape)
-        masks = self.spaces.masks
-        self._masks = None if masks is None else np.tile(masks, (num_envs, 1, 1))  # see `action_masks`
         self._present = np.zeros(cells, bool)  # (B, N)
         self._took_part = np.zeros(cells, bool)  # (B, N) in the running episodes
-        self._living: list[list[Hashable]] = [[] for _ in range(num_envs)]  # names of those present
-        self._rewards = np.zeros(num_envs)  # (B,) of the running episodes
-        self._seeds = [_NEVER] * num_envs  # of the running episodes
         self._played: list[list[np.ndarray]] = [[] for _ in range(num_envs)]  # actions (N, ...) per step
         self._rng = np.random.default_rng(seed)
+        self.copies = [CheckedEnvironment(env, self.spaces, max_steps) for env in self.envs]
 
     @property
     def present(self) -> np.ndarray:
@@ -116,14 +104,14 @@ class ForeignVectorEnvironment:
     @property
     def observations(self) -> np.ndarray:
         """(B, N, *observation_shape) float32, upon which is decided next."""
-        return self._observations.copy()
+        return np.array([each.rows for each in self.copies])
 
     @property
     def action_masks(self) -> np.ndarray | None:
         """(B, N, A) bool, or (B, N, D * W) for D components padded to W choices: false where an action is
         impossible in the next decision; None: actions are continuous.
         """
-        return None if self._masks is None else self._masks.copy()
+        return None if self.spaces.masks is None else np.array([each.masks for each in self.copies])
 
     @property
     def agent_groups(self) -> list[str]:
@@ -134,13 +122,14 @@ class ForeignVectorEnvironment:
         """Start new episodes in all copies and return observations (B, N, *observation_shape) float32.
 
         Raises:
-            ConfigurationError: the seed is negative or no whole number; then nothing has changed.
+            ConfigurationError: the seed is negative or no whole number; then nothing has changed. Or an
+                environment raised, or its answer is wrong.
         """
         if seed is not None:
             self._rng = np.random.default_rng(check_whole("seed", seed, 0, ConfigurationError))
         for copy in range(self.num_envs):
             self._begin(copy)
-        return self._observations.copy()
+        return self.observations
 
     def step(self, actions: np.ndarray) -> StepResult:
         """Advance all copies by one step; actions (B, N) or (B, N, D) of absent agents are ignored.
@@ -148,10 +137,35 @@ class ForeignVectorEnvironment:
         Raises:
             ActionError: the shape does not fit, an action of a present agent is out of range or not finite,
                 or there was no reset yet.
+            ConfigurationError: an environment raised, or its answer is wrong.
         """
-        if self._seeds[0] == _NEVER:
-            raise ActionError("step needs running episodes, got none: call reset() first")
+        self._check_running()
         actions = self._checked(actions)
+        for copy, played in enumerate(self._played):
+            if self.copies[copy].present:
+                played.append(actions[copy])
+        own = {
+            name: self.spaces.own_batch(number, actions[:, number]) for name, number in self._index.items()
+        }
+        return self._advance(
+            [{name: own[name][copy] for name in each.present} for copy, each in enumerate(self.copies)]
+        )
+
+    def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:
+        """Advance all copies by one step with a dict of actions each, in the agents' own spaces.
+
+        Actions of absent agents are ignored. `get_state` cannot restore episodes that are played this way.
+
+        Raises:
+            ActionError: an agent is unknown, an action does not fit its space, or there was no reset yet.
+            ConfigurationError: an environment raised, or its answer is wrong.
+        """
+        self._check_running()
+        pairs = zip(self.copies, actions, strict=True)
+        return self._advance([self._fitted(given, each.present) for each, given in pairs])
+
+    def _advance(self, actions: Sequence[dict[Hashable, Any]]) -> StepResult:
+        """Play one step in each copy whose episode runs, with actions that fit the agents' own spaces."""
         active = self._present.copy()
         rewards = np.zeros(active.shape)  # (B, N)
         terminated = np.zeros(active.shape, bool)  # (B, N)
@@ -159,19 +173,23 @@ class ForeignVectorEnvironment:
         done = np.zeros(self.num_envs, bool)  # (B,)
         final, masks, episodes = [], [], []
         for copy in np.flatnonzero(active.any(axis=1)).tolist():
-            some_truncated = self._step_one(copy, actions[copy], rewards[copy], terminated[copy])
-            if self._living[copy]:
+            env = self.copies[copy]
+            transition = self._step_one(copy, actions[copy])
+            rewards[copy] = transition.rewards
+            if transition.terminated:
+                terminated[copy, transition.terminated] = True
+            if env.present:
                 continue
             done[copy] = True
-            truncated[copy] = some_truncated
-            final.append(self._observations[copy].copy())
-            if self._masks is not None:
-                masks.append(self._masks[copy].copy())
+            truncated[copy] = transition.truncated
+            final.append(env.rows.copy())
+            if env.masks is not None:
+                masks.append(env.masks.copy())
             episodes.append(self._measures(copy))
             if self._autoreset:
                 self._begin(copy)
         return StepResult(
-            observations=self._observations.copy(),
+            observations=self.observations,
             rewards=rewards,
             terminated=terminated,
             truncated=truncated,
@@ -188,12 +206,12 @@ class ForeignVectorEnvironment:
         shape = (0, len(self._names), *(self.single_action_space.shape or ()))
         return {
             "rng": json.dumps(self._rng.bit_generator.state),
-            "seeds": list(self._seeds),
+            "seeds": [_NEVER if each.seed is None else each.seed for each in self.copies],
             "played": [
                 np.stack(played) if played else np.zeros(shape, self.single_action_space.dtype)
                 for played in self._played
             ],
-            "observations": self._observations.copy(),
+            "observations": self.observations,
         }
 
     def set_state(self, state: dict[str, Any]) -> None:
@@ -214,15 +232,11 @@ class ForeignVectorEnvironment:
             return
         for copy in range(self.num_envs):
             self._begin(copy, int(state["seeds"][copy]))
-            for actions in np.asarray(state["played"][copy]):
-                if self._living[copy]:  # an episode that does otherwise may be over before
-                    self._step_one(
-                        copy, actions, np.zeros(len(self._names)), np.zeros(len(self._names), bool)
-                    )
+            self._replay(copy, np.asarray(state["played"][copy]))
         same = all(
             len(mine) == len(theirs) for mine, theirs in zip(self._played, state["played"], strict=True)
         )
-        if not same or not np.array_equal(self._observations, state["observations"]):
+        if not same or not np.array_equal(self.observations, state["observations"]):
             raise EpisodesLostError(
                 "the environment must do the same under the same seed and actions for its running episodes to"
                 " be restored, got other observations: let it draw only from the seed that reset() is given"
@@ -233,67 +247,53 @@ class ForeignVectorEnvironment:
         for env in self.envs:
             env.close()
 
+    def _check_running(self) -> None:
+        if self.copies[0].seed is None:
+            raise ActionError("step needs running episodes, got none: call reset() first")
+
     def _begin(self, copy: int, seed: int | None = None) -> None:
         """Start an episode in one copy, with a new seed where none is given."""
-        self._seeds[copy] = draw_seed(self._rng) if seed is None else seed
-        answer = self.envs[copy].reset(seed=self._seeds[copy])
-        self._rewards[copy] = 0.0
+        self.copies[copy].reset(draw_seed(self._rng) if seed is None else seed)
         self._played[copy] = []
-        self._observations[copy] = 0.0
-        if self._masks is not None:
-            self._masks[copy] = self.spaces.masks
-        self._look(copy, *answer[:2])
         self._took_part[copy] = False
-        self._set_living(copy, self.envs[copy].agents)
-        if not self._present[copy].any():
-            raise ConfigurationError("the environment must have at least one agent after reset(), got none")
+        self._note_present(copy)
 
-    def _step_one(self, copy: int, actions: np.ndarray, rewards: np.ndarray, terminated: np.ndarray) -> bool:
-        """Step one copy, write its rewards and terminations (N,), return whether it truncated anybody."""
-        env, here = self.envs[copy], self._living[copy]
-        self._played[copy].append(actions.copy())
-        own = self.spaces.to_own(actions)
-        answer = stepped(env, {name: own[self._index[name]] for name in here})
-        observations, earned, ends, cuts, infos = answer
-        self._look(copy, observations, infos)
-        total, cut = 0.0, False
-        for name in here:
-            number = self._index[name]
-            reward = float(earned.get(name, 0.0))
-            rewards[number] = reward
-            total += reward
-            if ends.get(name, False):
-                terminated[number] = True
-            elif cuts.get(name, False):
-                cut = True
-        self._rewards[copy] += total
-        ended = any(ends.values()) or any(cuts.values())
-        if not ended and len(self._played[copy]) != self._max_steps and env.agents == here:
-            return False
-        over = {name for name in self._names if ends.get(name, False) or cuts.get(name, False)}
-        living = set(env.agents) - over
-        if living and len(self._played[copy]) == self._max_steps:
-            living, cut = set(), True
-        self._set_living(copy, living)
-        return cut
+    def _replay(self, copy: int, played: np.ndarray) -> None:
+        """Play the actions (T, N, ...) of an episode again in one copy."""
+        for actions in played:
+            present = self.copies[copy].present
+            if not present:  # an episode that does otherwise may be over before
+                return
+            self._played[copy].append(actions.copy())
+            own = self.spaces.to_own(actions)
+            self._step_one(copy, {name: own[self._index[name]] for name in present})
 
-    def _set_living(self, copy: int, living: Collection[Hashable]) -> None:
+    def _step_one(self, copy: int, actions: dict[Hashable, Any]) -> Transition:
+        """Step one copy with actions of the agents' own spaces."""
+        env = self.copies[copy]
+        before = env.present
+        transition = env.step(actions)
+        if env.present != before:
+            self._note_present(copy)
+        return transition
+
+    def _note_present(self, copy: int) -> None:
         """Note who takes part in the next decision of a copy."""
-        self._living[copy] = [name for name in self._names if name in living]
-        self._present[copy] = [name in living for name in self._names]
+        present = set(self.copies[copy].present)
+        self._present[copy] = [name in present for name in self._names]
         self._took_part[copy] |= self._present[copy]
 
     def _measures(self, copy: int) -> dict[str, float]:
         """Return the measures of the episode that ended in a copy."""
-        reward = float(self._rewards[copy])
+        reward = self.copies[copy].reward
         return {
             "reward": reward,
             "return_per_agent": reward / int(self._took_part[copy].sum()),
-            "steps": float(len(self._played[copy])),
+            "steps": float(self.copies[copy].steps),
         }
 
     def _checked(self, actions: np.ndarray) -> np.ndarray:
-        """Return the actions in the space's type, the least one for absent agents."""
+        """Return the actions, and a valid one for absent agents; continuous ones keep their precision."""
         space = self.single_action_space
         expected = (*self._present.shape, *(space.shape or ()))
         given = np.asarray(actions)
@@ -301,33 +301,39 @@ class ForeignVectorEnvironment:
             raise ActionError(f"actions must have the shape {expected}, got {given.shape}")
         low, high = bounds_of(space)
         here = self._present.reshape(*self._present.shape, *[1] * (given.ndim - 2))
-        numbers = np.where(here, given, low)
-        fits = (numbers >= low) & (numbers <= high)  # NaN fails both
-        if not isinstance(space, spaces.Box):
-            fits &= numbers == np.rint(numbers)
+        numbers = np.where(here, given, np.minimum(np.maximum(0, low), high))
+        if isinstance(space, spaces.Box):
+            with np.errstate(over="ignore"):
+                rounded = numbers.astype(np.float32)  # as the bounds are
+            fits = np.isfinite(rounded) & (rounded >= low) & (rounded <= high)
+        else:
+            fits = (numbers >= low) & (numbers <= high) & (numbers == np.rint(numbers))  # NaN fails all
         if not fits.all():
             where = np.argwhere(~fits)[0]
             raise ActionError(
                 f"the action of {self.agent_ids[where[1]]!r} in copy {where[0]} must be from {np.min(low)} to"
                 f" {np.max(high)}, got {given[tuple(where)]}"
             )
-        return numbers.astype(space.dtype)
+        return numbers if isinstance(space, spaces.Box) else numbers.astype(space.dtype)
 
-    def _look(
-        self, copy: int, observations: Mapping[Hashable, Any], infos: Mapping[Hashable, Any] | None = None
-    ) -> None:
-        """Take over what the agents see and can do; rows of those who see nothing stay."""
-        rows = self._observations[copy]
-        for name, seen in observations.items():
-            number = self._index.get(name)
-            if number is None:
+    def _fitted(self, actions: Mapping[Hashable, Any], present: list[Hashable]) -> dict[Hashable, Any]:
+        """Return the actions of the present agents in the types and bounds of their own spaces."""
+        try:
+            actions = dict(actions)
+        except (TypeError, ValueError):
+            raise ActionError(f"actions must be a dict by agent, got {actions!r}") from None
+        for name in actions:
+            if name not in self._index:
+                raise ActionError(f"actions must be for possible_agents, got one for {name!r}")
+        fitted = {name: actions[name] for name in present if name in actions}
+        for name, action in fitted.items():
+            if action is None:  # as for a missing action, the environment decides what that means
                 continue
-            self.spaces.write(rows[number], number, seen)
-            info = infos.get(name) if infos else None
-            if self._masks is not None:
-                self._masks[copy, number] = self.spaces.mask_of(number, seen, info)
-            elif isinstance(info, Mapping) and MASK in info:
-                say_once(f"environment.factory: {MASK!r} in infos has no effect with continuous actions")
+            space = self.spaces.own_actions[self._index[name]]
+            fitted[name], clipped = fit_action(name, space, action)
+            if clipped:
+                say_once(f"environment.baselines: actions outside {space} are clipped to it")
+        return fitted
 
 
 def group_of(agent_id: str) -> str:
@@ -360,7 +366,7 @@ class ForeignFactory:
             ConfigurationError: it names none.
         """
         if config.factory is None:
-            raise ConfigurationError(f"{_SETTING}: must be a dotted path, got null")
+            raise ConfigurationError(f"{SETTING}: must be a dotted path, got null")
         return cls(config.factory, dict(config.factory_options), config.max_episode_length)
 
     def __call__(self, num_envs: int, seed: int, *, autoreset: bool = True) -> ForeignVectorEnvironment:
@@ -377,7 +383,7 @@ class ForeignFactory:
         except ConfigurationError as error:
             text = str(error)
             raise ConfigurationError(
-                text if text.startswith(_SETTING) else f"{_SETTING}: {self.path}: {text}"
+                text if text.startswith(SETTING) else f"{SETTING}: {self.path}: {text}"
             ) from error
 
     def make(self) -> Any:
@@ -386,12 +392,12 @@ class ForeignFactory:
         Raises:
             ConfigurationError: the path leads nowhere, or what is there refuses the options.
         """
-        factory = import_callable(self.path, _SETTING)
+        factory = import_callable(self.path, SETTING)
         try:
             return factory(**self.options)
         except Exception as error:  # whatever somebody else's code raises
             given = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
             raise ConfigurationError(
-                f"{_SETTING}: {self.path}({given}) must return an environment, but raised "
+                f"{SETTING}: {self.path}({given}) must return an environment, but raised "
                 f"{type(error).__name__}: {error}; its arguments are environment.factory_options"
             ) from error

@@ -1,5 +1,4 @@
-"""What others' environments are asked, and one pair of spaces for agents whose own spaces differ, so that
-their rows fit into one array.
+"""One pair of spaces for agents whose own spaces differ, so that their rows fit into one array.
 
 Source: Terry et al., "Revisiting Parameter Sharing in Multi-Agent Deep Reinforcement Learning", 2020, of
 which these are the padding of observations and of actions.
@@ -7,75 +6,20 @@ which these are the padding of observations and of actions.
 
 from __future__ import annotations
 
-import math
-import traceback
-from collections.abc import Callable, Hashable, Mapping, Sequence
-from functools import partial
+from collections.abc import Hashable, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
-from gymnasium.spaces.utils import flatdim, flatten
+from gymnasium.spaces.utils import flatdim
 
+from camac_dra.environment.finite import all_finite
+from camac_dra.environment.foreign.actions import common_box, to_space
+from camac_dra.environment.foreign.values import flattened, not_finite, part_of, shaped
 from camac_dra.utils.errors import ConfigurationError
 
 Space = spaces.Space[Any]
 OBSERVATION, MASK = "observation", "action_mask"  # keys of PettingZoo's observations with masks
-_METHODS = ("reset", "step", "observation_space", "action_space")  # of a ParallelEnv
-_CHECKS = ("OrderEnforcingWrapper", "AssertOutOfBoundsWrapper", "ClipOutOfBoundsWrapper")  # PettingZoo's
-
-
-def possible_agents(env: Any) -> list[Hashable]:
-    """Return the names of all agents that may appear.
-
-    Raises:
-        ConfigurationError: what somebody's factory made is no ParallelEnv, or names no agents.
-    """
-    kind = type(env).__name__
-    if hasattr(env, "agent_iter") and hasattr(env, "last"):
-        raise ConfigurationError(
-            f"the environment must be a ParallelEnv, got {kind}, an AECEnv, whose agents take turns: wrap it "
-            "with pettingzoo.utils.conversions.aec_to_parallel (turn_based_aec_to_parallel for games of "
-            "turns), or name its parallel_env"
-        )
-    missing = [name for name in _METHODS if not callable(getattr(env, name, None))]
-    names = list(getattr(env, "possible_agents", ()))
-    if missing or not names:
-        raise ConfigurationError(
-            f"the environment must be a ParallelEnv that names its possible_agents (all agents that may ever "
-            f"appear), got {kind} without {', '.join(missing) or 'possible_agents'}"
-        )
-    return names
-
-
-def stepped(env: Any, actions: dict[Hashable, Any]) -> tuple[Any, ...]:
-    """Return what somebody else's environment answers.
-
-    Raises:
-        ConfigurationError: it raised, or answered something else than five values.
-    """
-    try:
-        observations, rewards, terminations, truncations, infos = env.step(actions)
-    except Exception as error:  # whatever somebody else's code raises
-        last = traceback.extract_tb(error.__traceback__)[-1]
-        raise ConfigurationError(
-            f"environment.factory: step() of {type(env).__name__} must return observations, rewards, "
-            f"terminations, truncations and infos, but raised {type(error).__name__}: {error} "
-            f"({last.filename}, line {last.lineno})"
-        ) from error
-    return observations, rewards, terminations, truncations, infos
-
-
-def shorten(env: Any) -> None:
-    """Take the detours out of an environment that PettingZoo made parallel, as all of mpe2's are.
-
-    It is written for agents in turn, behind wrappers that check what is checked here already, and makes an
-    observation for every turn that nobody sees: without both a step takes 0.6 of the time.
-    """
-    if type(env).__name__ == "aec_to_parallel_wrapper":
-        while type(env.aec_env).__name__ in _CHECKS:
-            env.aec_env = env.aec_env.env
-        env.aec_env.last = partial(env.aec_env.last, observe=False)
 
 
 class CommonSpaces:
@@ -89,15 +33,17 @@ class CommonSpaces:
     several, and discrete ones counted from 0. Otherwise they are padded to the largest: a number past an
     agent's own last one means its first action, and components that it does not have are ignored; continuous
     ones are then from -1 to 1, which spans each agent's own bounds. To a learner these are actions like
-    others that happen to do the same.
+    others that happen to do the same. Bounds that float32 cannot span or resolve are scaled in the same way.
+    Agents get their actions in the type of their own space, rounded and clipped.
 
     Masks: discrete actions can be impossible for a time. Environments say so by an ``action_mask`` in an
     agent's infos, or in observations that are a Dict of ``observation`` and ``action_mask``, where it is no
     part of the row; see `possible_actions`. An agent without one can do all that its own space has.
 
     Attributes:
+        names: of the agents.
         observation: the Box of all rows, float32.
-        action: the space of all actions: Discrete or MultiDiscrete, both from 0, or Box of one axis.
+        action: the space of all actions: Discrete or MultiDiscrete, both from 0, or float32 Box of one axis.
         masks: (N, A) bool, or (N, D * W) for D components padded to W choices: the actions of each agent that
             has no mask; None: actions are continuous.
         own_observations: each agent's own observation space, with its mask if it has one.
@@ -118,7 +64,8 @@ class CommonSpaces:
                 observations come with action masks that do not fit.
         """
         self.masks = None
-        self._names = list(names)
+        self._unit_scale = False
+        self.names = list(names)
         self.own_observations = list(observations)
         self.own_actions = list(actions)
         self.masked = any(isinstance(space, spaces.Dict) and MASK in space.spaces for space in observations)
@@ -133,7 +80,7 @@ class CommonSpaces:
             ConfigurationError: a mask does not fit the agent's actions.
         """
         assert self.masks is not None
-        possible = possible_actions(self._names[number], self.own_actions[number], seen, info)
+        possible = possible_actions(self.names[number], self.own_actions[number], seen, info)
         if possible is None:
             return self.masks[number]
         mask = np.ones((self.masks.shape[1] // self._choices, self._choices), bool)  # (D, W)
@@ -142,24 +89,35 @@ class CommonSpaces:
         return mask.ravel()
 
     def write(self, row: np.ndarray, number: int, seen: Any) -> None:
-        """Put what agent ``number`` sees into its row (*observation.shape)."""
+        """Put what agent ``number`` sees into its float32 row (*observation.shape).
+
+        Raises:
+            ConfigurationError: the observation does not fit the agent's space, or is not finite.
+        """
+        with np.errstate(over="ignore"):
+            self.fill(row, number, seen)
+        if not all_finite(row):
+            raise not_finite(self.names[number], row)
+
+    def fill(self, row: np.ndarray, number: int, seen: Any) -> None:
+        """Do as `write` does, for a caller that checks the rows of all agents for finite values at once."""
+        name = self.names[number]
         if self.masked:
-            seen = seen[OBSERVATION]
-        if self._flatten is None:
+            seen = part_of(name, seen, OBSERVATION)
+        if self._to_flatten is not None:
+            row[: self._sizes[number]] = flattened(name, self._to_flatten[number], seen)
+        elif type(seen) is np.ndarray and seen.shape == row.shape and seen.dtype.kind == "f":
             row[...] = seen
-            return
-        row[: self._sizes[number]] = self._flatten[number](seen)
+        else:
+            row[...] = shaped(name, row.shape, seen)
 
     def own_action(self, number: int, action: np.ndarray) -> Any:
         """Return an action of the common space as a value of the own space of agent ``number``."""
-        space: Any = self.own_actions[number]
-        if isinstance(space, spaces.Discrete):
-            choice = int(action)
-            return (choice if choice < space.n else 0) + int(space.start)
-        own = np.asarray(action)[: math.prod(space.shape)].reshape(space.shape)
-        if isinstance(space, spaces.MultiDiscrete):
-            return (np.where(own < space.nvec, own, 0) + space.start).astype(space.dtype)
-        return _between(space, own) if self._unit_scale else own
+        return self.own_batch(number, np.asarray(action)[None])[0]
+
+    def own_batch(self, number: int, actions: np.ndarray) -> list[Any]:
+        """Return `own_action` of each of one agent's actions (B, ...)."""
+        return to_space(self.own_actions[number], self.action, actions, unit_scale=self._unit_scale)
 
     def to_own(self, actions: np.ndarray) -> list[Any]:
         """Return `own_action` of every agent's action (N, ...)."""
@@ -167,6 +125,7 @@ class CommonSpaces:
 
     # Observations
 
+    @np.errstate(over="ignore")  # bounds beyond float32 become infinite
     def _set_observations(self, names: Sequence[Hashable], own: list[Space]) -> None:
         for name, space in zip(names, own, strict=True):
             if not space.is_np_flattenable:
@@ -174,14 +133,14 @@ class CommonSpaces:
                     f"the observation space of {name!r} must have a fixed size, as Box, Discrete, Dict and "
                     f"Tuple have, got {space}"
                 )
-        self._flatten: list[Callable[[Any], Any]] | None = None
+        self._to_flatten: list[Space] | None = None
         first = own[0]
         if isinstance(first, spaces.Box) and first.shape and all(space == first for space in own):
             low, high = first.low.astype(np.float32), first.high.astype(np.float32)
             self.observation = spaces.Box(low, high, first.shape, np.float32)
             return
         self._sizes = [flatdim(space) for space in own]
-        self._flatten = [partial(flatten, space) for space in own]
+        self._to_flatten = own
         lows, highs = np.zeros((2, len(own), max(self._sizes)), np.float32)  # (N, F) each
         for number, space in enumerate(own):
             flat = spaces.flatten_space(space)
@@ -207,10 +166,6 @@ class CommonSpaces:
             self._set_discrete(own)
         elif isinstance(own[0], spaces.MultiDiscrete):
             self._set_multi_discrete(own)
-        elif all(space == own[0] for space in own):
-            first: Any = own[0]
-            self.action = first if len(first.shape) == 1 else spaces.flatten_space(first)
-            self._unit_scale = False
         else:
             self._set_continuous(names, own)
 
@@ -228,6 +183,9 @@ class CommonSpaces:
         self.masks = np.ones((len(own), longest * self._choices), bool)
 
     def _set_continuous(self, names: Sequence[Hashable], own: list[Any]) -> None:
+        if (shared := common_box(own)) is not None:
+            self.action = shared
+            return
         for name, space in zip(names, own, strict=True):
             if not space.is_bounded():
                 raise ConfigurationError(
@@ -247,12 +205,6 @@ def bounds_of(space: spaces.Space[Any]) -> tuple[Any, Any]:
         return np.zeros_like(space.nvec), space.nvec - 1
     assert isinstance(space, spaces.Box)
     return space.low, space.high
-
-
-def _between(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
-    """Map numbers from -1 to 1 to the bounds of a space; rounding does not lead out of them."""
-    action = space.low + (space.high - space.low) * (unit + 1.0) / 2.0
-    return np.asarray(np.clip(action, space.low, space.high), space.dtype)
 
 
 def possible_actions(name: Hashable, space: Space, *told: Any) -> list[np.ndarray] | None:

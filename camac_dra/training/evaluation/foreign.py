@@ -8,6 +8,7 @@ from __future__ import annotations
 import inspect
 import math
 from collections.abc import Callable, Hashable, Mapping
+from contextlib import closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -15,12 +16,13 @@ import numpy as np
 from gymnasium import spaces
 from rich.table import Table
 
-from camac_dra.environment.foreign import ForeignFactory, draw_seed, group_of
+from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, draw_seed, group_of
 from camac_dra.environment.foreign.spaces import possible_actions
+from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.progress import table_of
 from camac_dra.utils.config_loader import import_callable
-from camac_dra.utils.errors import ConfigurationError, check_whole
+from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.statistics import Interval, stratified_bootstrap_interval
 
@@ -81,26 +83,7 @@ def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int,
     rounds = math.ceil(num_episodes / MOST_COPIES)
     copies = math.ceil(num_episodes / rounds)
     env = factory(copies, seed, autoreset=False)
-    returns, steps = [], []
-    for _ in range(rounds):
-        env.reset()
-        policy.begin(env)
-        earned = np.zeros(env.present.shape)  # (B, N)
-        took_part, lengths = np.zeros(env.present.shape, bool), np.zeros(copies, int)
-        while env.present.any():
-            result = env.step(policy.actions_in(env))
-            earned += result.rewards
-            took_part |= result.active
-            lengths += result.active.any(axis=1)
-        returns.append(np.where(took_part, earned, np.nan))
-        steps.append(lengths)
-    env.close()
-    return Played(
-        policy.name,
-        list(env.agent_ids),
-        np.concatenate(returns)[:num_episodes],
-        np.concatenate(steps)[:num_episodes],
-    )
+    return _play(policy.name, env, num_episodes, lambda: env.step(policy.actions_in(env)), policy.begin)
 
 
 def play_baseline(
@@ -108,30 +91,61 @@ def play_baseline(
 ) -> Played:
     """Play the episodes that `play_policy` plays with a function of environment and observations.
 
-    As there, an agent's return is what it earned while it was present, and episodes are cut off at the
-    factory's ``max_episode_length``.
+    The episodes are played one after the other, so that the function may keep state.
 
     Raises:
         ConfigurationError: the environment cannot be made, or ``num_episodes`` is below 1.
+        ActionError: the function returns actions that do not fit.
     """
     check_whole("num_episodes", num_episodes, 1, ConfigurationError)
-    env, rng = factory.make(), np.random.default_rng(seed)
-    agents = list(env.possible_agents)
-    returns, steps = np.full((num_episodes, len(agents)), np.nan), np.zeros(num_episodes, int)
+    env = factory(1, seed, autoreset=False)
+    (copy,) = env.copies
     wants_infos = "infos" in inspect.signature(baseline).parameters
-    for episode in range(num_episodes):
-        observations, infos = env.reset(seed=draw_seed(rng))
-        earned: dict[Hashable, float] = {}
-        while env.agents and steps[episode] != factory.max_episode_length:
-            present = list(env.agents)
-            more = {"infos": infos} if wants_infos else {}
-            observations, rewards, _, _, infos = env.step(dict(baseline(env, observations, **more)))
-            for agent in present:
-                earned[agent] = earned.get(agent, 0.0) + float(rewards.get(agent, 0.0))
-            steps[episode] += 1
-        returns[episode] = [earned.get(agent, np.nan) for agent in agents]
-    env.close()
-    return Played(name, [str(agent) for agent in agents], returns, steps)
+
+    def step() -> StepResult:
+        more = {"infos": copy.infos} if wants_infos else {}
+        actions = baseline(copy.env, copy.observations, **more)
+        try:
+            return env.step_own([actions])
+        except (ActionError, ConfigurationError) as error:
+            raise type(error)(f"baseline {name!r}: {error}") from error
+
+    return _play(name, env, num_episodes, step)
+
+
+def _play(
+    name: str,
+    env: ForeignVectorEnvironment,
+    num_episodes: int,
+    step: Callable[[], StepResult],
+    begin: Callable[[ForeignVectorEnvironment], None] | None = None,
+) -> Played:
+    """Play E episodes, B at a time, and close the environment: the one loop behind every row.
+
+    ``step`` decides and advances all copies, and ``begin`` is called when episodes start.
+    """
+    returns, steps = [], []
+    with closing(env):
+        for _ in range(math.ceil(num_episodes / env.num_envs)):
+            env.reset()
+            if begin is not None:
+                begin(env)
+            earned = np.zeros(env.present.shape)  # (B, N)
+            took_part = np.zeros(env.present.shape, bool)  # (B, N)
+            lengths = np.zeros(env.num_envs, int)  # (B,)
+            while env.present.any():
+                result = step()
+                earned += result.rewards
+                took_part |= result.active
+                lengths += result.active.any(axis=1)
+            returns.append(np.where(took_part, earned, np.nan))
+            steps.append(lengths)
+    return Played(
+        name,
+        list(env.agent_ids),
+        np.concatenate(returns)[:num_episodes],
+        np.concatenate(steps)[:num_episodes],
+    )
 
 
 class RandomActions:

@@ -1,0 +1,123 @@
+"""Conversion of actions into an agent's own space, in that space's type and within its bounds.
+
+Axes: B parallel copies, D components of the common action.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Hashable, Sequence
+from typing import Any
+
+import numpy as np
+from gymnasium import spaces
+
+from camac_dra.environment.foreign.values import are_choices, numbers_of
+from camac_dra.utils.errors import ActionError
+
+_TOLERANCE = 1e-3  # share of its range by which an agent's bound may differ from the common one
+
+
+def common_box(own: Sequence[spaces.Box]) -> spaces.Box | None:
+    """Return the float32 Box of one axis that has the bounds of all these spaces.
+
+    None means that there is none: the spaces differ, or float32 cannot span or resolve their range.
+    """
+    with np.errstate(over="ignore", invalid="ignore"):
+        if any(space != own[0] for space in own):
+            return None
+        low, high = (bound.astype(np.float32) for bound in _float_bounds(own[0]))
+        if own[0].is_bounded() and not np.isfinite(high - low).all():
+            return None
+        for space in own:
+            own_low, own_high = _float_bounds(space)
+            error = np.maximum(np.abs(own_low - low), np.abs(own_high - high))
+            has_range = (space.low < space.high).ravel()
+            if (has_range & (error >= _TOLERANCE * (own_high - own_low))).any():
+                return None
+    return spaces.Box(low, high, dtype=np.float32)
+
+
+def _float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
+    """Return the bounds (D,) float64; those that an integer space does not have are infinite."""
+    low = np.where(space.bounded_below, space.low.astype(np.float64), -np.inf)
+    high = np.where(space.bounded_above, space.high.astype(np.float64), np.inf)
+    return low.ravel(), high.ravel()
+
+
+def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) -> list[Any]:
+    """Return actions (B,) or (B, D) of the ``common`` space as B values of an agent's own ``space``.
+
+    With ``unit_scale``, continuous actions from -1 to 1 span the agent's bounds.
+    """
+    if isinstance(space, spaces.Discrete):
+        count = int(space.n)
+        start = int(space.start)
+        return [(action if action < count else 0) + start for action in actions.tolist()]
+    size = math.prod(space.shape)
+    given = actions[:, :size]
+    if isinstance(space, spaces.MultiDiscrete):
+        own = (np.where(given < space.nvec.ravel(), given, 0) + space.start.ravel()).astype(space.dtype)
+    elif space.dtype == given.dtype == np.float32 and not unit_scale:
+        own = np.minimum(np.maximum(given, space.low.ravel()), space.high.ravel())
+    else:
+        own = _clipped(space, _from_unit_scale(space, given) if unit_scale else given)
+        # The common bounds are rounded to float32, and stand for the exact ones.
+        np.copyto(own, space.low.ravel(), where=given <= common.low[:size])
+        np.copyto(own, space.high.ravel(), where=given >= common.high[:size])
+    own = own.reshape(len(own), *space.shape)
+    return [own[copy, ...] for copy in range(len(own))]  # arrays, even where they have no axis
+
+
+def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
+    """Map numbers (B, D) from -1 to 1 to the bounds of a space; halves keep a huge range from overflowing."""
+    precision = np.result_type(space.dtype, np.float32)
+    low = space.low.ravel().astype(precision) / 2.0
+    high = space.high.ravel().astype(precision) / 2.0
+    share = (np.clip(unit.astype(np.float32), -1.0, 1.0) + 1.0) / 2.0
+    return 2.0 * np.minimum(low + (high - low) * share, high)
+
+
+def _clipped(space: spaces.Box, numbers: np.ndarray) -> np.ndarray:
+    """Return the values of a space's type and range that are nearest to ``numbers`` (..., D)."""
+    low = space.low.ravel()
+    high = space.high.ravel()
+    if space.dtype is not None and space.dtype.kind == "f":
+        largest = np.finfo(space.dtype).max  # in place of an infinite bound
+        above_low = np.maximum(numbers, np.maximum(low, -largest))
+        return np.minimum(above_low, np.minimum(high, largest)).astype(space.dtype)
+    if numbers.dtype.kind == "f":
+        numbers = np.rint(numbers)
+    # A large integer bound has no exact float, so clipping before the cast could overflow the type.
+    inside = (numbers > low) & (numbers < high)
+    cast = np.where(inside, numbers, 0).astype(space.dtype)
+    return np.where(inside, cast, np.where(numbers <= low, low, high))
+
+
+def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
+    """Return an action that is meant for an agent's own space in that space's type and shape.
+
+    Continuous actions are clipped; the second value says whether that changed more than rounding does.
+
+    Raises:
+        ActionError: it is not finite, has another size, or is a discrete action that does not exist.
+    """
+    numbers = numbers_of(action)
+    if numbers is None or not _is_action(space, numbers.ravel()):
+        raise ActionError(f"the action of {agent!r} must be in {space}, got {action!r}")
+    numbers = numbers.ravel()
+    if isinstance(space, spaces.Box):
+        own = _clipped(space, numbers)
+        outside = (numbers < space.low.ravel()) | (numbers > space.high.ravel())
+        clipped = bool(outside.any()) and not np.allclose(numbers[outside], own[outside], rtol=1e-3, atol=0.0)
+        return own.reshape(space.shape), clipped
+    if isinstance(space, spaces.Discrete):
+        return int(numbers[0]), False
+    return numbers.astype(space.dtype).reshape(space.shape), False
+
+
+def _is_action(space: Any, numbers: np.ndarray) -> bool:
+    """Return whether numbers (D,) are an action of a space, or one that clipping makes of them."""
+    if numbers.size != math.prod(space.shape):
+        return False
+    return bool(np.isfinite(numbers).all()) if isinstance(space, spaces.Box) else are_choices(space, numbers)

@@ -1,0 +1,396 @@
+"""One third-party environment, whose answers are checked here and nowhere else.
+
+An answer that would give a wrong result is refused. One that breaks PettingZoo's rules but has a clear
+meaning gets a warning. Both name the agent.
+
+Axes: N agents.
+"""
+
+from __future__ import annotations
+
+import math
+import traceback
+from collections.abc import Hashable, Mapping, Set
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.finite import FLOAT32_MAX, all_finite
+from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
+from camac_dra.environment.foreign.values import described, not_finite, numbers_of
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.validation import say_once
+
+SETTING = "environment.factory"
+EVERYBODY = "__all__"  # RLlib's key among terminations and truncations
+_METHODS = ("reset", "step", "observation_space", "action_space")  # of a ParallelEnv
+_CHECKS = ("OrderEnforcingWrapper", "AssertOutOfBoundsWrapper", "ClipOutOfBoundsWrapper")  # PettingZoo's
+_RETURNED = {
+    "reset": ("observations", "infos"),
+    "step": ("observations", "rewards", "terminations", "truncations", "infos"),
+}
+_NOBODY: Set[Hashable] = frozenset()
+
+ByAgent = Mapping[Hashable, Any]
+
+
+def possible_agents(env: Any) -> list[Hashable]:
+    """Return the names of all agents that may appear.
+
+    Raises:
+        ConfigurationError: what somebody's factory made is no ParallelEnv, or names no agents or one twice.
+    """
+    kind = type(env).__name__
+    if hasattr(env, "agent_iter") and hasattr(env, "last"):
+        raise ConfigurationError(
+            f"the environment must be a ParallelEnv, got {kind}, an AECEnv, whose agents take turns: wrap it "
+            "with pettingzoo.utils.conversions.aec_to_parallel (turn_based_aec_to_parallel for games of "
+            "turns), or name its parallel_env"
+        )
+    missing = [name for name in _METHODS if not callable(getattr(env, name, None))]
+    names = list(getattr(env, "possible_agents", ()))
+    if missing or not names:
+        raise ConfigurationError(
+            f"the environment must be a ParallelEnv that names its possible_agents (all agents that may ever "
+            f"appear), got {kind} without {', '.join(missing) or 'possible_agents'}"
+        )
+    texts = [str(name) for name in names]
+    if len(set(texts)) < len(texts):
+        raise ConfigurationError(
+            f"possible_agents must name each agent once, got {max(texts, key=texts.count)!r} again in {kind}"
+        )
+    return names
+
+
+def shorten(env: Any) -> None:
+    """Take the detours out of an environment that PettingZoo made parallel, as all of mpe2's are.
+
+    It is written for agents in turn, behind wrappers that check what is checked here already, and makes an
+    observation for every turn that nobody sees: without both a step takes 0.6 of the time.
+    """
+    if type(env).__name__ == "aec_to_parallel_wrapper":
+        while type(env.aec_env).__name__ in _CHECKS:
+            env.aec_env = env.aec_env.env
+        env.aec_env.last = partial(env.aec_env.last, observe=False)
+
+
+@dataclass(slots=True)
+class Transition:
+    """The checked result of one step."""
+
+    rewards: list[float]  # (N,) 0 for agents that took no part
+    terminated: list[int]  # indices of agents
+    truncated: bool  # whether any agent was truncated
+
+
+class CheckedEnvironment:
+    """Plays episodes of one ``ParallelEnv``, and keeps its observations and masks in the common spaces.
+
+    An agent is present while it is in ``env.agents``, unless the last step terminated or truncated it. The
+    episode is over when no agent is present, or after ``max_steps``.
+
+    Attributes:
+        env: the environment as its author made it.
+        present: names of the agents that act next, in the order of ``possible_agents``.
+        seed: of the running episode; None before the first.
+        steps: played in the running episode.
+        reward: of all agents in the running episode.
+        observations: as the environment last returned them.
+        infos: as the environment last returned them.
+        rows: (N, *observation_shape) float32, each agent's latest observation in the common space.
+        masks: (N, A) bool, each agent's possible actions; None: actions are continuous.
+    """
+
+    def __init__(self, env: Any, spaces: CommonSpaces, max_steps: int | None) -> None:
+        shorten(env)
+        self.env = env
+        self.present: list[Hashable] = []
+        self.seed: int | None = None
+        self.steps = 0
+        self.reward = 0.0
+        self.observations: ByAgent = {}
+        self.infos: ByAgent = {}
+        self.rows = np.zeros((len(spaces.names), *spaces.observation.shape), np.float32)
+        self.masks = None if spaces.masks is None else spaces.masks.copy()
+        self._spaces = spaces
+        self._max_steps = max_steps
+        self._index = {name: number for number, name in enumerate(spaces.names)}
+        self._has_masks = False  # until the first one, `masks` need no update
+        self._warned: set[str] = set()
+
+    def reset(self, seed: int) -> None:
+        """Start an episode.
+
+        Raises:
+            ConfigurationError: the environment raised, or its answer is wrong.
+        """
+        self.seed = seed
+        self.steps = 0
+        self.reward = 0.0
+        self.present = []
+        self.rows[...] = 0.0
+        if self.masks is not None:
+            self.masks[...] = self._spaces.masks
+        try:
+            self.observations, self.infos = self._call("reset", seed=seed)
+            present = self._listed_agents()
+            if not present:
+                raise ConfigurationError("there must be at least one agent after reset(), got none")
+            self._read_observations(present, [])
+        except ConfigurationError as error:
+            raise self._located(error) from error.__cause__
+        self.present = present
+
+    def step(self, actions: dict[Hashable, Any]) -> Transition:
+        """Play one step with actions of the agents' own spaces.
+
+        Raises:
+            ConfigurationError: the environment raised, or its answer is wrong.
+        """
+        self.steps += 1
+        try:
+            self.observations, rewards, terminations, truncations, self.infos = self._call("step", actions)
+            earned = self._read_rewards(rewards)
+            terminated, truncated = self._read_ends(terminations, truncations)
+            staying = self._listed_agents()
+            if terminated or truncated:
+                staying = [name for name in staying if name not in terminated and name not in truncated]
+            cut = [name for name in self.present if name in truncated] if truncated else []
+            if self.steps == self._max_steps:
+                cut += staying
+                staying = []
+            self._read_observations(staying, cut)
+        except ConfigurationError as error:
+            raise self._located(error) from error.__cause__
+        ended = [self._index[name] for name in self.present if name in terminated] if terminated else []
+        self.present = staying
+        self.reward += sum(earned)
+        return Transition(earned, ended, bool(cut))
+
+    def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
+        """Return the dicts that a method of the environment returns."""
+        expected = _RETURNED[method]
+        try:
+            answer = getattr(self.env, method)(*args, **kwargs)
+        except Exception as error:  # whatever somebody else's code raises
+            last = traceback.extract_tb(error.__traceback__)[-1]
+            raise ConfigurationError(
+                f"{self._rule_of(method)}, but raised {type(error).__name__}: {error} "
+                f"({last.filename}, line {last.lineno})"
+            ) from error
+        if not isinstance(answer, (tuple, list)):
+            raise ConfigurationError(f"{self._rule_of(method)}, got one {type(answer).__name__}")
+        if len(answer) != len(expected):
+            raise ConfigurationError(f"{self._rule_of(method)}, got {len(answer)} values")
+        for part in answer:
+            if not isinstance(part, dict):
+                return [_by_agent(name, part) for name, part in zip(expected, answer, strict=True)]
+        return answer
+
+    def _rule_of(self, method: str) -> str:
+        *first, last = _RETURNED[method]
+        return f"{method}() of {type(self.env).__name__} must return {', '.join(first)} and {last}"
+
+    def _listed_agents(self) -> list[Hashable]:
+        """Return ``env.agents`` in the order of ``possible_agents``."""
+        agents: Any = getattr(self.env, "agents", None)
+        try:
+            if list(agents) == self.present:
+                return self.present
+            listed = set(agents)
+        except TypeError:
+            raise ConfigurationError(
+                f"agents must list the present agents, got {described(agents)}"
+            ) from None
+        for name in agents:
+            if name not in self._index:
+                raise ConfigurationError(f"agents must be among {self._possible()}, got {name!r}")
+        return [name for name in self._index if name in listed]
+
+    # Rewards
+
+    def _read_rewards(self, rewards: ByAgent) -> list[float]:
+        """Return the rewards (N,) of the agents that acted."""
+        earned = [0.0] * len(self._index)
+        found = 0
+        for name in self.present:
+            if name in rewards:
+                reward = rewards[name]
+                if not isinstance(reward, float) or not abs(float(reward)) <= FLOAT32_MAX:
+                    reward = self._reward_of(name, reward)
+                earned[self._index[name]] = float(reward)
+                found += 1
+        if found < len(rewards):
+            self._check_other_rewards(rewards)
+        if found < len(self.present):
+            name = self._first_missing(rewards)
+            self._warn("no reward", f"{name!r} acted but has no entry in the rewards, which counts as 0")
+        return earned
+
+    def _reward_of(self, name: Hashable, reward: Any) -> float:
+        """Return a reward of any type as a float."""
+        try:
+            number = float(reward.item() if isinstance(reward, np.ndarray) else reward)
+        except (TypeError, ValueError, OverflowError, RuntimeError):  # the last from a tensor
+            number = np.nan
+        if not -FLOAT32_MAX <= number <= FLOAT32_MAX:
+            raise ConfigurationError(
+                f"the reward of {name!r} must be one number, finite in float32, got {described(reward)}"
+            )
+        if isinstance(reward, str):
+            self._warn("text", f"the reward of {name!r} is text, which is read as a number")
+        return number
+
+    def _check_other_rewards(self, rewards: ByAgent) -> None:
+        """Report rewards that are not counted, since they go to no agent that acted; zeros are harmless."""
+        acted = set(self.present)
+        for name, reward in rewards.items():
+            if name in acted or _is_zero(reward):
+                continue
+            if name not in self._index:
+                self._report_unknown("rewards", name, rewards)
+                continue
+            self._warn(
+                "absent",
+                f"{name!r} gets a reward in a step in which it does not act, after it left or before it "
+                "came. Such rewards are not counted, in training or in the comparison: keep the agent in "
+                "agents until it is paid",
+            )
+
+    # Ends
+
+    def _read_ends(self, terminations: ByAgent, truncations: ByAgent) -> tuple[Set[Hashable], Set[Hashable]]:
+        """Return the agents that are terminated, and those that are only truncated."""
+        try:
+            if not any(terminations.values()) and not any(truncations.values()):
+                return _NOBODY, _NOBODY
+        except (TypeError, ValueError, RuntimeError):  # an array or a tensor, which is refused below
+            pass
+        terminated = self._flagged("terminations", terminations)
+        truncated = self._flagged("truncations", truncations)
+        if EVERYBODY in terminated:
+            terminated |= self._index.keys() - truncated
+        if EVERYBODY in truncated:
+            truncated |= self._index.keys()
+        return terminated, truncated - terminated
+
+    def _flagged(self, what: str, flags: ByAgent) -> set[Hashable]:
+        """Return the keys whose flag is set."""
+        flagged = set()
+        for name, flag in flags.items():
+            if flag is False or flag is None:
+                continue
+            number = numbers_of(flag)
+            if number is None or number.size != 1 or math.isnan(number.item()):
+                raise ConfigurationError(f"{what} must be True or False, got {described(flag)} for {name!r}")
+            if not number.item():
+                continue
+            if name in self._index or name == EVERYBODY:
+                flagged.add(name)
+            else:
+                self._report_unknown(what, name, flags)
+        return flagged
+
+    # Observations
+
+    @np.errstate(over="ignore")  # a number beyond float32 is refused below
+    def _read_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
+        """Write the observations and masks; rows of agents without an observation stay.
+
+        Learning needs those of the agents that are ``acting`` next, and of those that were ``cut`` off, whose
+        value is bootstrapped. PettingZoo allows keys that are no agents.
+        """
+        self._check_complete(acting, cut)
+        for name, seen in self.observations.items():
+            number = self._index.get(name)
+            if number is None:
+                continue
+            info = self.infos.get(name)
+            try:
+                self._spaces.fill(self.rows[number], number, seen)
+                if self._has_masks or _holds_mask(info) or _holds_mask(seen):
+                    self._read_mask(number, seen, info)
+            except ConfigurationError:
+                if name in acting or name in cut:
+                    raise
+                self._warn("unused", f"the observation of {name!r}, which is absent, does not fit its space")
+        if not all_finite(self.rows):
+            self._check_finite(acting + cut + self.present)
+
+    def _check_complete(self, acting: list[Hashable], cut: list[Hashable]) -> None:
+        for name in acting:
+            if name not in self.observations:
+                raise ConfigurationError(
+                    f"observations must have an entry for each agent that acts next, got none for {name!r} "
+                    f"among the keys {described(list(self.observations))}"
+                )
+        for name in cut:
+            if name not in self.observations:
+                self._warn("cut", f"{name!r} is truncated without a last observation: the one before is used")
+
+    def _read_mask(self, number: int, seen: Any, info: Any) -> None:
+        if self.masks is not None:
+            self.masks[number] = self._spaces.mask_of(number, seen, info)
+            self._has_masks = True
+        elif _holds_mask(info):
+            self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
+
+    def _check_finite(self, taking_part: list[Hashable]) -> None:
+        """Refuse rows that are not finite, except those of absent agents, which are cleared."""
+        for name, row in zip(self._index, self.rows, strict=True):
+            if all_finite(row):
+                continue
+            if name in taking_part:
+                raise not_finite(name, row)
+            row[...] = 0.0
+            self._warn("cleared", f"the observation of {name!r}, which is absent, is not finite: 0 is used")
+
+    # Messages
+
+    def _report_unknown(self, what: str, key: Hashable, entries: ByAgent) -> None:
+        """Refuse an entry that may be meant for an agent that has none, and warn of any other."""
+        if any(name not in entries for name in self.present):
+            raise ConfigurationError(
+                f"the keys of {what} must be among {self._possible()}, got {key!r}, and no entry for "
+                f"{self._first_missing(entries)!r}"
+            )
+        self._warn(what, f"{what} under {key!r} are ignored, since it is not among {self._possible()}")
+
+    def _first_missing(self, entries: ByAgent) -> Hashable:
+        return next(name for name in self.present if name not in entries)
+
+    def _possible(self) -> str:
+        return f"possible_agents {described(list(self._index))}"
+
+    def _warn(self, kind: str, message: str) -> None:
+        """Warn of the first case of a kind, and not of every agent."""
+        if kind not in self._warned:
+            self._warned.add(kind)
+            say_once(f"{SETTING}: {message}")
+
+    def _located(self, error: ConfigurationError) -> ConfigurationError:
+        """Return the error with the step and the seed that reproduce it."""
+        when = f"in step {self.steps}" if self.steps else "in reset(), step 0"
+        return ConfigurationError(f"{SETTING}: {error}, {when} of the episode with seed {self.seed}")
+
+
+def _by_agent(what: str, part: Any) -> ByAgent:
+    """Return a part of an answer, which must be a mapping; infos may also be empty in any other way."""
+    if isinstance(part, Mapping):
+        return part
+    if what == "infos" and not isinstance(part, np.ndarray) and not part:
+        return {}
+    raise ConfigurationError(f"{what} must be a dict by agent, got {described(part)}")
+
+
+def _holds_mask(told: Any) -> bool:
+    return hasattr(told, "keys") and MASK in told
+
+
+def _is_zero(reward: Any) -> bool:
+    if reward is None or isinstance(reward, (int, float)):
+        return not reward
+    numbers = numbers_of(reward)
+    return numbers is not None and not numbers.any()

@@ -1,0 +1,116 @@
+"""Reading values of Gymnasium's spaces, without the broadcasting and wrapping that would hide a wrong one."""
+
+from __future__ import annotations
+
+import reprlib
+from collections.abc import Hashable
+from typing import Any
+
+import numpy as np
+from gymnasium import spaces
+
+from camac_dra.utils.errors import ConfigurationError
+
+_ARRAYS = (spaces.Box, spaces.MultiBinary)
+_CHOICES = (spaces.Discrete, spaces.MultiDiscrete)
+
+
+def numbers_of(value: Any) -> np.ndarray | None:
+    """Return a value as an array of real numbers, or None if it is something else."""
+    try:
+        array = np.asarray(value)
+        if array.dtype.kind == "O" and value is not None:
+            array = array.astype(np.float64)
+    except (TypeError, ValueError, OverflowError, RuntimeError):  # the last from a tensor with a gradient
+        return None
+    return array if array.dtype.kind in "biuf" else None
+
+
+def are_choices(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarray) -> bool:
+    """Return whether numbers (D,) are whole, and within the range of each component of a discrete space."""
+    if isinstance(space, spaces.Discrete):
+        choice = float(numbers[0]) - int(space.start)
+        return choice.is_integer() and 0 <= choice < int(space.n)
+    index = numbers.astype(np.float64) - space.start.ravel()
+    return bool(((index >= 0) & (index < space.nvec.ravel()) & (index == np.rint(index))).all())
+
+
+def described(value: Any) -> str:
+    """Return a short description of a value for a message."""
+    if isinstance(value, np.ndarray) and value.size > 1:
+        return f"an array of shape {value.shape}: {reprlib.repr(value.ravel()[:7].tolist())}"
+    return reprlib.repr(value.tolist() if isinstance(value, np.ndarray | np.generic) else value)
+
+
+def shaped(agent: Hashable, shape: tuple[int, ...], seen: Any) -> np.ndarray:
+    """Return an observation as an array of this shape; only axes of length 1 may differ.
+
+    Raises:
+        ConfigurationError: it has another shape, or does not consist of numbers.
+    """
+    numbers = numbers_of(seen)
+    if numbers is not None and numbers.shape == shape:
+        return numbers
+    if numbers is None or numbers.squeeze().shape != tuple(length for length in shape if length != 1):
+        raise _misfit(agent, "", f"be numbers of shape {shape}", seen)
+    return numbers.reshape(shape)
+
+
+def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndarray:
+    """Return an observation (F,) in the layout of Gymnasium's ``flatten``; ``path`` leads to a part of one.
+
+    Raises:
+        ConfigurationError: a part is missing, has another size, or is a choice that does not exist.
+    """
+    if isinstance(space, _ARRAYS):
+        numbers = numbers_of(seen)
+        if numbers is None or (numbers.shape != space.shape and numbers.size != spaces.flatdim(space)):
+            raise _misfit(agent, path, f"be numbers of shape {space.shape}", seen)
+        return numbers.ravel()
+    if isinstance(space, _CHOICES):
+        return _one_hot(agent, space, seen, path)
+    if isinstance(space, spaces.Dict | spaces.Tuple):
+        parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
+        return np.concatenate(
+            [flattened(agent, own, part_of(agent, seen, key, path), f"{path}[{key!r}]") for key, own in parts]
+        )
+    try:
+        return np.reshape(spaces.flatten(space, seen), spaces.flatdim(space))  # type: ignore[arg-type]
+    except Exception as error:  # each kind of space fails in its own way
+        raise _misfit(agent, path, f"be in {space}", seen) from error
+
+
+def part_of(agent: Hashable, seen: Any, key: Any, path: str = "") -> Any:
+    """Return an entry of an observation of a Dict or Tuple space.
+
+    Raises:
+        ConfigurationError: it has no such entry.
+    """
+    try:
+        return seen[key]
+    except (LookupError, TypeError, ValueError):
+        raise _misfit(agent, path, f"have the entry {key!r}", seen) from None
+
+
+def _one_hot(agent: Hashable, space: Any, seen: Any, path: str) -> np.ndarray:
+    numbers = numbers_of(seen)
+    size = 1 if isinstance(space, spaces.Discrete) else space.nvec.size
+    if numbers is None or numbers.size != size or not are_choices(space, numbers.ravel()):
+        raise _misfit(agent, path, f"be in {space}", seen)
+    if isinstance(space, spaces.Discrete):
+        row = np.zeros(int(space.n), np.float32)
+        row[int(numbers.item()) - int(space.start)] = 1.0
+        return row
+    return np.asarray(spaces.flatten(space, numbers.astype(np.int64).reshape(space.shape)))
+
+
+def not_finite(agent: Hashable, row: np.ndarray) -> ConfigurationError:
+    """Return the error for an agent's float32 observation that holds NaN or infinity."""
+    place = np.argwhere(~np.isfinite(row))[0].tolist()
+    return ConfigurationError(
+        f"the observation of {agent!r} must be finite in float32, got {row[tuple(place)]} at {place}"
+    )
+
+
+def _misfit(agent: Hashable, path: str, rule: str, seen: Any) -> ConfigurationError:
+    return ConfigurationError(f"the observation{path} of {agent!r} must {rule}, got {described(seen)}")

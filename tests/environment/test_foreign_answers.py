@@ -1,0 +1,257 @@
+"""Wrong answers of third-party environments are refused, and doubtful ones reported, naming the agent."""
+
+from __future__ import annotations
+
+import copy
+import re
+from collections.abc import Callable
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from gymnasium import spaces
+
+from camac_dra.environment import ForeignVectorEnvironment
+from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.validation import say_once
+
+LINE = spaces.Box(-np.inf, np.inf, (2,), np.float64)
+NESTED = spaces.Dict(
+    {"cell": spaces.Discrete(3, start=1), "pair": spaces.Tuple([LINE, spaces.Box(0, 9, (), int)])}
+)
+MASKED = spaces.Dict({"observation": LINE, "action_mask": spaces.MultiBinary(2)})
+PARTS = ("observations", "rewards", "terminations", "truncations", "infos")
+NOTHING = np.zeros((1, 2), int)
+
+
+class Scripted:
+    """Agents ``a`` and ``b`` earn 1 in each of 3 steps; ``script`` replaces parts of the answers, by step."""
+
+    def __init__(self, script: dict[int, dict[str, Any]], space: spaces.Space = LINE) -> None:
+        self.possible_agents = ["a", "b"]
+        self.script = script
+        self.space = space
+        space.seed(0)
+
+    def observation_space(self, agent: str) -> spaces.Space:
+        return self.space
+
+    def action_space(self, agent: str) -> spaces.Space:
+        return spaces.Discrete(2)
+
+    def reset(self, seed: int | None = None) -> Any:
+        self.time = 0
+        self.agents = list(self.possible_agents)
+        return self.answer({"observations": self.seen(), "infos": {}})
+
+    def step(self, actions: dict[str, Any]) -> Any:
+        self.time += 1
+        flags = (dict.fromkeys(self.agents, False), dict.fromkeys(self.agents, self.time == 3))
+        usual = (self.seen(), dict.fromkeys(self.agents, 1.0), *flags, {})
+        return self.answer(dict(zip(PARTS, usual, strict=True)))
+
+    def seen(self) -> dict[str, Any]:
+        return {agent: self.space.sample() for agent in self.agents}
+
+    def answer(self, usual: dict[str, Any]) -> Any:
+        changes = self.script.get(self.time, {})
+        self.agents = changes.get("agents", self.agents)
+        if "error" in changes:
+            raise changes["error"]
+        return changes.get("answer", tuple(changes.get(name, part) for name, part in usual.items()))
+
+
+def play(script: dict[int, dict[str, Any]], space: spaces.Space = LINE) -> list[Any]:
+    """Return the results of one episode."""
+    env = ForeignVectorEnvironment(lambda: Scripted(script, space))
+    env.reset()
+    results = [env.step(NOTHING)]
+    while not results[-1].done[0]:
+        results.append(env.step(NOTHING))
+    return results
+
+
+@pytest.fixture
+def warnings(caplog: pytest.LogCaptureFixture) -> Callable[[], list[str]]:
+    """Return a function that lists the warnings of this test."""
+    say_once.cache_clear()
+    return lambda: caplog.messages
+
+
+@pytest.mark.parametrize("step", [0, 2, 3])  # in reset, on the way, and in the final observation
+@pytest.mark.parametrize("number", [np.nan, -np.inf, 1e39])
+@pytest.mark.parametrize(
+    ("space", "holding"),
+    [
+        (LINE, lambda number: np.array([0.0, number])),
+        (NESTED, lambda number: {"cell": 1, "pair": ([0.0, 0.0], number)}),
+        (MASKED, lambda number: {"observation": [number, 0.0], "action_mask": [1, 1]}),
+    ],
+)
+def test_observations_that_are_not_finite_are_refused(
+    space: spaces.Space, holding: Callable[[float], Any], number: float, step: int
+) -> None:
+    script = {step: {"observations": {"a": holding(1e30), "b": holding(number)}}}
+    with pytest.raises(
+        ConfigurationError, match=rf"observation of 'b' must be finite.*step {step} .* seed \d"
+    ):
+        play(script, space)
+
+
+@pytest.mark.parametrize(
+    ("space", "seen", "message"),
+    [
+        (LINE, 1.0, r"of 'b' must be numbers of shape \(2,\), got 1.0"),
+        (LINE, np.zeros(1), r"of 'b' must be numbers of shape \(2,\)"),
+        (LINE, np.zeros(3), r"of 'b' must be numbers of shape \(2,\), got an array of shape \(3,\)"),
+        (LINE, None, "of 'b' must be numbers .* got None"),
+        (LINE, "up", "of 'b' must be numbers .* got 'up'"),
+        (LINE, [[0.0], [0.0, 1.0]], "of 'b' must be numbers"),
+        (spaces.Box(0, 1, (2, 3)), np.zeros(3), r"of 'b' must be numbers of shape \(2, 3\)"),
+        (spaces.Box(0, 1, (2, 3)), np.zeros((3, 2)), r"of 'b' must be numbers of shape \(2, 3\)"),
+        (spaces.Discrete(3), -1, r"of 'b' must be in Discrete\(3\), got -1"),
+        (spaces.Discrete(3), 3, r"of 'b' must be in Discrete\(3\), got 3"),
+        (spaces.Discrete(3), 0.5, r"of 'b' must be in Discrete\(3\), got 0.5"),
+        (spaces.Discrete(3), [0, 1], r"of 'b' must be in Discrete\(3\)"),
+        (spaces.MultiDiscrete([2, 2]), np.array([2, 0]), "of 'b' must be in MultiDiscrete"),
+        (spaces.MultiBinary(3), 1, r"of 'b' must be numbers of shape \(3,\)"),
+        (NESTED, {"cell": 1}, "of 'b' must have the entry 'pair'"),
+        (NESTED, np.zeros(6), "of 'b' must have the entry 'cell'"),
+        (NESTED, {"cell": 0, "pair": ([0, 0], 0)}, r"\['cell'\] of 'b' must be in Discrete"),
+        (NESTED, {"cell": 1, "pair": ([0, 0],)}, r"\['pair'\] of 'b' must have the entry 1"),
+        (NESTED, {"cell": 1, "pair": ([0], [0, 0])}, r"\['pair'\]\[0\] of 'b' must be numbers"),
+        (MASKED, np.zeros(2), "of 'b' must have the entry 'observation'"),
+    ],
+)
+def test_observations_must_fit_their_space(space: spaces.Space, seen: Any, message: str) -> None:
+    with pytest.raises(ConfigurationError, match=f"{message}.*in step 2"):
+        play({2: {"observations": {"a": space.sample(), "b": seen}}}, space)
+
+
+def test_observations_are_laid_out_as_gymnasium_flattens_them() -> None:
+    parts = [NESTED, spaces.MultiDiscrete([[2, 3]], start=[[1, -1]]), spaces.MultiBinary((2, 2))]
+    space = spaces.Tuple([*parts, spaces.Text(3), spaces.OneOf([LINE, spaces.Box(0, 1, (1,))])], seed=0)
+    common = CommonSpaces(["a"], [space], [spaces.Discrete(2)])
+    row = np.zeros(common.observation.shape, np.float32)
+    for seen in (space.sample() for _ in range(20)):
+        common.write(row, 0, seen)
+        assert np.array_equal(row, np.float32(spaces.flatten(space, seen)))
+
+
+def test_writing_one_observation_checks_it_too() -> None:
+    common = CommonSpaces(["a"], [LINE], [spaces.Discrete(2)])
+    with pytest.raises(ConfigurationError, match=r"of 'a' must be finite in float32, got inf at \[1\]"):
+        common.write(np.zeros(2, np.float32), 0, [0.0, 1e39])
+
+
+@pytest.mark.parametrize(
+    "reward", [np.nan, np.float32("inf"), -1e39, 10**400, None, "much", np.ones(2), [1, 2]]
+)
+def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
+    with pytest.raises(ConfigurationError, match=r"reward of 'b' must be one number, finite.*in step 2"):
+        play({2: {"rewards": {"a": 1.0, "b": reward}}})
+
+
+@pytest.mark.parametrize(
+    ("step", "changes", "message"),
+    [
+        (0, {"error": OSError("no map")}, r"reset\(\) of Scripted .* raised OSError: no map \(.*, line"),
+        (0, {"answer": {"a": [0, 0], "b": [0, 0]}}, "must return observations and infos, got one dict"),
+        (0, {"observations": {0: [0, 0], 1: [0, 0]}}, r"got none for 'a' among the keys \[0, 1\]"),
+        (0, {"agents": None}, "agents must list the present agents, got None"),
+        (1, {"answer": ({}, {}, {}, {})}, "truncations and infos, got 4 values"),
+        (1, {"agents": ["a", "b", "c"]}, r"agents must be among possible_agents \['a', 'b'\], got 'c'"),
+        (1, {"observations": {"a": [0, 0]}}, "each agent that acts next, got none for 'b'"),
+        (1, {"observations": np.zeros((2, 2))}, "observations must be a dict by agent"),
+        (1, {"rewards": 1.0}, "rewards must be a dict by agent, got 1.0"),
+        (1, {"rewards": {"a": 1.0, "B": 1.0}}, "keys of rewards .* got 'B', and no entry for 'b'"),
+        (1, {"rewards": {"__all__": 1.0}}, "keys of rewards .* got '__all__', and no entry for 'a'"),
+        (1, {"terminations": False}, "terminations must be a dict by agent, got False"),
+        (1, {"terminations": {0: True, 1: True}}, "keys of terminations .* got 0, and no entry for 'a'"),
+        (1, {"truncations": {"b": np.zeros(2, bool)}}, "truncations must be True or False, .* for 'b'"),
+        (1, {"truncations": {"b": "False"}}, "truncations must be True or False, got 'False' for 'b'"),
+        (1, {"infos": [{}, {}]}, "infos must be a dict by agent"),
+    ],
+)
+def test_answers_that_would_give_a_wrong_result_are_refused(
+    step: int, changes: dict[str, Any], message: str
+) -> None:
+    with pytest.raises(ConfigurationError, match=f"{message}.*step {step} of the episode"):
+        play({step: changes})
+
+
+def test_possible_agents_must_differ() -> None:
+    env = Scripted({})
+    env.possible_agents = ["a", "b", "a"]
+    with pytest.raises(ConfigurationError, match="each agent once, got 'a' again"):
+        ForeignVectorEnvironment(lambda: env)
+
+
+B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
+
+
+@pytest.mark.parametrize(
+    ("script", "total", "message"),
+    [
+        ({1: B_LEAVES, 2: {"rewards": {"a": 1.0, "b": 5.0}}}, 4.0, "'b' gets a reward .* not counted"),
+        ({0: {"agents": ["a"]}, 1: {"rewards": {"a": 1.0, "b": 5.0}}}, 3.0, "'b' gets a reward"),
+        ({1: {"rewards": {"a": 1.0}}, 2: {"rewards": {"b": 1.0}}}, 4.0, "'b' acted but has no entry"),
+        ({1: {"rewards": {"a": 1.0, "b": 1.0, "team": 2.0}}}, 6.0, "rewards under 'team' are ignored"),
+        ({1: {"rewards": {"a": 1.0, "b": "1.0"}}}, 6.0, "reward of 'b' is text"),
+        ({1: {"truncations": {"a": False, "b": False, "c": True}}}, 6.0, "under 'c' are ignored"),
+        ({3: {"observations": {}}}, 6.0, "'a' is truncated without a last observation"),
+        ({1: B_LEAVES | {"observations": {"a": [0, 0], "b": 0}}}, 4.0, "'b', which is absent, does not fit"),
+        ({1: B_LEAVES, 2: {"observations": {"a": [0, 0], "b": [np.nan] * 2}}}, 4.0, "'b', .* not finite"),
+    ],
+)
+def test_answers_with_a_clear_meaning_get_one_warning(
+    script: dict[int, Any], total: float, message: str, warnings: Callable[[], list[str]]
+) -> None:
+    for _ in range(2):
+        results = play(script)
+        assert results[-1].episodes[0]["reward"] == total
+        assert all(np.isfinite(result.observations).all() for result in results)
+    (warning,) = warnings()
+    assert re.search(message, warning)
+
+
+@pytest.mark.parametrize(
+    ("script", "total"),
+    [
+        (
+            {1: {"rewards": {"a": np.ones(1), "b": torch.tensor(1.0)}}, 2: {"rewards": {"a": 1, "b": True}}},
+            6.0,
+        ),
+        ({1: {"observations": {"a": np.zeros((1, 2)), "b": (0, 1), "common": "any"}, "infos": None}}, 6.0),
+        ({1: B_LEAVES | {"observations": {"a": [0, 0]}}, 2: {"rewards": {"a": 1.0, "b": 0}}}, 4.0),
+        ({1: {"terminations": {"__all__": False}, "truncations": {}, "agents": ("b", "a")}}, 6.0),
+    ],
+)
+def test_harmless_answers_pass_in_silence(
+    script: dict[int, Any], total: float, warnings: Callable[[], list[str]]
+) -> None:
+    assert play(script)[-1].episodes[0]["reward"] == total
+    assert not warnings()
+
+
+@pytest.mark.parametrize(
+    ("changes", "terminated"),
+    [
+        ({"terminations": {"__all__": True}}, [True, True]),
+        ({"truncations": {"__all__": True}}, [False, False]),
+        ({"terminations": {"__all__": True}, "truncations": {"b": True}}, [True, False]),
+    ],
+)
+def test_the_key_for_all_agents_ends_the_episode(changes: dict[str, Any], terminated: list[bool]) -> None:
+    (result,) = play({1: changes})
+    assert result.terminated[0].tolist() == terminated
+    assert result.truncated[0] == (not all(terminated))
+
+
+def test_a_deep_copy_plays_on_like_the_original() -> None:
+    env = ForeignVectorEnvironment(lambda: Scripted({}))
+    env.reset()
+    twin = copy.deepcopy(env)
+    assert np.array_equal(twin.step(NOTHING).observations, env.step(NOTHING).observations)

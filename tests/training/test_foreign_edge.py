@@ -1,0 +1,95 @@
+"""Runs on third-party environments: awkward action spaces, NaN, and fair rows in the comparison."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+from gymnasium import spaces
+
+from camac_dra.environment.foreign import ForeignFactory
+from camac_dra.run import main
+from camac_dra.training.evaluation.foreign import RandomActions, play_baseline
+from camac_dra.training.training_loop import Status
+from camac_dra.utils.errors import ActionError, ConfigurationError
+from camac_dra.utils.validation import say_once
+from tests.training.foreign_environments import HERE
+from tests.training.small_runs import SignalAfter, resume, train
+from tests.training.test_foreign_training import foreign
+
+STRICT = f"{HERE}.Strict"
+
+
+@pytest.mark.parametrize(
+    ("algorithm", "box"),
+    [("actor_critic", [0.1, 0.3, "float64"]), ("sac", [-2, 3, "int32"])],
+)
+def test_any_box_is_trained_resumed_and_evaluated(algorithm: str, box: list[Any], tmp_path: Path) -> None:
+    config = foreign(tmp_path, STRICT, environment__factory_options={"box": box}, model__type=algorithm)
+    _, stopped = train(config, SignalAfter(2))
+    status, run = resume(stopped)
+    assert status is Status.COMPLETE
+    assert main(["evaluate", "--checkpoint", str(run), "--episodes", "2", "--trust"]) == 0
+
+
+def test_an_observation_that_is_not_finite_ends_the_run(tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match=r"observation of 'agent_1' must be finite.* in step 2"):
+        train(foreign(tmp_path, STRICT, environment__factory_options={"spoiled": 2}))
+
+
+def test_baselines_stop_where_agents_terminate_but_stay_listed() -> None:
+    played = play_baseline("random", RandomActions(0), ForeignFactory(STRICT, max_episode_length=20), 2, 0)
+    assert played.steps.tolist() == [3, 3]
+    assert played.reward.tolist() == [-6.0, -6.0]
+
+
+def test_baselines_meet_the_checks_of_training() -> None:
+    with pytest.raises(ConfigurationError, match=r"baseline 'random': .* 'agent_1' must be finite"):
+        play_baseline("random", RandomActions(0), ForeignFactory(STRICT, {"spoiled": 2}, 20), 1, 0)
+
+
+def play_constant(space: spaces.Space, actions: Any) -> Any:
+    """Return the action that the environment got from a baseline that always returns ``actions``."""
+    seen = []
+
+    def constant(env: Any, observations: Any) -> Any:
+        seen.append(env)
+        return actions
+
+    play_baseline("constant", constant, ForeignFactory(STRICT, {"own": [space]}, 20), 1, 0)
+    return seen[0].received["agent_0"]
+
+
+@pytest.mark.parametrize(
+    ("space", "action", "expected", "warned"),
+    [
+        (spaces.Box(0.1, 0.3, (1,)), 0.1, [np.float32(0.1)], False),
+        (spaces.Box(0.1, 0.3, (1,), np.float64), [0.2], [0.2], False),
+        (spaces.Box(0.0, 1.0, (2,)), [5, 0], [1.0, 0.0], True),
+        (spaces.Discrete(2), np.True_, 1, False),
+        (spaces.MultiDiscrete([2, 2], start=[-1, 0]), [-1.0, 1.0], [-1, 1], False),
+    ],
+)
+def test_actions_of_baselines_are_cast_and_clipped(
+    space: spaces.Space, action: Any, expected: Any, warned: bool, caplog: pytest.LogCaptureFixture
+) -> None:
+    say_once.cache_clear()
+    assert np.asarray(play_constant(space, {"agent_0": action})).tolist() == expected
+    assert ("clipped" in caplog.text) == warned
+
+
+@pytest.mark.parametrize(
+    ("space", "actions", "message"),
+    [
+        (spaces.Discrete(2), {"agent_0": -1}, r"of 'agent_0' must be in Discrete\(2\), got -1"),
+        (spaces.Box(0.0, 1.0, (2,)), {"agent_0": 0.5}, "of 'agent_0' must be in Box"),
+        (spaces.Box(0.0, 1.0, (1,)), {"agent_0": np.nan}, "of 'agent_0' must be in Box"),
+        (spaces.Discrete(2), {0: 1}, "for possible_agents, got one for 0"),
+        (spaces.Discrete(2), None, "a dict by agent, got None"),
+    ],
+)
+def test_wrong_actions_name_the_baseline(space: spaces.Space, actions: Any, message: str) -> None:
+    with pytest.raises(ActionError, match=f"baseline 'constant': .*{message}"):
+        play_constant(space, actions)
