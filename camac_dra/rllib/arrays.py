@@ -14,6 +14,7 @@ from typing import Any, ClassVar
 
 import numpy as np
 import torch
+from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
 from ray.rllib.algorithms.appo import APPO, APPOConfig
 from ray.rllib.algorithms.impala import IMPALA, IMPALAConfig
@@ -27,6 +28,7 @@ from ray.rllib.utils import force_list
 
 from camac_dra.rllib.env_runner import NO_MEMORY, ArrayEnvRunner
 from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, members
+from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.learners import in_step
 from camac_dra.rllib.modules import is_recurrent
 from camac_dra.training.algorithms.ppo import generalized_advantages
@@ -140,7 +142,15 @@ def _class_of(callback: Any) -> Any:
     return kind if isinstance(kind, type) else type(callback())
 
 
-class ArrayPPO(PPO):
+class _StopsOnErrors(Algorithm):
+    """An algorithm that raises the errors of its remote env runners, where RLlib would restart them."""
+
+    def setup(self, config: AlgorithmConfig) -> None:
+        super().setup(config)
+        raise_reported_errors(algorithm=self)
+
+
+class ArrayPPO(_StopsOnErrors, PPO):
     """What `PPOArrays` builds."""
 
     @classmethod
@@ -162,7 +172,7 @@ class PPOArrays(_Arrays, PPOConfig):
         return ArraysToBatch(self.gamma, self.lambda_)
 
 
-class ArrayAPPO(APPO):
+class ArrayAPPO(_StopsOnErrors, APPO):
     """What `APPOArrays` builds."""
 
     @classmethod
@@ -177,7 +187,7 @@ class APPOArrays(_Arrays, APPOConfig):
     algorithm = ArrayAPPO
 
 
-class ArrayIMPALA(IMPALA):
+class ArrayIMPALA(_StopsOnErrors, IMPALA):
     """What `IMPALAArrays` builds."""
 
     @classmethod

@@ -16,7 +16,6 @@ from ray.rllib.callbacks.utils import make_callback
 from ray.rllib.core.columns import Columns
 from ray.rllib.env import INPUT_ENV_SINGLE_SPACES, INPUT_ENV_SPACES
 from ray.rllib.env.env_context import EnvContext
-from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
 from ray.rllib.utils.metrics import (
     NUM_AGENT_STEPS_SAMPLED,
     NUM_AGENT_STEPS_SAMPLED_LIFETIME,
@@ -31,6 +30,7 @@ from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
 from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, members, modules_of
+from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
@@ -67,7 +67,7 @@ class ArrayEnv:
                 self.envs[copy].gave_way = result.gave_way[place]
 
 
-class ArrayEnvRunner(MultiAgentEnvRunner):
+class ArrayEnvRunner(ReportingEnvRunner):
     """Samples `ArrayEpisodes` from what ``vectorized(config, num_envs, seed)`` of the environment's class
     makes.
 
@@ -166,8 +166,9 @@ class ArrayEnvRunner(MultiAgentEnvRunner):
     def _for_env(self, actions: np.ndarray) -> np.ndarray:
         """Return actions (B, N, ...) on the scale of the environment, by the same settings as RLlib's."""
         space = self.env.core.single_action_space
-        if self.config.normalize_actions:
-            return unsquash_action(actions, space)
+        if self.config.normalize_actions and isinstance(space, spaces.Box):
+            # In float64, since RLlib's formula overflows for wide bounds.
+            return unsquash_action(actions.astype(np.float64), space).astype(actions.dtype)
         return clip_action(actions, space) if self.config.clip_actions else actions
 
     def _begin(self) -> None:

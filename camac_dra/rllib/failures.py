@@ -1,0 +1,57 @@
+"""Errors of remote env runners that end the training.
+
+RLlib logs whatever a remote env runner raises, restarts the runner and goes on. That suits a lost process,
+but an environment that returns NaN does so again after every restart. A `ReportingEnvRunner` therefore
+returns this project's errors as results, and `raise_reported_errors` has the algorithm raise them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
+
+from camac_dra.utils.errors import CamacError
+
+
+class ReportingEnvRunner(MultiAgentEnvRunner):
+    """RLlib's env runner, whose remote calls return a `CamacError` instead of raising it."""
+
+    def apply(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        """Call ``func`` with this runner, as synchronous algorithms do to sample."""
+        return super().apply(partial(_result_or_error, func), *args, **kwargs)
+
+    def sample_get_state_and_metrics(self) -> Any:
+        """Sample, as APPO and IMPALA do."""
+        return _result_or_error(super().sample_get_state_and_metrics)
+
+
+def _result_or_error(func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+    try:
+        return func(*args, **kwargs)
+    except CamacError as error:
+        return error
+    except RuntimeError as error:  # RLlib's wrapper around what an environment's step raised
+        if isinstance(error.__cause__, CamacError):
+            return error.__cause__
+        raise
+
+
+def raise_reported_errors(*, algorithm: Algorithm, **kwargs: Any) -> None:
+    """Have an algorithm raise the errors that its env runners return; fits ``on_algorithm_init``."""
+    for group in (algorithm.env_runner_group, algorithm.eval_env_runner_group):
+        if group is not None:
+            # All results of remote calls pass through this method, and RLlib has no public hook for them.
+            manager = group._worker_manager
+            manager._fetch_result = partial(_fetch_or_raise, manager._fetch_result)
+
+
+def _fetch_or_raise(fetch: Callable[..., Any], **kwargs: Any) -> Any:
+    ready, results = fetch(**kwargs)
+    for result in results:
+        if result.ok and isinstance(result.get(), CamacError):
+            raise result.get()
+    return ready, results

@@ -1,0 +1,33 @@
+"""An environment's error in a remote env runner ends the training, where RLlib would restart the runner."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from camac_dra.rllib.runs import RLlibTraining
+from camac_dra.training.environments import prove
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
+]
+FOREIGN = {"factory": "tests.training.foreign_environments.Strict", "factory_options": {"spoiled": 2}}
+OWN = {"num_agents": 2, "dynamics": {"kind": "tests.environment.spoiled.Spoiled"}}
+
+
+@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("PPO", OWN)])
+def test_a_value_that_is_not_finite_ends_the_training(
+    algorithm: str, environment: dict[str, Any], ray_cluster: Any
+) -> None:
+    training = {"trainer": "rllib", "algorithm": algorithm, "num_workers": 1, "num_envs": 2, "batch_size": 8}
+    config = build_config({"environment": environment | {"max_episode_length": 5}, "training": training})
+    run = RLlibTraining(config, prove(config))
+    try:
+        with pytest.raises(ConfigurationError, match=r"'agent_1'.* step 2"):
+            run.train()
+    finally:
+        run.stop()
