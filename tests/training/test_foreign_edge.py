@@ -93,3 +93,10 @@ def test_actions_of_baselines_are_cast_and_clipped(
 def test_wrong_actions_name_the_baseline(space: spaces.Space, actions: Any, message: str) -> None:
     with pytest.raises(ActionError, match=f"baseline 'constant': .*{message}"):
         play_constant(space, actions)
+
+
+@pytest.mark.parametrize("limits", [np.iinfo(np.int64), np.finfo(np.float64)])
+def test_random_actions_span_the_whole_range_of_a_type(limits: Any) -> None:
+    space = spaces.Box(limits.min, limits.max, (2,), limits.dtype.type)
+    factory = ForeignFactory(STRICT, {"own": [space]}, 20)
+    assert play_baseline("random", RandomActions(0), factory, 1, 0).steps.tolist() == [3]

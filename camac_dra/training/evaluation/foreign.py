@@ -172,9 +172,19 @@ class RandomActions:
         space = self._spaces[agent]
         possible = None if isinstance(space, spaces.Box) else possible_actions(agent, space, seen, info)
         if possible is None:
-            return space.sample()
+            return _sample(space)
         drawn = [space.np_random.choice(np.flatnonzero(part)) for part in possible]
         return (np.reshape(drawn, space.shape) + space.start).astype(space.dtype)[()]
+
+
+def _sample(space: Any) -> Any:
+    """Return a random action, also of a Box whose range overflows Gymnasium's own sampling."""
+    try:
+        with np.errstate(over="raise", invalid="raise"):
+            return space.sample()
+    except (ArithmeticError, ValueError):
+        share = space.np_random.random(space.shape)
+        return (1.0 - share) * space.low + share * space.high
 
 
 def foreign_measures(config: Config, policy: JointPolicy, seed: int) -> dict[str, Any]:
