@@ -3,7 +3,7 @@
 Without arguments it runs the main job: agents train on real GPU demand, then work through a summer as Ray
 actors and keep learning. With settings alone it is ``train``, as in ``--environment.num_agents 20``.
 ``COMMAND --help`` says what a command takes. Exit codes: 0; 1 where a training diverged or a check failed; 2
-for bad input; 130 and 143 after Ctrl-C and SIGTERM, with a checkpoint.
+for bad input; 130, 143 and 129 after Ctrl-C, SIGTERM and SIGHUP, with a checkpoint.
 """
 
 from __future__ import annotations
@@ -36,6 +36,7 @@ from camac_dra.utils.command_line import (
     INIT,
     PLAN,
     PROCESSES,
+    SIGNALLED,
     STORAGE,
     TRUST,
     WAITING,
@@ -66,7 +67,6 @@ if TYPE_CHECKING:
 EXAMPLE = "gpu_teams"  # the demand of the main job, as `plan` knows it
 MAIN_JOB = "gpu_carbon"  # its configuration
 FAILED = 1
-SIGNALLED = 128  # plus the signal's number, as shells report it
 
 
 def _train(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
@@ -197,6 +197,8 @@ def _who_on_what(known: argparse.Namespace, overrides: dict[str, Any]) -> tuple[
     from camac_dra.models.checkpoints import config_text, find_checkpoint, read_manifest
     from camac_dra.models.policy_loading import changed, saved_config
 
+    if known.action_mode is not None and known.policy is not None:
+        raise ConfigurationError(f"--action_mode: is for trained agents, got --policy {known.policy}")
     if known.checkpoint is None:
         if known.policy is None:
             raise ConfigurationError(
@@ -251,6 +253,7 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
             raise ConfigurationError(f"--record: is of trained agents, got --policy {known.policy}")
     else:
         policy = load_policy_for(folder, problem, trust=known.trust or config)
+        policy.action_mode = known.action_mode or policy.action_mode
         if known.record is not None:
             policy = RecordedPolicy(policy)
     verdict = judge(policy, config, [name for name in names if name != policy.name], known.checkpoint)
@@ -339,6 +342,7 @@ def _deployment_request(known: argparse.Namespace, overrides: dict[str, Any]) ->
         learn=known.learn,
         learning_rate=learning_rate,
         price_file=known.price,
+        action_mode=known.action_mode,
     )
     return config, request
 

@@ -25,6 +25,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
+from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 JOB_SECONDS = 0.01  # CPU time of one job
@@ -146,7 +147,7 @@ def make_plant(config: EnvironmentConfig, seed: int) -> ProcessGroupPlant:
 
 def example_config(num_agents: int, interval: float) -> EnvironmentConfig:
     """Return a problem of so many workers on all cores of this machine."""
-    cores = len(os.sched_getaffinity(0))
+    cores = available_cores()
     return EnvironmentConfig.model_validate(
         {
             "num_agents": num_agents,

@@ -109,6 +109,7 @@ class Agent:
         self.state: np.ndarray = np.zeros(self._shape, np.float32)
         self._sync = StateSync(agent_id, self.bus, env.coordination.sync_interval, topic=TOPIC)
         self._steps = 0  # states that it has had
+        self._episode = 0  # `Environment.episodes_begun` at its last decision
         # Times are in seconds since 1970, which other machines count too.
         self._shared = 0.0, self.state  # what was shared last, and when
         self._read_at = 0.0  # when it last read what others have shared
@@ -152,7 +153,9 @@ class Agent:
         return self.env.agents.get(self.agent_id) is self
 
     def act(self, observation: np.ndarray) -> Any:
-        """Return the best action for an observation (*shape); it becomes the agent's state.
+        """Return the policy's action for an observation (*shape), which becomes the agent's state.
+
+        A recurrent policy's hidden state is cleared whenever the environment has begun a new episode.
 
         Raises:
             AgentError: the observation has another shape or is not finite.
@@ -160,9 +163,13 @@ class Agent:
         self.update_state(observation)
         self._counts["decisions"] += 1
         policy = self._policy
-        if isinstance(policy, JointPolicy) and policy.team and self.agent_id in policy.team.agent_ids:
-            return policy.act(self.state, self.agent_id)
-        return self._policy.act(self.state)
+        if not isinstance(policy, JointPolicy):
+            return policy.act(self.state)
+        name = self.agent_id if policy.team and self.agent_id in policy.team.agent_ids else None
+        if self._episode != self.env.episodes_begun:
+            self._episode = self.env.episodes_begun
+            policy.reset(name)
+        return policy.act(self.state, name)
 
     def update_state(self, new_state: np.ndarray) -> None:
         """Replace the state by a copy of ``new_state`` (*shape).

@@ -5,7 +5,7 @@ and the `JointPolicy` of all agents.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from typing import Any, Protocol, runtime_checkable
 
 import numpy as np
@@ -13,11 +13,26 @@ import torch
 from torch import nn
 
 from camac_dra.environment.agreement import Agreement
+from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.distributions import ActionDistribution, ActionHead
 from camac_dra.models.scaling import ObservationScaler
 from camac_dra.models.team import Team
-from camac_dra.utils.errors import CheckpointError, ModelError, check_each, did_you_mean
+from camac_dra.utils.errors import (
+    CheckpointError,
+    ConfigurationError,
+    ModelError,
+    check_each,
+    check_one_of,
+    check_whole,
+    did_you_mean,
+)
 from camac_dra.utils.schema import Config
+from camac_dra.utils.validation import say_once, shown
+
+MOST_LIKELY, SAMPLED = "most_likely", "sampled"
+ACTION_MODES = (MOST_LIKELY, SAMPLED)
+_DETERMINISTIC = ("dqn", "evolution", "market", "auction")  # their noise is exploration, and is not learned
+_ACTION_STREAM = 2**31 + 2  # keeps action draws apart from an environment's of the same seed
 
 
 @runtime_checkable
@@ -119,7 +134,7 @@ class Actor(nn.Module):
 class JointPolicy:
     """The policies of N agents as one, from observations to actions.
 
-    Actors are used, not copied: what they learn shows at once. What networks with memory remember is kept
+    Actors are used, not copied: what they learn shows at once. The hidden state of recurrent networks is kept
     here, for each agent of each copy of the environment, until `reset` or `forget`. It pickles, and
     evaluation takes it as it takes heuristics.
 
@@ -133,10 +148,52 @@ class JointPolicy:
     agreement: Agreement | None = None
 
     def __init__(
-        self, actors: Sequence[Actor], team: Team | None = None, config: Config | None = None
+        self,
+        actors: Sequence[Actor],
+        team: Team | None = None,
+        config: Config | None = None,
+        action_mode: str = MOST_LIKELY,
     ) -> None:
         self.actors, self.team, self.config = list(actors), team, config
+        self.action_mode = action_mode
         self.memory: torch.Tensor | None = None  # (B, N, M) what was seen, where networks remember
+        self._generator: torch.Generator | None = None
+
+    # Most likely or sampled actions
+
+    @property
+    def action_modes(self) -> tuple[str, ...]:
+        """The modes in which it can act; only a learned distribution can be sampled."""
+        if self.config is not None and self.config.learns in _DETERMINISTIC:
+            return (MOST_LIKELY,)
+        return ACTION_MODES
+
+    @property
+    def action_mode(self) -> str:
+        """``most_likely`` (the means of continuous actions) or ``sampled``; it starts as the checkpoint's.
+
+        Setting another than `action_modes` raises ``ConfigurationError``.
+        """
+        return self._action_mode
+
+    @action_mode.setter
+    def action_mode(self, mode: str) -> None:
+        self._action_mode = self._checked_mode(mode)
+
+    def _checked_mode(self, mode: str) -> str:
+        check_one_of("action_mode", mode, ACTION_MODES, ConfigurationError)
+        if self.config is not None and mode not in self.action_modes:
+            raise ConfigurationError(
+                f"action_mode must be {MOST_LIKELY} for agents trained by {self.config.learns}, which learn "
+                f"no distribution of actions, got {mode!r}"
+            )
+        return mode
+
+    def seed(self, seed: int) -> None:
+        """Make sampled actions reproducible. Without a seed, every process draws its own."""
+        check_whole("seed", seed, 0, ConfigurationError)
+        state = np.random.SeedSequence([seed, _ACTION_STREAM]).generate_state(1)
+        self._generator = torch.Generator().manual_seed(int(state[0]))
 
     # Rows of many agents and copies
 
@@ -149,7 +206,13 @@ class JointPolicy:
         ``observations`` are (B, N, *shape) float32; where ``masks`` (B, N, O) is false, an action is
         impossible.
         """
-        drawn = [(who, d.sample(generator)) for who, d in self._distributions(observations, masks)]
+        drawn = [
+            (
+                who,
+                _distribution(actor.head, inputs, None if masks is None else masks[:, who]).sample(generator),
+            )
+            for who, actor, inputs in self._head_inputs(observations)
+        ]
         actions, log_probs = ([(who, pair[i]) for who, pair in drawn] for i in (0, 1))
         return _together(actions, observations), _together(log_probs, observations)
 
@@ -159,36 +222,64 @@ class JointPolicy:
         observations: np.ndarray,
         agents: Sequence[int] | np.ndarray | None = None,
         masks: np.ndarray | None = None,
+        *,
+        action_mode: str | None = None,
     ) -> np.ndarray:
-        """Return the most likely actions of n agents (the means of continuous ones), scaled to the bounds.
+        """Return the actions (B, n, *action_shape) of n agents, scaled to the bounds.
 
         Args:
             observations: (B, n, *shape) of those agents, float32.
             agents: (n,) their numbers, each once; None: all N in order.
             masks: (B, n, O) false where an action is impossible; None: all are possible.
+            action_mode: for this call; None: the policy's.
 
         Raises:
             ModelError: the network's outputs are not finite.
         """
+        mode = self.action_mode if action_mode is None else self._checked_mode(action_mode)
         for actor in self.actors:
             if actor.training:  # dropout, variants of a population and the like are for learning
                 actor.eval()
         rows = torch.from_numpy(np.ascontiguousarray(observations, np.float32)).to(self.actors[0].device)
-        given = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool)).to(rows.device)
         numbers = None if agents is None else np.asarray(agents, int)
-        best = [(who, d.mode()) for who, d in self._distributions(rows, given, numbers, finite=True)]
-        return self.actors[0].head.to_environment(_together(best, rows).cpu())
+        parts = [(who, inputs.t()) for who, _, inputs in self._head_inputs(rows, numbers)]
+        return self.choose(_together(parts, rows).cpu(), numbers, masks, mode)
 
-    def _distributions(
-        self,
-        observations: torch.Tensor,
-        masks: torch.Tensor | None,
-        agents: np.ndarray | None = None,
-        finite: bool = False,
-    ) -> Iterator[tuple[Any, ActionDistribution]]:
-        """Yield what picks the agents of each policy out of the n that ask, and the distributions of what
-        they do, (B * those agents) rows.
+    def choose(
+        self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
+    ) -> np.ndarray:
+        """Return `actions` for the head's inputs (B, n, O), which the networks have computed."""
+        if inputs.isnan().any():
+            raise ModelError("policy must give numbers, got nan from its network")
+        head = self.actors[0].head  # the same for all policies
+        possible = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool))
+        if action_mode == SAMPLED:
+            return head.to_environment(self._draw(inputs, agents, possible))
+        best = _distribution(head, inputs.flatten(0, 1).t(), possible).mode()
+        return head.to_environment(best.unflatten(0, inputs.shape[:2]))
+
+    def _draw(
+        self, inputs: torch.Tensor, agents: np.ndarray | None, masks: torch.Tensor | None
+    ) -> torch.Tensor:
+        """Return sampled actions (B, n, *action_shape).
+
+        It draws for the whole team and keeps these agents' actions. Otherwise agents in different processes,
+        whose generators are copies, would all draw the same numbers.
         """
+        if agents is not None and self.team is not None:
+            size = len(self.team.agent_ids)
+            padded_masks = None if masks is None else _padded(masks, agents, size)
+            return self._draw(_padded(inputs, agents, size), None, padded_masks)[:, agents]
+        if self._generator is None:
+            self._generator = torch.Generator()
+            self._generator.seed()
+        distribution = _distribution(self.actors[0].head, inputs.flatten(0, 1).t(), masks)
+        return distribution.sample(self._generator)[0].unflatten(0, inputs.shape[:2])
+
+    def _head_inputs(
+        self, observations: torch.Tensor, agents: np.ndarray | None = None
+    ) -> Iterator[tuple[Any, Actor, torch.Tensor]]:
+        """Yield each policy's agents among the n, its actor, and the inputs (O, rows) of its head."""
         for who, mine, actor in self._deciding(agents):
             rows = observations[:, who].flatten(0, 1)
             if actor.memory_size:
@@ -196,13 +287,8 @@ class JointPolicy:
                 inputs, memory = actor.step(rows, remembered[:, mine].flatten(0, 1))
                 remembered[:, mine] = memory.unflatten(0, (len(observations), -1))
             else:
-                inputs = actor(rows)  # (O, rows)
-            if finite and inputs.isnan().any():
-                raise ModelError("policy must give numbers, got nan from its network")
-            if masks is None:
-                yield who, actor.head.distribution(inputs)
-            else:
-                yield who, actor.head.masked_distribution(inputs, masks[:, who].flatten(0, 1).t())
+                inputs = actor(rows)
+            yield who, actor, inputs
 
     def _deciding(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
         """Yield what picks an actor's agents out of the n that ask, and out of all; and the actor."""
@@ -231,9 +317,12 @@ class JointPolicy:
             )
         return self.memory
 
-    def reset(self) -> None:
-        """Forget what was seen: episodes begin."""
-        self.memory = None
+    def reset(self, agent_id: str | None = None) -> None:
+        """Clear the hidden state of all agents, or of one: an episode begins."""
+        if agent_id is None or self.team is None:
+            self.memory = None
+        elif self.memory is not None:
+            self.memory[:, self._number(self.team, agent_id)] = 0.0
 
     def forget(self, copies: np.ndarray) -> None:
         """Forget what was seen in those copies (B,) bool, whose episodes begin anew."""
@@ -243,33 +332,94 @@ class JointPolicy:
     # One agent
 
     def act(
-        self, observation: np.ndarray, agent_id: str | None = None, action_mask: np.ndarray | None = None
+        self,
+        observation: Any,
+        agent_id: Hashable | None = None,
+        action_mask: np.ndarray | None = None,
+        *,
+        action_mode: str | None = None,
     ) -> Any:
-        """Return the action for one observation (*shape) of an agent: an int where actions are discrete.
+        """Return an agent's action for one observation: an int where actions are discrete.
 
-        ``agent_id`` may be left out where one policy decides for all and remembers nothing; ``action_mask``
-        is false where an action is impossible, as environments give it in observations or infos.
+        Both are values of the agent's own spaces. The flat vector that the network sees is accepted too.
+
+        Args:
+            observation: as the environment gives it.
+            agent_id: may be left out if one policy without hidden state decides for agents of equal spaces.
+            action_mask: false where an action is impossible, as environments give it in infos.
+            action_mode: for this call; None: the policy's.
 
         Raises:
             ModelError: the observation has another shape or is not finite, or the agent is not known or has
                 to be named.
             ActionError: no action is possible, or the mask does not fit the actions.
         """
-        row, taken = np.asarray(observation, np.float32), self.actors[0].input_shape
-        expected = self.team.observation_shape if self.team is not None else taken
-        if expected and row.size != math.prod(expected):
-            raise ModelError(f"observation must have shape {expected}, got {row.shape}")
-        whose = "" if agent_id is None else f" of {agent_id!r}"
-        check_each(f"observation{whose}", row, np.isfinite(row), "finite", ModelError)
-        masks = None if action_mask is None else self.actors[0].head.mask_of(action_mask)[None, None]
-        agents = None if self.team is None else [self._number(self.team, agent_id)]
-        action = self.actions(row[None, None], agents, masks)[0, 0]
+        index = 0 if self.team is None else self._number(self.team, agent_id)
+        spaces = self._own_spaces(agent_id)
+        row, mask = self._read(observation, agent_id, index, spaces)
+        if action_mask is not None:
+            head = self.actors[0].head
+            given = head.mask_of(action_mask)
+            mask = given if mask is None else head.mask_of(given & mask)  # refuses an empty intersection
+        agents = None if self.team is None else [index]
+        masks = None if mask is None else mask[None, None]
+        action = self.actions(row[None, None], agents, masks, action_mode=action_mode)[0, 0]
+        if spaces is not None:
+            return spaces.own_action(index, action)
         return int(action) if action.ndim == 0 else action
 
-    def _number(self, team: Team, agent_id: str | None) -> int:
+    def _own_spaces(self, agent_id: Hashable | None) -> AgentSpaces | None:
+        """Return the agents' own spaces; None if there are none, or it is unclear whose are meant."""
+        spaces = None if self.team is None else self.team.own_spaces
+        if spaces is None or agent_id is not None or spaces.same_actions:
+            return spaces
+        say_once(
+            "act: the agents' action spaces differ; without agent_id, an action may not be the agent's own"
+        )
+        return None
+
+    def _read(
+        self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None
+    ) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return the network's input for an observation, and the agent's possible actions, if known."""
+        if spaces is None:
+            return self._flat(observation, agent_id), None
+        if agent_id is not None or spaces.same_observations:
+            try:
+                return spaces.read(index, observation)
+            except ModelError:
+                if isinstance(observation, Mapping) or not self._is_flat(observation):
+                    raise
+        return self._flat(observation, agent_id), spaces.possible_actions(index)
+
+    def _is_flat(self, observation: Any) -> bool:
+        """Return whether an observation is an array of the size that the network takes."""
+        expected = self._observation_shape
+        try:
+            return np.asarray(observation, np.float32).size == math.prod(expected) or not expected
+        except (TypeError, ValueError):
+            return False
+
+    def _flat(self, observation: Any, agent_id: Hashable | None) -> np.ndarray:
+        """Return an observation as the network's input, or raise ``ModelError``."""
+        if not self._is_flat(observation):
+            got = observation.shape if isinstance(observation, np.ndarray) else shown(observation)
+            unnamed = agent_id is None and self.team is not None and self.team.own_spaces is not None
+            hint = "; for a value of an agent's own space, give its agent_id" * unnamed
+            raise ModelError(f"observation must have shape {self._observation_shape}, got {got}{hint}")
+        row = np.asarray(observation, np.float32)
+        whose = "" if agent_id is None else f" of {agent_id!r}"
+        check_each(f"observation{whose}", row, np.isfinite(row), "finite", ModelError)
+        return row
+
+    @property
+    def _observation_shape(self) -> tuple[int, ...]:
+        return self.actors[0].input_shape if self.team is None else self.team.observation_shape
+
+    def _number(self, team: Team, agent_id: Hashable | None) -> int:
         known = team.agent_ids
-        if agent_id in known:
-            return known.index(agent_id)
+        if agent_id is not None and str(agent_id) in known:
+            return known.index(str(agent_id))
         alone = len(known) == 1 or not self.actors[0].memory_size  # else: whose?
         if agent_id is None and len(self.actors) == 1 and alone:
             return 0
@@ -293,6 +443,11 @@ class JointPolicy:
         return env.requests_from_actions(self.actions_in(env))
 
 
+def mode_notes(action_mode: str | None) -> list[str]:
+    """Return a sentence for the user if agents sample their actions, which is not the usual mode."""
+    return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
+
+
 def _together(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
     """Return one tensor (B, n, ...) of parts (rows, ...), each with what picks its agents out of the n."""
     cells = observations.shape[:2]
@@ -303,3 +458,17 @@ def _together(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor)
     for who, part in parts:
         whole[:, who] = part.unflatten(0, (cells[0], -1))
     return whole
+
+
+def _padded(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor:
+    """Return (B, size, ...) with the values (B, n, ...) at these agents, and zeros elsewhere."""
+    whole = values.new_zeros(len(values), size, *values.shape[2:])
+    whole[:, agents] = values
+    return whole
+
+
+def _distribution(head: ActionHead, inputs: torch.Tensor, masks: torch.Tensor | None) -> ActionDistribution:
+    """Return the distributions of inputs (O, B * n), without the actions that masks (B, n, O) forbid."""
+    if masks is None:
+        return head.distribution(inputs)
+    return head.masked_distribution(inputs, masks.flatten(0, 1).t())

@@ -8,10 +8,10 @@
       training_state.pt     what exact resume needs besides: environments, generators, normalisers, counters
       config.yaml           configuration
       metrics.json          metrics up to here
-      manifest.json         format version, SHA-256 of every file, whom the policies decide for
+      manifest.json         format version, SHA-256 of every file, action mode, agents and their spaces
 
-A checkpoint is written aside, forced to the disk and renamed, so whatever has the name is whole. Nothing in
-it is unpickled.
+A checkpoint is checked, written aside, forced to the disk and renamed, so whatever has the name is whole and
+finite. Nothing in it is unpickled.
 """
 
 from __future__ import annotations
@@ -26,15 +26,23 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as earlier
-from camac_dra.models.files import dump_tensors, fitting, load_tensors
+from camac_dra.models.acting import ACTION_MODES, MOST_LIKELY
+from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
 from camac_dra.models.team import Team
 from camac_dra.models.version_1 import parts_of_today
 from camac_dra.utils.config_file import MOST_BYTES, parse_yaml
-from camac_dra.utils.errors import CheckpointError, OutputError, check_one_of
+from camac_dra.utils.errors import (
+    CheckpointError,
+    ConfigurationError,
+    OutputError,
+    TrainingDivergedError,
+    check_one_of,
+)
 from camac_dra.utils.file_handler import StrPath, atomic_directory, json_bytes, read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 from camac_dra.utils.schema import EnvironmentConfig
@@ -42,7 +50,8 @@ from camac_dra.utils.validation import shown
 
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"
-VERSION = 3
+VERSION = 4
+READABLE = (earlier.VERSION, 3, VERSION)  # 3 lacks the action mode and the agents' own spaces
 WEIGHTS, OPTIMIZER, STATE = "model_weights.pt", "optimizer_state.pt", "training_state.pt"
 CONFIG, METRICS, MANIFEST = "config.yaml", "metrics.json", "manifest.json"
 FILES = (WEIGHTS, OPTIMIZER, STATE, CONFIG, METRICS)
@@ -56,7 +65,7 @@ class Checkpoint:
     """What a checkpoint holds.
 
     ``score`` is the mean of what is maximised over the held-out episodes of an evaluation of these very
-    weights, None where there was none.
+    weights, None where there was none. ``action_mode`` is the mode that did better in the latest evaluation.
     """
 
     weights: dict[str, dict[str, torch.Tensor]]  # by policy and name
@@ -69,6 +78,7 @@ class Checkpoint:
     env_steps: int
     score: float | None = None
     lost: str | None = None  # what begins anew since an earlier version wrote it, in a sentence
+    action_mode: str = MOST_LIKELY
 
 
 @dataclass(frozen=True)
@@ -82,6 +92,7 @@ class Manifest:
     team: Team  # of version 1 without policies, which `read_checkpoint` knows
     hashes: dict[str, str]  # SHA-256 by file
     version: int = VERSION
+    action_mode: str = MOST_LIKELY
 
 
 def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = False) -> None:
@@ -92,7 +103,11 @@ def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = F
     Raises:
         OutputError: it cannot be written there, the disk is full, or something else would be lost.
         CheckpointError: a state holds something else than numbers, strings, arrays and containers.
+        TrainingDivergedError: a weight, an optimiser's state or the score is not finite.
     """
+    _check_finite({"weights": checkpoint.weights, "optimizers": checkpoint.optimizers})
+    if checkpoint.score is not None and not math.isfinite(checkpoint.score):
+        raise TrainingDivergedError(f"the validation score must be finite, got {checkpoint.score}")
     contents = {
         WEIGHTS: dump_tensors(checkpoint.weights, "weights"),
         OPTIMIZER: dump_tensors(checkpoint.optimizers, "optimizers"),
@@ -107,6 +122,7 @@ def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = F
         "iteration": checkpoint.iteration,
         "env_steps": checkpoint.env_steps,
         "score": checkpoint.score,
+        "action_mode": checkpoint.action_mode,
         "team": checkpoint.team.described(),
         "files": {name: hashlib.sha256(data).hexdigest() for name, data in contents.items()},
     }
@@ -122,6 +138,15 @@ def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = F
     _log.debug("Wrote the checkpoint %s of iteration %d", path, checkpoint.iteration)
 
 
+def _check_finite(state: Any, path: str = "") -> None:
+    """Raise `TrainingDivergedError` if a tensor or array in nested containers is not finite."""
+    if isinstance(state, Mapping | list | tuple):
+        for name, part in state.items() if isinstance(state, Mapping) else enumerate(state):
+            _check_finite(part, f"{path}/{name}" if path else str(name))
+    elif isinstance(state, torch.Tensor | np.ndarray) and not plain(state).isfinite().all():
+        raise TrainingDivergedError(f"{path} must be finite to be saved, got NaN or infinity")
+
+
 def read_manifest(path: StrPath) -> Manifest:
     """Return what the checkpoint in the folder ``path`` says about itself; its files are not looked at yet.
 
@@ -131,10 +156,10 @@ def read_manifest(path: StrPath) -> Manifest:
     folder = Path(path)
     try:
         record = json.loads(_read(folder / MANIFEST, LARGEST_MANIFEST))
-        if record["format"] != FORMAT or record["version"] not in (earlier.VERSION, VERSION):
+        if record["format"] != FORMAT or record["version"] not in READABLE:
             about = f"; {earlier.VERSION_2}" if record["version"] == 2 else ""
             raise CheckpointError(
-                f"{path}: must be a checkpoint of version {earlier.VERSION} or {VERSION}, got "
+                f"{path}: must be a checkpoint of version {earlier.VERSION}, 3 or {VERSION}, got "
                 f"{record['format']} {record['version']!r} (made by {record.get('made_by')}, this is "
                 f"{made_by()}){about}"
             )
@@ -148,6 +173,9 @@ def read_manifest(path: StrPath) -> Manifest:
             team=Team.from_description(record["team"]),
             hashes=dict(record["files"]),
             version=record["version"],
+            action_mode=check_one_of(
+                "action_mode", record.get("action_mode", MOST_LIKELY), ACTION_MODES, ConfigurationError
+            ),
         )
     except (LookupError, TypeError, ValueError, AttributeError, RecursionError) as error:
         raise CheckpointError(f"{path}: {MANIFEST} is foreign or damaged: {error!r}") from None
@@ -216,8 +244,9 @@ def read_checkpoint(
         iteration=manifest.iteration,
         env_steps=manifest.env_steps,
         score=manifest.score,
+        action_mode=manifest.action_mode,
     )
-    if manifest.version == VERSION:
+    if manifest.version != earlier.VERSION:
         return found
     settings = settings_in(found.config, str(path))
     return replace(found, **parts_of_today(vars(found), settings, str(path), problem))
@@ -331,7 +360,7 @@ def checkpoints_in(folder: Path) -> list[Path]:
 
 
 def best_in(folder: Path) -> Manifest | None:
-    """Return the checkpoint of the highest score, the earliest of equals; None where none was evaluated.
+    """Return the checkpoint of the highest score, the latest of equals; None where none was evaluated.
 
     Damaged ones do not count.
     """
@@ -342,7 +371,7 @@ def best_in(folder: Path) -> Manifest | None:
         except CheckpointError:
             continue
         scored += [manifest] if manifest.score is not None else []
-    return max(scored, key=lambda manifest: manifest.score or 0.0, default=None)
+    return max(reversed(scored), key=lambda manifest: manifest.score or 0.0, default=None)
 
 
 def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:

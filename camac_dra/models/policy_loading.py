@@ -16,7 +16,7 @@ from gymnasium import spaces
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import without_retired
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import MOST_LIKELY, JointPolicy
 from camac_dra.models.base import known_class, load_model
 from camac_dra.models.checkpoints import (
     find_checkpoint,
@@ -56,9 +56,9 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     """Return the policy in a file or folder; its ``act(observation)`` gives the action for one observation.
 
     ``path`` is a file that ``BaseModel.save`` wrote, a checkpoint's folder or the weights in it, or a run's
-    folder, whose best checkpoint (else the latest) is taken. Actions are the best ones (the mean of
-    continuous ones): an int for discrete actions, an array for others. Nothing in the files is run, and no
-    code that they name is imported, unless ``trust`` says that a checkpoint's model may be.
+    folder, whose best checkpoint (else the latest) is taken. It acts in the checkpoint's ``action_mode``,
+    see `JointPolicy`. Nothing in the files is run, and no code that they name is imported, unless ``trust``
+    says that a checkpoint's model may be.
 
     Raises:
         CheckpointError: there is none, it is damaged or foreign, or holds what does not act.
@@ -67,7 +67,7 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
         return _saved_policy(folder, trust)
     model = load_model(path)
     if isinstance(model, PolicyNetwork):
-        return JointPolicy([model.actor])
+        return JointPolicy([actor_of(model, model.action_space)])
     if model.action_size is None:
         raise CheckpointError(
             f"{path}: must hold a model that scores actions, got a {type(model).__name__} without output_size"
@@ -81,11 +81,14 @@ def _saved_policy(path: StrPath, trust: Trust, problem: EnvironmentConfig | None
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
     config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment",))
     with fitting(folder):
-        return joint_policy(config, checkpoint.team, checkpoint.weights)
+        return joint_policy(config, checkpoint.team, checkpoint.weights, checkpoint.action_mode)
 
 
 def joint_policy(
-    config: Config, team: Team, weights: Mapping[str, Mapping[str, torch.Tensor]]
+    config: Config,
+    team: Team,
+    weights: Mapping[str, Mapping[str, torch.Tensor]],
+    action_mode: str = MOST_LIKELY,
 ) -> JointPolicy:
     """Return the policies of a configuration with these weights, by policy.
 
@@ -96,7 +99,7 @@ def joint_policy(
     for name in team.policies:
         actors.append(make_actor(config, team))
         actors[-1].load_acting_weights(weights[name])
-    return JointPolicy(actors, team, config)
+    return JointPolicy(actors, team, config, action_mode)
 
 
 _READ_ROWS = (*ENTITY_MODELS, "choice")
@@ -132,7 +135,8 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
         missing = _missing(policy.config, policy.team.observation_shape, problem, now.observation_shape)
         if missing is None:
             weights = (actor.acting_weights() for actor in policy.actors)
-            return joint_policy(policy.config, now, dict(zip(now.policies, weights, strict=True)))
+            by_policy = dict(zip(now.policies, weights, strict=True))
+            return joint_policy(policy.config, now, by_policy, policy.action_mode)
     raise CheckpointError(
         f"{path}: belongs to another environment: {'; '.join(differing.values())}"
         + ("" if missing is None else f"; for other agents {missing}")
@@ -167,7 +171,7 @@ class RecordedPolicy(JointPolicy):
 
     def __init__(self, policy: JointPolicy) -> None:
         """Act as ``policy`` does."""
-        super().__init__(policy.actors, policy.team, policy.config)
+        super().__init__(policy.actors, policy.team, policy.config, policy.action_mode)
         # Of each round of episodes, by step: present (B, N), observations (B, N, ...), actions (B, N, ...).
         self._rounds: list[list[tuple[np.ndarray, ...]]] = []
 

@@ -21,7 +21,7 @@ from camac_dra.models.layers import (
     linear,
 )
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
-from camac_dra.models.team import describe_space, space_of
+from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 
@@ -118,6 +118,7 @@ class PolicyNetwork(BaseModel):
         scaled, in_units = trained.scales_observations, "return_scaler.std" in weights
         self.actor.observation_scaler = (before[0] or ObservationScaler(self.input_size)) if scaled else None
         self.return_scaler = (before[1] or ReturnScaler()) if in_units else None
+        self.to(self.actor.device)  # new scalers are made on the CPU
         try:
             load_weights(self, weights, str(trained.path))
         except CheckpointError:

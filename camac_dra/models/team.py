@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 from gymnasium import spaces
 
+from camac_dra.environment.foreign import ForeignVectorEnvironment
+from camac_dra.models.agent_spaces import AgentSpaces
+from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError
 
 SHARED = "shared"  # name of the one policy of all agents
@@ -25,6 +28,8 @@ class Team:
     action_space: spaces.Space[Any]  # of one agent
     resources: tuple[str, ...] = ()  # R names; of somebody else's environment none
     rows: bool = True  # observations of two axes are rows with a mask in the last column, not images
+    # Of somebody else's environment; checkpoints before version 4 have none.
+    own_spaces: AgentSpaces | None = field(default=None, compare=False)
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> Team:
@@ -56,6 +61,7 @@ class Team:
             env.single_action_space,
             tuple(getattr(env, "resource_ids", ())),
             getattr(env, "shows_rows", True),
+            AgentSpaces.of(agent_ids, env.spaces) if isinstance(env, ForeignVectorEnvironment) else None,
         )
 
     def members(self, policy: str) -> np.ndarray | slice:
@@ -72,11 +78,24 @@ class Team:
             "observations": (self.observation_shape, other.observation_shape),
             "actions": (self.action_space, other.action_space),
         }
-        return {
+        found = {
             name: f"{name}: {_short(own)}, here {_short(theirs)}"
             for name, (own, theirs) in pairs.items()
             if own != theirs
         }
+        return found or self._space_differences(other)
+
+    def _space_differences(self, other: Team) -> dict[str, str]:
+        """Return the first agent whose own spaces differ, which padding to common ones would hide."""
+        if self.own_spaces is None or other.own_spaces is None:
+            return {}
+        pairs = zip(self.agent_ids, self.own_spaces.descriptions, other.own_spaces.descriptions, strict=True)
+        for agent, own, theirs in pairs:
+            for name in own:
+                if own[name] != theirs[name]:
+                    before, now = space_of(own[name]), space_of(theirs[name])
+                    return {"spaces": f"{name} space of {agent!r}: {before}, here {now}"}
+        return {}
 
     def described(self) -> dict[str, Any]:
         """Return plain data, of which `from_description` makes the team again."""
@@ -87,6 +106,7 @@ class Team:
             "action_space": describe_space(self.action_space),
             "resources": list(self.resources),
             "rows": self.rows,
+            "own_spaces": None if self.own_spaces is None else self.own_spaces.descriptions,
         }
 
     @classmethod
@@ -94,14 +114,17 @@ class Team:
         """Return the team that `described` described; raise whatever comes where it is none."""
         deciding = [str(name) for name in description["policies"]]
         policies = tuple(dict.fromkeys(deciding))
+        agent_ids = tuple(map(str, description["agents"]))
+        own_spaces = description.get("own_spaces")
         return cls(
-            tuple(map(str, description["agents"])),
+            agent_ids,
             policies,
             tuple(policies.index(name) for name in deciding),
             tuple(map(int, description["observation_shape"])),
             space_of(description["action_space"]),
             tuple(map(str, description["resources"])),
             bool(description.get("rows", True)),
+            None if own_spaces is None else AgentSpaces(agent_ids, own_spaces),
         )
 
 
@@ -127,41 +150,3 @@ def _groups(env: Any) -> list[str]:
         constraints.group_names[group] if membership[group, agent] else "ungrouped"
         for agent, group in enumerate(smallest)
     ]
-
-
-KINDS = ("discrete", "multi_discrete", "continuous")
-
-
-def describe_space(space: spaces.Space) -> dict[str, Any]:
-    """Return a Discrete, MultiDiscrete or Box space as plain data, which `space_of` reads."""
-    if isinstance(space, spaces.Discrete):
-        return {"kind": "discrete", "size": int(space.n)}
-    if isinstance(space, spaces.MultiDiscrete):
-        return {"kind": "multi_discrete", "sizes": [int(n) for n in space.nvec]}
-    if isinstance(space, spaces.Box):
-        return {"kind": "continuous", "low": space.low.tolist(), "high": space.high.tolist()}
-    raise ConfigurationError(f"action_space must be a Discrete, MultiDiscrete or Box space, got {space}")
-
-
-def space_of(description: Mapping[str, Any]) -> spaces.Space:
-    """Return the space that `describe_space` described.
-
-    Raises:
-        ConfigurationError: it describes none.
-    """
-    try:
-        match description["kind"]:
-            case "discrete":
-                return spaces.Discrete(description["size"])
-            case "multi_discrete":
-                return spaces.MultiDiscrete(description["sizes"])
-            case "continuous":
-                low, high = (np.array(description[name], np.float32) for name in ("low", "high"))
-                return spaces.Box(low, high, dtype=np.float32)
-    except (KeyError, TypeError, ValueError, AssertionError) as error:
-        raise ConfigurationError(
-            f"action_space must describe a space, got {description}: {error!r}"
-        ) from None
-    raise ConfigurationError(
-        f"action_space: kind must be one of {', '.join(KINDS)}, got {description['kind']!r}"
-    )

@@ -11,7 +11,6 @@ from typing import Any
 
 import numpy as np
 from gymnasium import spaces
-from ray.rllib.core.columns import Columns
 from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 
 from camac_dra.utils.errors import ConfigurationError
@@ -73,10 +72,6 @@ class ArrayEpisodes(MultiAgentEpisode):
 
     def _del_agent(self, agent_id: Any) -> None:
         """Keep an agent without rows, which RLlib 2.61 would remove: its rows are masked out anyway."""
-
-    def seen(self) -> np.ndarray:
-        """Return what agents decided upon (rows, ...)."""
-        return self.columns[Columns.OBS][:-1][self.columns[ACTIVE]]
 
 
 def modules_of(config: Any, agents: Sequence[str]) -> list[str]:

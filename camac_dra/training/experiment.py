@@ -152,12 +152,12 @@ class Experiment:
                 undo.callback(run.close)
             source = find_checkpoint(path, prefer_best=False)
             checkpoint = read_checkpoint(source)
-            config = _taken_up(source, checkpoint, overrides, options)
+            config, team = _taken_up(source, checkpoint, overrides, options)
             if run is None:
                 run = RunDirectory.create(config)
                 undo.callback(run.discard)
             run.checkpoints.keep = config.training.keep_checkpoints
-            experiment = cls(config, run, options, checkpoint.team)
+            experiment = cls(config, run, options, team)
             undo.callback(experiment.close)
             with fitting(source):
                 experiment.loop.restore(checkpoint)
@@ -267,8 +267,8 @@ def _provenance(config: Config) -> dict[str, Any]:
 
 def _taken_up(
     source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
-) -> Config:
-    """Return the configuration with which a training goes on."""
+) -> tuple[Config, Team]:
+    """Return the configuration and the team with which a training resumes."""
     if "online" in checkpoint.state:
         raise CheckpointError(
             f"{source}: holds agents that learned in a deployment, and no training to resume. "
@@ -282,9 +282,10 @@ def _taken_up(
                 f"value; start a new run, or change one of {', '.join(sorted(CHANGEABLE))}"
             )
     config = saved_config(checkpoint.config, name, overrides, trust=options.trust)
-    if differing := checkpoint.team.differences(_prove(config, options, checkpoint.team)):
+    now = _prove(config, options, checkpoint.team)
+    if differing := checkpoint.team.differences(now):
         raise CheckpointError(f"{source}: belongs to another environment: {'; '.join(differing.values())}")
-    return config
+    return config, replace(checkpoint.team, own_spaces=now.own_spaces)  # older checkpoints have none
 
 
 def _refuse_other_episodes(path: StrPath, overrides: Mapping[str, Any]) -> None:

@@ -241,21 +241,30 @@ def team_reward(episode: Mapping[str, float]) -> float:
     return float(episode.get("earned", episode["reward"]))  # others' environments credit nothing
 
 
+def training_score(row: Row) -> float | None:
+    """Return an iteration's mean return on the scale of the validation score; None if no episode ended."""
+    return row.get("return_per_agent", row.get("earned"))
+
+
 def _interval(iterations: int) -> int:
     """Return how many iterations there are from one row of the curves to the next: 1, 2, 4, ..."""
     return 1 << (max(iterations - 1, 0) // MOST_ROWS).bit_length()
 
 
 def _thinned(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the best evaluation (the earliest of equals), the last one, and the first one in each of at most
-    half as many equal parts of the training as there are `MOST_ROWS`.
+    """Return the best evaluations, the last one, and the first one in each of at most half as many equal
+    parts of the training as there are `MOST_ROWS`.
+
+    Among equally good ones, early stopping counts from the earliest, and the best checkpoint is the latest.
     """
-    best, last = max(evaluations, key=lambda evaluation: evaluation["score"]), evaluations[-1]
+    last = evaluations[-1]
+    top = max(evaluation["score"] for evaluation in evaluations)
+    best = [evaluation["iteration"] for evaluation in evaluations if evaluation["score"] == top]
     length = 1 << (2 * last["iteration"] // MOST_ROWS).bit_length()  # parts later merge two by two
     firsts = {
         evaluation["iteration"] // length: evaluation["iteration"] for evaluation in reversed(evaluations)
     }
-    kept = {*firsts.values(), best["iteration"], last["iteration"]}
+    kept = {*firsts.values(), best[0], best[-1], last["iteration"]}
     return [evaluation for evaluation in evaluations if evaluation["iteration"] in kept]
 
 

@@ -109,6 +109,7 @@ def evaluate_sequentially(
     episodes: list[dict[str, float]] = []
     try:
         played.reset(seed)
+        policy.seed(seed)
         policy.begin(played)
         while len(episodes) < num_episodes:
             result = played.step(policy.actions_in(played))

@@ -13,9 +13,10 @@ from typing import Any
 import numpy as np
 import torch
 
+from camac_dra.models.acting import MOST_LIKELY
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.training.algorithms.learner import total_env_steps
-from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.metrics import (
     History,
@@ -24,6 +25,7 @@ from camac_dra.training.metrics import (
     curves_apart,
     iteration_row,
     policies_apart,
+    training_score,
 )
 from camac_dra.training.progress import Display, EventWriter, StopRequest
 from camac_dra.training.run_directory import RunDirectory
@@ -55,7 +57,7 @@ class TrainingLoop:
     Attributes:
         history: what happened so far.
         signal_number: the signal that ended ``run``, if any.
-        measure: evaluates the policy in place of `held_out_measures`, if set; must return a ``score``.
+        measure: evaluates the policy in place of `validate`, if set; must return a ``score``.
         on_iteration, on_evaluation: called with every iteration's row and every evaluation, once recorded.
     """
 
@@ -111,7 +113,13 @@ class TrainingLoop:
             iteration=self.algorithm.counters.iterations,
             env_steps=self.algorithm.counters.env_steps,
             score=self._score_now(),
+            action_mode=self._action_mode(),
         )
+
+    def _action_mode(self) -> str:
+        """Return the mode that did better in the latest evaluation."""
+        last = self.history.evaluations[-1] if self.history.evaluations else {}
+        return str(last.get("action_mode", MOST_LIKELY))
 
     def _write_metrics(self, status: Status) -> None:
         self._status = status
@@ -133,7 +141,7 @@ class TrainingLoop:
         """Train to the end, with checkpoints on the way and one at the end; write ``metrics.json``.
 
         Raises:
-            TrainingDivergedError: a loss is not finite; the message names the last good checkpoint.
+            TrainingDivergedError: a loss or weight is not finite; the message names the last good checkpoint.
             ConfigurationError: what the user wrote fails on the way, such as a reward function that returns
                 NaN; or `ModelError`, a model. The message names the last good checkpoint too.
             OutputError: something cannot be written; the last good checkpoint stays.
@@ -236,16 +244,17 @@ class TrainingLoop:
         if self._events is None:
             return
         scalars = {name: value for name, value in row.items() if name not in counters}
+        score = training_score(row)
         self._events.add_scalars(
             {f"training/{name}": value for name, value in scalars.items()}
             | {"timing/agent_steps_per_second": rate}
-            | ({TRAINING_REWARD: row["reward"]} if "reward" in row else {})
+            | ({} if score is None else {TRAINING_REWARD: score})
             | self._tell_apart(result)
             | self._preview(before["env_steps"]),
             counters["env_steps"],
         )
-        if "reward" in row:
-            self._remark = f"reward {row['reward']:.4g}"
+        if score is not None:
+            self._remark = f"reward {score:.4g}"
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
     def _preview(self, steps_before: int) -> dict[str, float]:
@@ -255,7 +264,9 @@ class TrainingLoop:
         if not due or self.measure is not None:
             return {}
         generators = global_generators()
-        scalars = preview(self.config, self.algorithm.joint_policy())
+        policy = self.algorithm.joint_policy()
+        policy.action_mode = self._action_mode()
+        scalars = preview(self.config, policy)
         set_global_generators(generators)
         return scalars
 
@@ -274,7 +285,7 @@ class TrainingLoop:
         """Evaluate on held-out episodes; return False if a signal interrupted it."""
         try:
             own, policy = self.measure, self.algorithm.joint_policy
-            measures = held_out_measures(self.config, policy()) if own is None else own()
+            measures = validate(self.config, policy()) if own is None else own()
         except OutOfTimeError:
             return False
         counters = self.algorithm.counters
@@ -286,9 +297,9 @@ class TrainingLoop:
         return True
 
     def _is_best(self) -> bool:
-        """Whether no earlier evaluation was as good as the last one."""
+        """Whether no earlier evaluation was better than the last one."""
         *before, last = [evaluation["score"] for evaluation in self.history.evaluations]
-        return not before or last > max(before)
+        return not before or last >= max(before)
 
     # Words and times
 

@@ -241,6 +241,11 @@ WHO = {
     "--policy": option(
         "NAME", "a simple rule instead, as greedy; on the problem of --checkpoint or --config"
     ),
+    "--action_mode": option(
+        "MODE",
+        "most_likely or sampled; without it, the one that did better in validation",
+        choices=["most_likely", "sampled"],
+    ),
 }
 TRUST = {"--trust": flag("import whatever code the checkpoint names")}
 PROCESSES = {

@@ -10,7 +10,9 @@ from camac_dra.coordination import agent as module
 from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.environment import Environment
-from camac_dra.models import AttentionNetwork, DQNAgent
+from camac_dra.models import AttentionNetwork, DQNAgent, JointPolicy
+from camac_dra.models.factory import make_actor
+from camac_dra.models.team import Team
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ModelError
 
@@ -262,3 +264,20 @@ def test_wrong_agents_are_refused(env, bus) -> None:
     assert list(env.agents) == ["agent_0"]
     with pytest.raises(AgentError, match="message must be a dict, got str"):
         env.agents["agent_0"].receive_message("hello")
+
+
+def test_a_recurrent_policy_forgets_when_the_environment_begins_an_episode(env, bus):
+    team = Team.of(env.core)
+    policy = JointPolicy([make_actor(build_config(None, {"model.recurrent_size": 4}), team)], team)
+    agents = [Agent(name, env, policy, bus=bus) for name in env.agent_ids]
+
+    def hidden_states_after(steps):
+        observations = env.reset(seed=0)
+        for _ in range(steps):
+            observations, *_ = env.step({agent.id: agent.act(observations[agent.id]) for agent in agents})
+        return policy.memory.clone()
+
+    first, third, first_again = map(hidden_states_after, (1, 3, 1))
+    assert first.abs().sum(dim=2).all()  # no agent has cleared another's
+    assert not torch.equal(first, third)
+    assert torch.equal(first, first_again)

@@ -9,6 +9,7 @@ from typing import Any
 
 import numpy as np
 import pytest
+import torch
 
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.coordination.plant import SimulatedPlant
@@ -17,10 +18,15 @@ from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.telemetry import format_summary
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.factory import make_actor
 from camac_dra.models.heuristics.rules import FairShare, Greedy
+from camac_dra.models.team import Team
+from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ConfigurationError, FleetError, OutputError, PlantError
 from camac_dra.utils.schema import Config
 from tests.deployment.small_deployments import (
+    PROBLEM,
     Fixed,
     Flaky,
     Works,
@@ -56,6 +62,37 @@ def test_it_decides_as_evaluation_does_and_leaves_nothing(protocol: str, process
     took = {"none": (0, 0), "centralized": (2, 4), "distributed_consensus": (1, 2)}[protocol]
     assert (summary.rounds, summary.messages) == took  # processes speak for their agents
     assert "Decisions:   30" in format_summary(summary)
+
+
+def policy_with_state(kind):
+    """Return a configuration of short episodes, and agents whose decisions depend on earlier steps."""
+    if kind == "messages":
+        config = talking_config(message_delay=2.0, max_episode_length=5)
+        return config, talking_policy(config)
+    settings = {"environment.max_episode_length": 5, "model.recurrent_size": 8}
+    if kind != "recurrent":  # they see the last price, which this protocol finds
+        settings = {"environment.max_episode_length": 5, "environment.dynamics.synthetic.load": 3.0}
+        settings |= {"model.type": "market", "environment.patience": 3, "coordination.protocol": kind}
+    config = build_config(None, {**PROBLEM, "coordination.message_timeout": 30.0, **settings})
+    team = Team.of(VectorEnvironment(config.environment))
+    actor = make_actor(config, team, torch.Generator().manual_seed(0))
+    with torch.no_grad():
+        for weight in actor.parameters():
+            weight.add_(torch.randn(weight.shape, generator=torch.Generator().manual_seed(1)), alpha=0.3)
+    return config, JointPolicy([actor], team)
+
+
+@pytest.mark.parametrize("kind", ["recurrent", "messages", "centralized", "distributed_consensus"])
+def test_nothing_outlives_an_episode(kind):
+    config, policy = policy_with_state(kind)
+    env = VectorEnvironment(config.environment, 1, agreement=make_agreement(config), autoreset=True)
+    env.reset(3)
+    with deploy(config, policy, agents_per_actor=2) as deployment:
+        for _ in range(16):
+            expected = env.step(policy.actions(env.observations))
+            policy.forget(expected.done)
+            grants = deployment.step().grants
+            np.testing.assert_allclose(grants, expected.info["grants"][0], rtol=1e-4, atol=1e-4)
 
 
 def test_agents_that_hear_of_others_by_messages_only_decide_as_in_evaluation() -> None:

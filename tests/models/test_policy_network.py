@@ -11,7 +11,7 @@ from gymnasium import spaces
 
 from camac_dra.models import PolicyNetwork
 from camac_dra.models.scaling import RunningMoments
-from camac_dra.models.team import describe_space, space_of
+from camac_dra.models.spaces import describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError
 
 SPACES: dict[str, tuple[spaces.Space, int]] = {
@@ -53,8 +53,8 @@ def test_settings_that_do_not_fit_are_refused() -> None:
         ConfigurationError, match=r"output_size must be 10 for MultiDiscrete\(\[3 5\]\), got 8"
     ):
         PolicyNetwork(6, 8, action_space=spaces.MultiDiscrete([3, 5]))
-    with pytest.raises(ConfigurationError, match=r"kind must be one of discrete, .*, got 'tuple'"):
-        PolicyNetwork(6, 4, action_space={"kind": "tuple"})
+    with pytest.raises(ConfigurationError, match=r"kind must be one of discrete, .*, got 'graph'"):
+        PolicyNetwork(6, 4, action_space={"kind": "graph"})
     with pytest.raises(ConfigurationError, match=r"size of a layer must be a whole number of at least 1"):
         PolicyNetwork(6, 4, hidden_sizes=(8, 0))
 

@@ -37,7 +37,7 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.team import Team
 from camac_dra.training.run_directory import CheckpointStore
 from camac_dra.utils import file_handler
-from camac_dra.utils.errors import CheckpointError, OutputError
+from camac_dra.utils.errors import CheckpointError, OutputError, TrainingDivergedError
 from camac_dra.utils.file_handler import json_bytes
 
 ENVIRONMENT = {"num_agents": 2, "num_resources": 1, "resource_limits": {"cpu": 10.0}}
@@ -129,8 +129,8 @@ def rewrite_manifest(saved: Path, **changes: Any) -> None:
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
-        ({"version": 99}, r"must be a checkpoint of version 1 or 3, got .* 99 \(made by camac-dra 0"),
-        ({"format": "other"}, "must be a checkpoint of version 1 or 3, got other"),
+        ({"version": 99}, r"must be a checkpoint of version 1, 3 or 4, got .* 99 \(made by camac-dra 0"),
+        ({"format": "other"}, "must be a checkpoint of version 1, 3 or 4, got other"),
         ({"files": {}}, r"optimizer_state.pt: is damaged: its SHA-256 is not that of the manifest"),
         ({"team": {}}, "manifest.json is foreign or damaged"),
         ({"iteration": "many"}, "manifest.json is foreign or damaged"),
@@ -279,11 +279,11 @@ def test_the_latest_and_the_best_are_kept(
     store = CheckpointStore(tmp_path_factory.mktemp("store"), keep)
     for iteration, score in enumerate(scores):
         store.save(make_checkpoint(iteration, None if score is None else float(score)))
-    known = [(score, -iteration) for iteration, score in enumerate(scores) if score is not None]
-    kept = set(range(len(scores))[-keep:]) | ({-max(known)[1]} if known else set())
+    known = [(score, iteration) for iteration, score in enumerate(scores) if score is not None]
+    kept = set(range(len(scores))[-keep:]) | ({max(known)[1]} if known else set())
     assert names(store) == [f"iteration_{iteration:06d}" for iteration in sorted(kept)]
     best = store.best()
-    assert (None if best is None else best.iteration) == (-max(known)[1] if known else None)
+    assert (None if best is None else best.iteration) == (max(known)[1] if known else None)
     latest = store.latest()
     assert latest is not None
     assert latest.name == f"iteration_{len(scores) - 1:06d}"
@@ -352,3 +352,19 @@ def test_numbers_that_json_lacks_become_null() -> None:
     text = json_bytes(data).decode()
     assert json.loads(text) == {"a": [1.0, None], "b": {"c": None, "d": []}, "e": [{"f": 1}], "g": {}}
     assert '"a": [1.0, null]' in text
+
+
+@pytest.mark.parametrize("value", [np.nan, np.inf])
+@pytest.mark.parametrize("part", ["weights", "optimizers", "score"])
+def test_nothing_is_written_or_pruned_for_a_checkpoint_that_is_not_finite(tmp_path, part, value):
+    store = CheckpointStore(tmp_path, keep=1)
+    good = store.save(make_checkpoint(1, score=None))
+    spoiled = {
+        "weights": {"shared": {"observation_scaler.mean": torch.tensor([0.0, value])}},
+        "optimizers": {"shared": {"state": [{"exp_avg": np.array([value])}]}},
+        "score": value,
+    }
+    with pytest.raises(TrainingDivergedError, match=f"{part}.* must be finite"):
+        store.save(replace(make_checkpoint(2), **{part: spoiled[part]}))
+    assert list(tmp_path.iterdir()) == [good]
+    assert read_checkpoint(good).iteration == 1

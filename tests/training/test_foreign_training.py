@@ -111,7 +111,11 @@ def test_environments_that_others_wrote_are_trained_on(
     assert verdict.rows[0].returns.shape == (3, agents)
     assert policy.team.observation_shape == row
     assert actions in str(policy.team.action_space)
-    assert policy.team.action_space.contains(policy.act(np.zeros(row, np.float32), policy.team.agent_ids[0]))
+    env = ForeignFactory.of(config.environment).make()
+    for agent, observation in env.reset(seed=0)[0].items():
+        assert env.action_space(agent).contains(policy.act(observation, agent))
+        assert env.action_space(agent).contains(policy.act(np.zeros(row, np.float32), agent))
+    env.close()
     assert {"training/return_per_agent", "training/loss", "evaluation/score"} <= event_steps(run).keys()
     comparison = json.loads((run / "comparison.json").read_text())
     assert comparison["rows"][0]["name"] == "trained"

@@ -99,6 +99,7 @@ class AgentHost:
         bus.register(self._home)
         self._sync, self._decisions = StateSync(self._home, bus, coordination.sync_interval), 0
         self._cut: frozenset[str] = frozenset()
+        self._episode_start = 0
         voice = partial(Channel, agents, spec.homes, bus=bus, faults=spec.faults)
         if self._listener is not None:
             size = self._listener.message_size
@@ -111,6 +112,8 @@ class AgentHost:
 
     def decide(self, inputs: Inputs) -> Answer:
         """Return the requests of these agents, and any news of their learning."""
+        if inputs.episode_start != self._episode_start:
+            self._begin_episode(inputs.episode_start)
         if self._learner is None:
             return self._decide(inputs)
         progress = self._learner.collect()
@@ -121,6 +124,16 @@ class AgentHost:
     def finish_update(self, seconds: float) -> Progress | None:
         """Wait at most ``seconds`` for a running update; return the agents' latest state."""
         return None if self._learner is None else self._learner.finish(seconds)
+
+    def _begin_episode(self, step: int) -> None:
+        """Drop the last episode's hidden state, price and messages; learned weights stay."""
+        self._episode_start = step
+        if isinstance(self._policy, JointPolicy):
+            self._policy.reset()
+        if self._negotiator is not None:
+            self._negotiator.level = np.zeros_like(self._negotiator.level)
+        if self._listener is not None:
+            self._exchange.episode_start = step
 
     def _decide(self, inputs: Inputs) -> Answer:
         """Observe, exchange messages, act, agree."""
@@ -180,7 +193,7 @@ class AgentHost:
         rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): of others, agents know what they hear
         said = self._listener.speak(rows)
         heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
-        return self._listener.act(rows, heard.messages, heard.mask), heard.toll
+        return self._listener.act(rows, heard.messages, heard.mask, self.numbers), heard.toll
 
 
 def _learner_of(spec: HostSpec) -> BackgroundLearner | None:

@@ -36,6 +36,7 @@ class Inputs:
     seconds: float  # left for this decision
     gone: frozenset[str] = frozenset()  # agents that are known to be dead
     cut: frozenset[str] = frozenset()  # agents that nothing passes between and the others, on purpose
+    episode_start: int = 0  # decision with which the episode began; a process may have missed that one
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,7 +21,7 @@ from camac_dra.deployment.runtime.connection import close_plant, describe_plant,
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.report import Deployed, Learned
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
@@ -50,7 +50,7 @@ class Request:
 
     checkpoint: StrPath | None  # of the policy
     rule: str | None = None  # name of a heuristic that decides instead
-    seed: int | None = None  # of the simulated plant; None: training.evaluation_seed
+    seed: int | None = None  # of the simulated plant and of sampled actions; None: training.evaluation_seed
     steps: int | None = None  # decisions; None: one episode
     plant: str | None = None  # one of `PLANTS` and where it is, or the dotted path of what makes a plant from
     # (environment section, seed); None: a simulated one
@@ -61,6 +61,7 @@ class Request:
     learn: bool = False  # agents keep learning, and save their state in ``log_dir``
     learning_rate: float | None = None  # of that; None: as in training
     price_file: str | None = None  # of a real plant's prices
+    action_mode: str | None = None  # of the trained agents; None: the checkpoint's
 
     def __post_init__(self) -> None:
         """Raise `ConfigurationError` where a number is out of range."""
@@ -76,7 +77,7 @@ class Request:
 def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda text: None) -> Deployed:
     """Start bus and agents, run the decision loop, end everything, and return the figures.
 
-    Ctrl-C and SIGTERM end it after the decision under way, and do not wait for a plant that hangs.
+    Ctrl-C, SIGTERM and SIGHUP end it after the decision under way, and do not wait for a plant that hangs.
 
     Raises:
         CapabilityError: the problem is somebody else's environment, or its agents cannot learn in place.
@@ -92,6 +93,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         )
     environment = config.environment.held_out()
     policy = _policy_of(config, request)
+    for note in mode_notes(getattr(policy, "action_mode", None)):
+        say(note)
     steps = environment.max_episode_length if request.steps is None else request.steps
     failures: list[CamacError] = []
     with ExitStack() as stack:
@@ -161,7 +164,7 @@ def _connect(
     plant = open_plant(
         request.plant,
         config.environment.held_out(),
-        config.training.evaluation_seed if request.seed is None else request.seed,
+        _seed(config, request),
         options.interval,
         shadow=options.shadow,
         price_file=request.price_file,
@@ -171,6 +174,10 @@ def _connect(
     say(describe_plant(plant, request.plant, options.interval, shadow=options.shadow))
     stack.enter_context(ray_session(0 if request.rule else 1))
     return plant
+
+
+def _seed(config: Config, request: Request) -> int:
+    return config.training.evaluation_seed if request.seed is None else request.seed
 
 
 def _is_trial(config: Config, request: Request) -> bool:
@@ -186,6 +193,8 @@ def _policy_of(config: Config, request: Request) -> BatchPolicy | Heuristic:
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
     policy = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
+    policy.action_mode = request.action_mode or policy.action_mode
+    policy.seed(_seed(config, request))
     if request.learn and not learns_online(policy):
         assert policy.config is not None
         kind = policy.config.model.type

@@ -135,6 +135,7 @@ class Deployment:
         self._prices = len(PRICES) if bids and self._central else None
         self._objective = OBJECTIVES[coordination.objective]
         self._paid: np.ndarray | None = None  # (1, N or 1, R) what the coordinator found last
+        self._episode_start = 0
         self._report = report
         self._learning = learning
         env, names, chaos = plant.env, plant.env.agent_ids, self.options.chaos
@@ -236,6 +237,9 @@ class Deployment:
             entry = replace(entry, used=outcome.used, limits=outcome.limits, effect=outcome)
         finally:  # also if the plant fails
             self._record(entry)
+        if outcome.episodes:
+            self._episode_start = state.step + 1
+            self._paid = None
         self.on_effect(outcome)
         duration = time.monotonic() - begun
         figures = self.telemetry.add(decided, grants, outcome, latency, duration, over, worth)
@@ -342,7 +346,7 @@ class Deployment:
             state = replace(state, observations=show_paid(state.observations, self._paid[0]))
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])
         inputs = {
-            process: Inputs(state.of(self._members[process]), seconds, gone, self._cut)
+            process: Inputs(state.of(self._members[process]), seconds, gone, self._cut, self._episode_start)
             for process in self.fleet.free
         }
         answers = self.fleet.ask(inputs, self._timeout)

@@ -24,7 +24,7 @@ class Heard:
     """The last message from each neighbour that the delay of the problem lets through."""
 
     messages: np.ndarray  # (n, M, C)
-    mask: np.ndarray  # (n, M) bool, false where none was ever received, and for padding
+    mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding
     toll: Toll
 
 
@@ -34,6 +34,9 @@ class MessageExchange:
     A message is used ``message_delay`` steps per unit of edge weight after it was sent, as in the
     environment. So a process says again what its agents said in the last D decisions: one that is lost comes
     with the next. ``message_loss`` is not played here. Used from one thread.
+
+    Attributes:
+        episode_start: the decision with which the episode began; earlier messages are not heard.
     """
 
     def __init__(
@@ -47,6 +50,7 @@ class MessageExchange:
             topology: who hears whom.
             message_size: C.
         """
+        self.episode_start = 0
         self._channel, party = channel, channel.party
         self._members = [channel.members(p) for p in range(len(channel.names))]
         index, weight = topology.neighbor_arrays(environment.max_neighbors)  # (N, M), (N, M)
@@ -87,7 +91,7 @@ class MessageExchange:
             self._take(party, version, message.get(MESSAGES))
         newest = self._newest[self._senders]  # (n, M)
         sent = np.minimum(step - self._delay, newest)  # (n, M) when the message was that is heard now
-        mask = (self._senders >= 0) & (sent >= 0)
+        mask = (self._senders >= 0) & (sent >= self.episode_start)
         places = np.maximum(len(self._said) - 1 - (newest - sent), 0)
         messages = np.where(mask[..., None], self._said[places, self._senders], 0)  # (n, M, C)
         missed = int(((self._senders >= 0) & (step >= self._delay) & (newest < step - self._delay)).sum())

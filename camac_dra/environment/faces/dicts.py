@@ -129,6 +129,7 @@ class Environment:
         observation_space, action_space: of every agent. What it sees is a row of numbers; with
             ``observation_type`` `graph` one for each neighbour, with `field` one for each action to choose.
         running: whether an episode has begun and not ended.
+        episodes_begun: the number of resets, by which agents notice a new episode.
         episode_measures: of the last episode that ended (`measures.episode_measures`); empty before that.
     """
 
@@ -156,6 +157,7 @@ class Environment:
         self.action_space = self.core.single_action_space
         self.resources = ResourcePool(self.core.config.capacities)
         self.running = False
+        self.episodes_begun = 0
         self.episode_measures: dict[str, float] = {}
         self._last: StepResult | None = None
         self._index = {agent: number for number, agent in enumerate(self.agent_ids)}
@@ -171,6 +173,7 @@ class Environment:
         """
         self.core.reset(seed)
         self.running, self._last = True, None
+        self.episodes_begun += 1
         self.resources.allocated = dict.fromkeys(self.resource_ids, 0.0)
         return self.observations()
 

@@ -10,7 +10,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.models.acting import Actor, JointPolicy
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import EntityModel
 from camac_dra.models.layers import (
     HIDDEN_GAIN,
@@ -124,9 +124,11 @@ class Listener:
         message_size: C, numbers of a message, float32.
     """
 
-    def __init__(self, actor: Actor) -> None:
-        """Speak and act as the policy does whose network this is; see `of`."""
-        self._actor, self._network = actor, actor.torso.model
+    def __init__(self, policy: JointPolicy) -> None:
+        """Speak and act as the policy does; see `of`."""
+        self._policy = policy
+        self._actor = policy.actors[0]
+        self._network = self._actor.torso.model
         self.message_size = self._network.message_size
 
     @classmethod
@@ -136,7 +138,7 @@ class Listener:
             return None
         actor = policy.actors[0]  # one policy decides for all who communicate
         communicates = isinstance(getattr(actor.torso, "model", None), CommunicationNetwork)
-        return cls(actor) if communicates else None
+        return cls(policy) if communicates else None
 
     def per_decision(self, env: Any) -> tuple[int, int]:
         """Return how many messages the agents of an environment send per decision, and their bytes."""
@@ -145,24 +147,28 @@ class Listener:
         return messages, messages * self.message_size * np.float32().itemsize
 
     def _own(self, rows: np.ndarray) -> torch.Tensor:
-        features = torch.from_numpy(np.ascontiguousarray(rows[:, :-1], np.float32))
+        features = torch.from_numpy(np.ascontiguousarray(rows[:, :-1], np.float32)).to(self._actor.device)
         scaler = self._actor.observation_scaler
         return features if scaler is None else scaler.features(features)
 
     @torch.no_grad()
     def speak(self, rows: np.ndarray) -> np.ndarray:
         """Return the messages (n, C) of agents with these own rows (n, F + 1), to be sent."""
-        return self._network.encode(self._own(rows)).numpy()
+        return self._network.encode(self._own(rows)).cpu().numpy()
 
     @torch.no_grad()
-    def act(self, rows: np.ndarray, messages: np.ndarray, mask: np.ndarray) -> np.ndarray:
+    def act(
+        self, rows: np.ndarray, messages: np.ndarray, mask: np.ndarray, agents: np.ndarray | None = None
+    ) -> np.ndarray:
         """Return the environment's actions (n, *action_shape) of agents that see only themselves.
 
         Args:
             rows: (n, F + 1) float32, the first rows of their observations.
             messages: (n, M, C) that they received, as `speak` made them.
             mask: (n, M) false where none was received.
+            agents: (n,) their numbers; None: all N in order.
         """
-        features = self._network(self._own(rows), torch.from_numpy(messages), torch.from_numpy(mask))
-        head = self._actor.head
-        return head.to_environment(head.distribution(self._actor.from_features(features)).mode())
+        received = (torch.from_numpy(array).to(self._actor.device) for array in (messages, mask))
+        features = self._network(self._own(rows), *received)
+        inputs = self._actor.from_features(features).t()[None].cpu()  # (1, n, O)
+        return self._policy.choose(inputs, agents, None, self._policy.action_mode)[0]

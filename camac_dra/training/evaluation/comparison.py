@@ -13,7 +13,7 @@ from rich.table import Table
 
 from camac_dra.environment.dynamics.patience_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
@@ -57,6 +57,7 @@ class Comparison:
     left_out: dict[str, str] = field(default_factory=dict)  # methods that there was no time for, and why
     run: str = "RUN"  # folder of the run whose policy the first one is
     savings: Savings | None = None  # on a price trace
+    action_mode: str | None = None  # of the trained agents
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` part of ``metrics.json``, as specified and with the shares of the
@@ -80,6 +81,7 @@ class Comparison:
             "optimum_gap": self.reference.gap,
             "optimum_unknown_because": self.reference.unknown_because,
             "left_out": self.left_out,
+            "action_mode": self.action_mode,
             "rows": [row.to_dict() for row in self.rows.values()],
             **({} if self.savings is None else {"savings": self.savings.to_dict()}),
         }
@@ -191,7 +193,10 @@ def judge(
     results += [result for result in rivals.results if result.name != policy.name]
     rows = {result.name: summarise([result], rivals.reference) for result in results}
     savings = None if rivals.at_once is None else Savings.of(results, rivals.at_once, rivals.reference)
-    return Comparison(rows, rivals.reference, episodes, seed, left_out | rivals.left_out, str(run), savings)
+    mode = policy.action_mode if isinstance(policy, JointPolicy) else None
+    return Comparison(
+        rows, rivals.reference, episodes, seed, left_out | rivals.left_out, str(run), savings, mode
+    )
 
 
 def heuristics_for(config: Config, names: str | None = None) -> list[str]:
@@ -230,6 +235,21 @@ def held_out_measures(config: Config, policy: JointPolicy) -> dict[str, Any]:
     if config.environment.factory is not None:
         return foreign_measures(config, policy, selection_seed(config))
     return validation_measures(config, policy)
+
+
+def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
+    """Return the `held_out_measures` of the better ``action_mode``, its name, and each mode's score.
+
+    Agents that must break a symmetry, such as equal senders on one channel, earn nothing with their most
+    likely actions; most others earn less with sampled ones. A tie goes to the most likely actions.
+    """
+    by_mode = {
+        mode: held_out_measures(config, JointPolicy(policy.actors, policy.team, policy.config, mode))
+        for mode in policy.action_modes
+    }
+    best = max(by_mode, key=lambda mode: by_mode[mode]["score"])
+    scores = {f"score_{mode}": measures["score"] for mode, measures in by_mode.items()}
+    return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}
 
 
 def validation_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
@@ -298,9 +318,10 @@ def notes(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """Return who is told more than others, and who is left out."""
+    """Return whether the agents sample their actions, who is told more than others, and who is left out."""
     told = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
+        *mode_notes(comparison.action_mode),
         *(f"{name} is told {what}; the agents are not." for name, what in told.items()),
         *(
             f"{name} is left out: {reason} (training.evaluation_time_limit)."

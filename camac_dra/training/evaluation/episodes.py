@@ -23,6 +23,7 @@ from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.networks.communication import Listener
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
@@ -119,7 +120,7 @@ def evaluate(
         config: the ``environment`` section, or a whole configuration: then agents agree as its
             ``coordination`` says, unless one planner decides for all.
         num_episodes: E.
-        seed: of the episodes.
+        seed: of the episodes, and of sampled actions.
         preference: weights of the objectives in all episodes, where agents are shown them (see
             `VectorEnvironment.set_preference`); None: as the problem draws them. The episodes are the same.
         watch: called after every step.
@@ -136,6 +137,8 @@ def evaluate(
     if preference is not None:
         env.set_preference(preference)
     env.reset(seed)
+    if isinstance(policy, JointPolicy):
+        policy.seed(seed)
     policy.begin(env)
     episodes: list[dict[str, float]] = []
     books = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None

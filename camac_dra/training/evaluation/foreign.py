@@ -19,17 +19,17 @@ from rich.table import Table
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, draw_seed, group_of
 from camac_dra.environment.foreign.spaces import possible_actions
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import MOST_LIKELY, JointPolicy, mode_notes
 from camac_dra.training.progress import table_of
 from camac_dra.utils.config_loader import import_callable
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
+from camac_dra.utils.needs import MAX_EVALUATION_ENVS
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.statistics import Interval, stratified_bootstrap_interval
 
 # Takes the environment as its author made it and what each agent observes, and also their infos if it has an
 # argument ``infos``; returns what each agent does.
 Baseline = Callable[..., Mapping[Hashable, Any]]
-MOST_COPIES = 32  # that are played at a time
 
 
 @dataclass(frozen=True)
@@ -72,7 +72,7 @@ class Played:
 
 
 def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> Played:
-    """Play E episodes with a trained policy, whose agents take their most likely actions.
+    """Play E episodes with a trained policy, in its ``action_mode``; ``seed`` also fixes sampled actions.
 
     Episode i starts from the i-th seed that a generator seeded with ``seed`` draws, as in `play_baseline`.
 
@@ -80,9 +80,11 @@ def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int,
         ConfigurationError: the environment cannot be made, or ``num_episodes`` is below 1.
     """
     check_whole("num_episodes", num_episodes, 1, ConfigurationError)
-    rounds = math.ceil(num_episodes / MOST_COPIES)
+    rounds = math.ceil(num_episodes / MAX_EVALUATION_ENVS)
     copies = math.ceil(num_episodes / rounds)
     env = factory(copies, seed, autoreset=False)
+    if isinstance(policy, JointPolicy):
+        policy.seed(seed)
     return _play(policy.name, env, num_episodes, lambda: env.step(policy.actions_in(env)), policy.begin)
 
 
@@ -207,6 +209,7 @@ class ForeignVerdict:
 
     rows: list[Played]
     seed: int
+    action_mode: str = MOST_LIKELY  # of the trained policy
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` part of ``metrics.json``."""
@@ -220,6 +223,7 @@ class ForeignVerdict:
         return {
             "num_episodes": len(self.rows[0].steps),
             "seed": self.seed,
+            "action_mode": self.action_mode,
             "rows": [
                 {
                     "name": row.name,
@@ -235,7 +239,11 @@ class ForeignVerdict:
     def table(self) -> Table:
         """Return the comparison for people."""
         title = f"{len(self.rows[0].steps)} held-out episodes, seed {self.seed}"
-        return table_of(*self.cells(), self.rows[0].name, title=title, caption=NOTES)
+        return table_of(*self.cells(), self.rows[0].name, title=title, caption=self.notes())
+
+    def notes(self) -> str:
+        """Return the text under the table."""
+        return "\n".join([NOTES, *mode_notes(self.action_mode)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return the headings of the table, and its rows."""
@@ -263,7 +271,8 @@ def judge_foreign(
         ConfigurationError: a baseline cannot be imported.
     """
     others = play_baselines(problem, episodes, seed)
-    return ForeignVerdict([play_policy(policy, ForeignFactory.of(problem), episodes, seed), *others], seed)
+    trained = play_policy(policy, ForeignFactory.of(problem), episodes, seed)
+    return ForeignVerdict([trained, *others], seed, policy.action_mode)
 
 
 def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[Played]:

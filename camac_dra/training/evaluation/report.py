@@ -31,7 +31,7 @@ from camac_dra.training.evaluation.comparison import (
     remarks,
 )
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.foreign import NOTES, ForeignVerdict, mean_interval
+from camac_dra.training.evaluation.foreign import ForeignVerdict, mean_interval
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
 from camac_dra.utils.config_loader import as_yaml
@@ -286,7 +286,7 @@ def _foreign(verdict: ForeignVerdict, title: str, sections: Sequence[Section]) -
         [f"Trained agents earn {mine:.4g}.", f"With {best.name} it is {more}{theirs:.4g}."],
         f"The trained agents earn {mine:.4g} each per episode, with {best.name} it is {theirs:.4g}.",
         [_ONE],
-        sections=[Section("Who decides, and how well", [NOTES], table=table), *sections],
+        sections=[Section("Who decides, and how well", verdict.notes().splitlines(), table=table), *sections],
     )
 
 

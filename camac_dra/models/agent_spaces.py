@@ -1,0 +1,70 @@
+"""The agents' own spaces in somebody else's environment, as a checkpoint keeps them."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.models.spaces import Description, describe_observation_space, describe_space, space_of
+from camac_dra.utils.errors import ConfigurationError, ModelError
+
+
+class AgentSpaces:
+    """Converts between each agent's own spaces and the common ones of its network, without the environment.
+
+    Attributes:
+        descriptions: each agent's ``observation`` and ``action`` space, as plain data.
+        same_observations, same_actions: whether all agents have the same space.
+    """
+
+    def __init__(self, agent_ids: Sequence[str], descriptions: Sequence[Mapping[str, Description]]) -> None:
+        """Rebuild the spaces, or raise ``ConfigurationError`` if the descriptions are not those of any."""
+        self.descriptions = [dict(own) for own in descriptions]
+        if len(descriptions) != len(agent_ids):
+            raise ConfigurationError(f"spaces must be of {len(agent_ids)} agents, got {len(descriptions)}")
+        observations = [own["observation"] for own in descriptions]
+        actions = [own["action"] for own in descriptions]
+        self.same_observations = all(own == observations[0] for own in observations)
+        self.same_actions = all(own == actions[0] for own in actions)
+        self._common = CommonSpaces(agent_ids, _spaces_of(observations), _spaces_of(actions))
+
+    @classmethod
+    def of(cls, agent_ids: Sequence[str], common: CommonSpaces) -> AgentSpaces:
+        """Return the spaces of an environment's agents."""
+        descriptions = [
+            {"observation": describe_observation_space(observation), "action": describe_space(action)}
+            for observation, action in zip(common.own_observations, common.own_actions, strict=True)
+        ]
+        return cls(agent_ids, descriptions)
+
+    def read(self, index: int, observation: Any) -> tuple[np.ndarray, np.ndarray | None]:
+        """Return the network's input for an agent's own observation, and its possible actions, if discrete.
+
+        Raises:
+            ModelError: the observation is not of the agent's space, or not finite.
+        """
+        common = self._common
+        row = np.zeros(common.observation.shape, np.float32)
+        try:
+            common.write(row, index, observation)
+            return row, None if common.masks is None else common.mask_of(index, observation, None)
+        except ConfigurationError as error:
+            raise ModelError(str(error)) from None
+
+    def possible_actions(self, index: int) -> np.ndarray | None:
+        """Return the common actions that an agent has, as a mask; None: actions are continuous."""
+        return None if self._common.masks is None else self._common.masks[index]
+
+    def own_action(self, index: int, action: np.ndarray) -> Any:
+        """Return an action of the common space as a value of an agent's own."""
+        return self._common.own_action(index, action)
+
+
+def _spaces_of(descriptions: Sequence[Description]) -> list[Any]:
+    """Return the spaces of these descriptions; equal ones are built once, since images are large."""
+    distinct = {repr(description): description for description in descriptions}
+    built = {key: space_of(description) for key, description in distinct.items()}
+    return [built[repr(description)] for description in descriptions]

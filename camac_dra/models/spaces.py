@@ -1,0 +1,109 @@
+"""Gymnasium spaces as plain data, for checkpoints and model files."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+import numpy as np
+from gymnasium import spaces
+
+from camac_dra.utils.errors import ConfigurationError
+
+Description = dict[str, Any]
+KINDS = ("discrete", "multi_discrete", "continuous", "array", "dict", "tuple", "text", "one_of")
+
+
+def describe_space(space: spaces.Space[Any]) -> Description:
+    """Return a Discrete, MultiDiscrete or Box space as plain data, which `space_of` reads."""
+    if isinstance(space, spaces.Discrete):
+        return {"kind": "discrete", "size": int(space.n), **_start(space)}
+    if isinstance(space, spaces.MultiDiscrete):
+        sizes = space.nvec.tolist()
+        return {"kind": "multi_discrete", "sizes": sizes, **_start(space), **_dtype(space, np.int64)}
+    if isinstance(space, spaces.Box):
+        bounds = {"low": space.low.tolist(), "high": space.high.tolist()}
+        return {"kind": "continuous", **bounds, **_dtype(space, np.float32)}
+    raise ConfigurationError(f"action_space must be a Discrete, MultiDiscrete or Box space, got {space}")
+
+
+def describe_observation_space(space: spaces.Space[Any]) -> Description:
+    """Return as much of a space as flattening its values needs; the bounds of an image would take megabytes.
+
+    A space of the user's own class, or a Dict whose keys JSON cannot hold, is described as its flat vector.
+    """
+    if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
+        return describe_space(space)
+    if isinstance(space, spaces.Box | spaces.MultiBinary):
+        return {"kind": "array", "shape": list(space.shape), **_dtype(space, np.float32)}
+    if isinstance(space, spaces.Text):
+        return {"kind": "text", "length": space.max_length, "characters": list(space.character_list)}
+    if isinstance(space, spaces.Tuple | spaces.OneOf):
+        kind = "tuple" if isinstance(space, spaces.Tuple) else "one_of"
+        return {"kind": kind, "parts": [describe_observation_space(part) for part in space.spaces]}
+    if isinstance(space, spaces.Dict) and all(type(key) in (str, int) for key in space):
+        parts = [describe_observation_space(part) for part in space.values()]
+        return {"kind": "dict", "keys": list(space), "parts": parts}
+    return {"kind": "array", "shape": [spaces.flatdim(space)]}
+
+
+def space_of(description: Mapping[str, Any]) -> spaces.Space[Any]:
+    """Return the space that `describe_space` or `describe_observation_space` described.
+
+    Raises:
+        ConfigurationError: it describes none.
+    """
+    try:
+        space = _build(description)
+    except (KeyError, TypeError, ValueError, AssertionError) as error:
+        raise ConfigurationError(
+            f"action_space must describe a space, got {description}: {error!r}"
+        ) from None
+    if space is None:
+        raise ConfigurationError(
+            f"action_space: kind must be one of {', '.join(KINDS)}, got {description['kind']!r}"
+        )
+    return space
+
+
+def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
+    """Return the space of a description; None if its kind is unknown."""
+    match description["kind"]:
+        case "discrete":
+            return spaces.Discrete(description["size"], start=description.get("start", 0))
+        case "multi_discrete":
+            dtype = description.get("dtype", "int64")
+            return spaces.MultiDiscrete(description["sizes"], dtype, start=description.get("start"))
+        case "continuous":
+            dtype = description.get("dtype", "float32")
+            low, high = (np.array(description[name], dtype) for name in ("low", "high"))
+            return spaces.Box(low, high, dtype=dtype)
+        case "array":
+            return _unbounded(tuple(description["shape"]), np.dtype(description.get("dtype", "float32")))
+        case "text":
+            return spaces.Text(description["length"], min_length=0, charset=description["characters"])
+        case "tuple":
+            return spaces.Tuple(map(space_of, description["parts"]))
+        case "one_of":
+            return spaces.OneOf(map(space_of, description["parts"]))
+        case "dict":  # pairs keep their order, and a mapping would be sorted
+            parts = map(space_of, description["parts"])
+            return spaces.Dict(list(zip(description["keys"], parts, strict=True)))
+    return None
+
+
+def _unbounded(shape: tuple[int, ...], dtype: Any) -> spaces.Box:
+    """Return the Box of all arrays of a shape and type."""
+    if dtype.kind == "f":
+        return spaces.Box(-np.inf, np.inf, shape, dtype)
+    if dtype.kind == "b":
+        return spaces.Box(0, 1, shape, dtype)
+    return spaces.Box(np.iinfo(dtype).min, np.iinfo(dtype).max, shape, dtype)
+
+
+def _start(space: spaces.Discrete | spaces.MultiDiscrete) -> Description:
+    return {"start": space.start.tolist()} if np.any(space.start) else {}
+
+
+def _dtype(space: spaces.Space[Any], usual: type) -> Description:
+    return {} if space.dtype == usual else {"dtype": str(space.dtype)}

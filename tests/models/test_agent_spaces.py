@@ -1,0 +1,172 @@
+"""A loaded policy takes and returns values of each agent's own spaces."""
+
+from __future__ import annotations
+
+import json
+import logging
+from typing import ClassVar
+
+import numpy as np
+import pytest
+import torch
+from gymnasium import spaces
+from pettingzoo import ParallelEnv
+
+from camac_dra.environment.foreign import ForeignVectorEnvironment
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.factory import make_actor
+from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
+from camac_dra.models.team import Team
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ActionError, ModelError
+from camac_dra.utils.file_handler import json_bytes
+from camac_dra.utils.validation import say_once
+
+UNIT = spaces.Box(0.0, 1.0, (2,))
+OBSERVATIONS = [
+    UNIT,
+    spaces.Box(0, 255, (2, 3), np.uint8),
+    spaces.Box(-np.inf, np.inf, (), np.float64),
+    spaces.Discrete(1),
+    spaces.Discrete(4, start=-2),
+    spaces.MultiDiscrete([[2, 3], [4, 2]], start=[[1, 0], [0, -1]]),
+    spaces.MultiBinary([2, 2]),
+    spaces.Text(3, charset="xyz"),
+    spaces.Tuple([spaces.Discrete(3), UNIT]),
+    spaces.OneOf([spaces.Discrete(2), UNIT]),
+    spaces.Dict([("load", UNIT), ("age", spaces.Discrete(3))]),  # not in the order of the alphabet
+    spaces.Dict({7: spaces.Dict({"b": UNIT, "a": spaces.MultiBinary(2)}), 3: UNIT}),
+]
+ACTIONS = [
+    [spaces.Discrete(2), spaces.Discrete(5), spaces.Discrete(3, start=-1)],
+    [spaces.MultiDiscrete([2, 4]), spaces.MultiDiscrete([[3, 2], [2, 2]], np.int8, start=[[1, 1], [0, -1]])],
+    [spaces.Box(0.1, 0.3, (1,), np.float64), spaces.Box(-5, 5, (2, 2), np.int64), spaces.Box(2.0, 3.0, ())],
+    [spaces.Box(0.1, 0.7, (2, 2))],
+]
+
+
+class Sampler(ParallelEnv):
+    """Shows samples of its agents' spaces, and keeps them and the actions that it gets."""
+
+    metadata: ClassVar = {"name": "sampler_v0"}
+
+    def __init__(self, observations, actions):
+        self.possible_agents = list(range(len(observations)))  # names need not be strings
+        self._observations, self._actions = observations, actions
+
+    def observation_space(self, agent):
+        return self._observations[agent]
+
+    def action_space(self, agent):
+        return self._actions[agent]
+
+    def reset(self, seed=None, options=None):
+        self.agents = list(self.possible_agents)
+        for agent in self.agents:
+            self._observations[agent].seed(seed + agent)
+        return self._show(), {}
+
+    def step(self, actions):
+        self.received = actions
+        never = dict.fromkeys(self.agents, False)
+        return self._show(), dict.fromkeys(self.agents, 0.0), never, never, {}
+
+    def _show(self):
+        self.shown = {agent: self._observations[agent].sample() for agent in self.agents}
+        return self.shown
+
+
+def policy_and_environment(observations, actions, **manifest):
+    """Return a policy with random weights whose team went through a manifest, and its environment."""
+    env = ForeignVectorEnvironment(lambda: Sampler(observations, actions))
+    team = Team.from_description(json.loads(json_bytes({**Team.of(env).described(), **manifest})))
+    actor = make_actor(
+        build_config({"model": {"hidden_sizes": [16]}}), team, torch.Generator().manual_seed(0)
+    )
+    with torch.no_grad():
+        actor.output.weight.mul_(50.0)
+    env.reset(0)
+    return JointPolicy([actor], team), env
+
+
+@pytest.mark.parametrize("seed", range(40))
+def test_act_gives_an_agent_the_action_that_evaluation_gives_it(seed):
+    rng = np.random.default_rng(seed)
+    kind = ACTIONS[seed % len(ACTIONS)]
+    observations = [OBSERVATIONS[index] for index in rng.integers(len(OBSERVATIONS), size=3)]
+    if seed < len(OBSERVATIONS):
+        observations = [OBSERVATIONS[seed]] * 3
+    actions = [kind[index] for index in rng.integers(len(kind), size=3)]
+    policy, env = policy_and_environment(observations, actions)
+    own = env.envs[0]
+    for _ in range(5):
+        from_own = {agent: policy.act(observation, agent) for agent, observation in own.shown.items()}
+        from_flat = {
+            agent: policy.act(env.observations[0, agent].ravel(), str(agent)) for agent in own.agents
+        }
+        env.step(policy.actions_in(env))
+        for agent, action in own.received.items():
+            assert actions[agent].contains(from_own[agent])
+            np.testing.assert_allclose(from_own[agent], action, atol=1e-4)
+            np.testing.assert_allclose(from_flat[agent], action, atol=1e-4)
+
+
+@pytest.mark.parametrize("space", [space for kind in ACTIONS for space in kind], ids=str)
+def test_an_action_space_survives_its_description(space):
+    assert space_of(json.loads(json_bytes(describe_space(space)))) == space
+
+
+def test_the_description_of_an_image_has_no_bounds():
+    assert len(json_bytes(describe_observation_space(spaces.Box(0, 255, (457, 120, 3), np.uint8)))) < 100
+
+
+@pytest.mark.parametrize("mode", ["most_likely", "sampled"])
+def test_masks_in_the_observation_and_beside_it_both_count(mode):
+    masked = spaces.Dict({"observation": UNIT, "action_mask": spaces.MultiBinary(3)})
+    policy, _ = policy_and_environment([masked], [spaces.Discrete(3, start=10)])
+    policy.action_mode = mode
+    for allowed in range(3):
+        assert policy.act({"observation": [0.5, 0.5], "action_mask": np.eye(3)[allowed]}) == 10 + allowed
+    observation = {"observation": [0.5, 0.5], "action_mask": [1, 1, 0]}
+    assert policy.act(observation, action_mask=[0, 1, 1]) == 11
+    with pytest.raises(ActionError, match="at least one action"):
+        policy.act(observation, action_mask=[0, 0, 1])
+
+
+@pytest.mark.parametrize(
+    ("observation", "agent", "message"),
+    [
+        ({"load": [0.5, 0.5]}, 0, "age"),
+        ({"load": [0.5, np.nan], "age": 1}, 0, "finite"),
+        ({"load": [0.5], "age": 1}, 0, "shape"),
+        ([0.5], 1, "shape"),
+        ("text", 1, "observation"),
+        ([0.0, 0.0, 0.0, np.inf, 0.0], 1, "finite"),
+        ({"load": [0.5, 0.5], "age": 1}, None, "give its agent_id"),
+    ],
+)
+def test_an_observation_of_no_space_is_refused(observation, agent, message):
+    policy, _ = policy_and_environment([OBSERVATIONS[10], UNIT], [spaces.Discrete(2)] * 2)
+    with pytest.raises(ModelError, match=message):
+        policy.act(observation, agent)
+
+
+def test_without_a_name_or_stored_spaces_the_action_is_the_networks(caplog):
+    own_actions = [spaces.Discrete(2, start=10), spaces.Discrete(5)]
+    policy, _ = policy_and_environment([UNIT] * 2, own_actions)
+    old, _ = policy_and_environment([UNIT] * 2, own_actions, own_spaces=None)
+    common = policy.act([0.2, 0.9], 1)
+    assert old.act([0.2, 0.9], 0) == common
+    say_once.cache_clear()
+    with caplog.at_level(logging.WARNING):
+        assert policy.act([0.2, 0.9]) == common
+    assert "without agent_id" in caplog.text
+
+
+def test_another_space_is_noticed_where_padding_hides_it():
+    teams = [
+        Team.of(ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)])))
+        for own in (spaces.Discrete(2), spaces.Discrete(3))
+    ]
+    assert teams[0].differences(teams[0]) == {}
+    assert teams[0].differences(teams[1]) == {"spaces": "action space of '0': Discrete(2), here Discrete(3)"}
