@@ -100,8 +100,8 @@ def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
 
 def _depends_on_mode(model: nn.Module, forward: Forward, rows: torch.Tensor) -> bool:
     """Return whether training mode changes outputs or buffers; the model stays as it was."""
+    expected = forward(rows.clone())  # first, since a buffer's shape may follow the batch
     buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
-    expected = forward(rows.clone())
     try:
         model.train()
         found = forward(rows.clone())

@@ -316,7 +316,7 @@ def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> A
         ModelError: it has other actions.
     """
     if isinstance(model, PolicyNetwork) and model.action_space == space:
-        return model.actor
+        return model.actor if type(model).forward is PolicyNetwork.forward else _through_forward(model)
     head = make_action_head(space)
     scored = getattr(model, "action_size", head.num_outputs)
     if scored not in (None, head.num_outputs) or isinstance(model, PolicyNetwork):
@@ -326,6 +326,13 @@ def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> A
         output = linear(torso.output_size, head.num_outputs, POLICY_GAIN, generator_of(seed))
         return Actor(head, (), torso, output)
     return Actor(head, (), ModelTorso(model, head.num_outputs), None)
+
+
+def _through_forward(model: PolicyNetwork) -> Actor:
+    """Return an actor that calls a subclass's ``forward``, which scales raw observations itself."""
+    actor = Actor(model.actor.head, model.actor.input_shape, ModelTorso(model), None)
+    actor.log_std = model.actor.log_std
+    return actor
 
 
 def must_take(model: BaseModel, shape: tuple[int, ...]) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import copy
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -13,6 +12,7 @@ import numpy as np
 import torch
 
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
 from camac_dra.training.metrics import LAG, Counters
@@ -79,7 +79,7 @@ class ArrayAlgorithm:
         return self.learner.team
 
     def _actors(self) -> list[Any]:
-        return [copy.deepcopy(policy).to("cpu") for policy in self.learner.policies.values()]
+        return [copy_to_cpu(policy) for policy in self.learner.policies.values()]
 
     def joint_policy(self) -> JointPolicy:
         """Return a copy of the policies as they are now, to act with."""

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from typing import Any
 
 import torch
@@ -14,6 +15,7 @@ from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.settings import environment_section
 from camac_dra.models.acting import Actor
 from camac_dra.models.base import BaseModel, class_path
+from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.factory import ModelTorso, actor_of, critic_of, must_take
@@ -21,6 +23,7 @@ from camac_dra.models.layers import linear
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, Team
 from camac_dra.training.algorithms.dqn import EpsilonGreedyHead, QNetworks
+from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.algorithms.ppo import ActorCritic
 from camac_dra.training.overrides import changes_outputs
 from camac_dra.utils.config_loader import as_dict, build_config, import_path
@@ -169,6 +172,25 @@ def networks_around(model: BaseModel, team: Team, seed: int) -> Actor:
     scores = actor.head.num_outputs
     output = linear(scores, 1, 1.0, torch.Generator().manual_seed(seed))
     return ActorCritic(actor, critic_of(ModelTorso(copy_to_cpu(model), scores), output))
+
+
+def upgraded(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:
+    """Return a `Trainer`'s checkpoint in the layout of the learner's networks.
+
+    Up to version 3, a `PolicyNetwork` was trained without its subclass's ``forward``. Such weights are
+    loaded into the model; the optimiser keeps its present state, since the gradients differ now.
+    """
+    networks = learner.policies[SHARED]
+    if not isinstance(networks, _ThroughForward) or "output.weight" not in checkpoint.weights[SHARED]:
+        return checkpoint
+    assert isinstance(model, PolicyNetwork)
+    ActorCritic(model.actor, model.value, model.return_scaler).load_state_dict(checkpoint.weights[SHARED])
+    say_once(
+        f"The checkpoint was trained without {type(model).__name__}.forward, which is used from now on: "
+        "its weights are loaded, but not its optimiser's state"
+    )
+    state = learner.get_state()
+    return replace(checkpoint, weights=state["weights"], optimizers=state["optimizers"])
 
 
 class _ThroughForward(ActorCritic):

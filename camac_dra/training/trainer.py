@@ -15,7 +15,7 @@ import torch
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.faces.sequential import SequentialEnvironment
-from camac_dra.models.acting import JointPolicy
+from camac_dra.models.acting import MOST_LIKELY, JointPolicy
 from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint, fitting, read_checkpoint, write_checkpoint
 from camac_dra.models.devices import device_of, move_to
@@ -36,7 +36,7 @@ from camac_dra.training.overrides import (
     warn_of_unused_changes,
 )
 from camac_dra.training.own_environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
-from camac_dra.training.own_model import networks_around, up_to_date, whole_config
+from camac_dra.training.own_model import networks_around, up_to_date, upgraded, whole_config
 from camac_dra.training.progress import Display
 from camac_dra.training.ray_session import quiet_ray, ray_session
 from camac_dra.training.training_loop import Status, TrainingLoop
@@ -301,11 +301,12 @@ class Trainer:
 
     # Evaluation
 
-    def evaluate(self, num_episodes: int) -> dict[str, float]:
-        """Play held-out episodes without exploring; return the means of their measures.
+    def evaluate(self, num_episodes: int, *, action_mode: str = MOST_LIKELY) -> dict[str, float]:
+        """Play held-out episodes; return the means of their measures.
 
         They are the first ``num_episodes`` of ``training.evaluation_seed``, the same every time and for every
-        model, and of the days or traces that are kept apart for evaluation.
+        model, and of the days or traces that are kept apart for evaluation. Agents take their most likely
+        actions, as an `Agent` with the model does, unless ``action_mode`` is ``sampled``.
 
         Returns:
             ``avg_reward`` and ``std_reward`` of the episodes' rewards before credit is assigned, summed over
@@ -313,19 +314,21 @@ class Trainer:
             ``lost_share`` and the other measures.
 
         Raises:
-            ConfigurationError: the number is below 1, or more than there is memory for.
+            ConfigurationError: the number is below 1, or more than there is memory for; or the model has
+                no such mode.
         """
         check_whole("num_episodes", num_episodes, 1, ConfigurationError)
         self._refuse_other_scaling()
         to_play(self.config, num_episodes).refuse_excess(f"num_episodes {num_episodes}")
         seed = self.config.training.evaluation_seed
+        policy = JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
         self._follow_environment()
         with self._on_learner_device():
             if self._sequential:
                 with held_out_data(self.env.core):
-                    found = evaluate_sequentially(self._policy, self.env, num_episodes, seed).means()
+                    found = evaluate_sequentially(policy, self.env, num_episodes, seed).means()
             else:
-                found = evaluate(self._policy, self.config.held_out(), num_episodes, seed).means()
+                found = evaluate(policy, self.config.held_out(), num_episodes, seed).means()
         for name, value in found.items():
             self.metrics_tracker.set_value(f"evaluation/{name}", value)
         return found
@@ -401,6 +404,7 @@ class Trainer:
             )
         self._close()
         with fitting(path), self._on_learner_device():  # where the optimiser's state belongs
+            checkpoint = upgraded(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])
             self._learner.set_memory(None)

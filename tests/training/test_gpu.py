@@ -16,7 +16,7 @@ from camac_dra.models.base import BaseModel
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import learner_of
-from camac_dra.training.evaluation.comparison import held_out_measures
+from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config_loader import build_config
@@ -49,6 +49,7 @@ REPLAY = {"training.batch_size": 8, "training.num_epochs": 1}
 # The shipped configuration to start from, and what differs from it.
 RUNS: dict[str, tuple[str, dict[str, Any]]] = {
     "actor_critic": ("default", QUEUES),
+    "kept_tensors": ("default", {**QUEUES, "model.type": "tests.models.test_devices.Keeping"}),
     "policy_gradient": ("policy_gradient", {**QUEUES, "training.optimizer": "rmsprop"}),
     "attention": ("attention", GRAPH),
     "gnn": ("gnn", GRAPH),
@@ -104,7 +105,7 @@ def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(
     assert set(cuda.optimizer_steps) == devices
 
     saved = load_policy(last, trust=True)
-    assert held_out_measures(config, saved)["score"] == held_out_measures(config, policy)["score"]
+    assert validate(config, saved) == validate(config, policy)
 
 
 # Trainer

@@ -314,8 +314,28 @@ def test_the_forward_of_a_policy_network_is_trained_and_saved(tmp_path: Path) ->
 
     trainer.save_checkpoint(tmp_path / "checkpoint")
     states = torch.from_numpy(fragments[0].observations).flatten(0, 2)
-    for actor in (load_policy(tmp_path / "checkpoint").actors[0], trainer._policy.actors[0]):
-        assert torch.equal(actor(states).t(), model(states))
+    model.save(tmp_path / "model.pt")
+    for policy in (load_policy(tmp_path / "checkpoint"), load_policy(tmp_path / "model.pt"), trainer._policy):
+        assert torch.equal(policy.actors[0](states).t(), model(states))
+
+
+def test_a_checkpoint_that_was_trained_without_that_forward_loads(tmp_path, monkeypatch, caplog):
+    def trainer_of(seed):
+        model = Forbidding(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, seed=seed)
+        return Trainer(Environment(PROBLEM), model, {})
+
+    with monkeypatch.context() as released:
+        released.setattr(Forbidding, "forward", PolicyNetwork.forward)
+        earlier = trainer_of(0)
+        earlier.train(4)
+        earlier.save_checkpoint(tmp_path / "checkpoint")
+    later = trainer_of(1)
+    later.load_checkpoint(tmp_path / "checkpoint")
+    for name, value in earlier.model.state_dict().items():
+        assert torch.equal(later.model.state_dict()[name], value)
+    assert "trained without Forbidding.forward" in caplog.text
+    later.train(4)
+    assert later.episodes == 8
 
 
 def test_a_dqn_agent_with_other_q_values_is_refused() -> None:

@@ -20,6 +20,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.acting import Actor
+from camac_dra.models.devices import move_to
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import RunningMoments
@@ -115,7 +116,7 @@ class Learner(ABC):
             name: self.make_policy(torch.Generator().manual_seed(int(seed)))
             for name, seed in zip(team.policies, seeds, strict=True)
         }
-        self.policies: dict[str, Any] = {name: policy.to(self.device) for name, policy in made.items()}
+        self.policies: dict[str, Any] = {name: move_to(policy, self.device) for name, policy in made.items()}
         self.optimizers = {
             name: Optimizer(
                 policy,
