@@ -1,0 +1,131 @@
+"""The processor time of training, as a ratio to that of an earlier commit.
+
+Run it with ``python experiments/benchmarks/training_cost.py [--against COMMIT] [--quick] [--json FILE]`` in a
+clone; it takes about five minutes. Each version trains the same runs in a process of its own, with validation
+and checkpoints at their default intervals. The two take turns after every iteration, so that a slow moment of
+the machine hits both.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import subprocess
+import sys
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+ROOT = Path(__file__).resolve().parents[2]
+MAX_RATIO = 1.03
+# The configuration, changes to it, and iterations that end with a validation
+PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
+    "default": (None, {}, 20),
+    "per_agent": (None, {"training.policies": "per_agent"}, 20),
+    "dqn": ("dqn", {}, 40),
+    "gpu_carbon": ("gpu_carbon", {}, 10),
+    "simple_spread": ("simple_spread", {}, 50),
+}
+# It uses only what released versions have too.
+TRAINING = """
+import json, sys, time
+import torch
+from camac_dra.training.experiment import Experiment
+from camac_dra.training.training_loop import Status
+from camac_dra.utils.config_loader import build_config
+
+def take_turns():
+    print(time.process_time(), flush=True)
+    return None if sys.stdin.readline() else Status.COMPLETE
+
+torch.set_num_threads(1)
+with Experiment.start(build_config(*json.loads(sys.argv[1]))) as experiment:
+    experiment.loop.train(take_turns)
+"""
+
+
+class Training:
+    """A training in another process, which makes one iteration at a time."""
+
+    def __init__(self, source: Path, problem: str, folder: Path) -> None:
+        """Start it with the package in ``source``, and wait until it is ready."""
+        name, overrides, _ = PROBLEMS[problem]
+        overrides = {**overrides, "training.output_dir": str(folder), "training.time_limit": None}
+        self._process = subprocess.Popen(
+            [sys.executable, "-c", TRAINING, json.dumps([name, overrides])],
+            cwd=source,
+            env={**os.environ, "PYTHONPATH": str(source), "OMP_NUM_THREADS": "1"},
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        self._start = self._clock()
+        self.seconds = 0.0  # of the processor, in all iterations so far
+
+    def iterate(self) -> None:
+        """Make an iteration, and validate and save if that is due."""
+        print(file=self._process.stdin, flush=True)
+        self.seconds = self._clock() - self._start
+
+    def _clock(self) -> float:
+        assert self._process.stdout is not None
+        return float(self._process.stdout.readline())
+
+    def close(self) -> None:
+        """End the process."""
+        self._process.communicate(timeout=60)
+
+
+def ratio_of(problem: str, earlier: Path, iterations: int, folder: Path) -> float:
+    """Return the time of some iterations with today's code over that with the earlier one."""
+    with ExitStack() as stack:
+        trainings = []
+        for source in (earlier, ROOT):
+            trainings.append(Training(source, problem, folder))
+            stack.callback(trainings[-1].close)
+        for iteration in range(iterations):
+            for training in reversed(trainings) if iteration % 2 else trainings:
+                training.iterate()
+    return trainings[1].seconds / trainings[0].seconds
+
+
+def check_out(commit: str, folder: Path) -> None:
+    """Write the package and the configurations of a commit into a folder."""
+    command = ["git", "archive", commit, "camac_dra", "rllib_configs"]
+    archive = subprocess.run(command, cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
+    subprocess.run(["tar", "-x", "-C", str(folder)], input=archive, check=True)
+
+
+def main() -> None:
+    """Measure, print, write."""
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
+    parser.add_argument("--against", default="HEAD", metavar="COMMIT", help="to compare with (HEAD)")
+    parser.add_argument("--only", choices=PROBLEMS, help="one problem")
+    parser.add_argument("--quick", action="store_true", help="two iterations of the default problem")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to FILE")
+    options = parser.parse_args()
+    repeats = 1 if options.quick else 3
+    problems = [options.only or "default"] if options.quick or options.only else list(PROBLEMS)
+    figures = {}
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        check_out(options.against, folder)
+        print(f"Time of training over that of {options.against}: median [least, most] of {repeats}")
+        for problem in problems:
+            iterations = 2 if options.quick else PROBLEMS[problem][2]
+            ratios = [ratio_of(problem, folder, iterations, folder / "runs") for _ in range(repeats)]
+            figures[problem] = ratios
+            missed = f"  missed {MAX_RATIO}" if median(ratios) > MAX_RATIO and not options.quick else ""
+            print(
+                f"{problem:14} {median(ratios):.3f} [{min(ratios):.3f}, {max(ratios):.3f}]{missed}",
+                flush=True,
+            )
+    if options.json is not None:
+        options.json.write_text(json.dumps({"against": options.against, "ratios": figures}, indent=2))
+
+
+if __name__ == "__main__":
+    main()
