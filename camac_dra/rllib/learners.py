@@ -17,12 +17,28 @@ from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 
 
-class InStep(TorchLearner):
+class MaskedLoss(TorchLearner):
+    """Gives a loss of 0 to a minibatch without valid rows, where RLlib divides 0 by 0."""
+
+    def compute_loss_for_module(
+        self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
+    ) -> torch.Tensor:
+        """Return the algorithm's loss, or 0 of the same networks where no row is valid."""
+        if _valid_rows(batch):
+            return super().compute_loss_for_module(
+                module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
+            )
+        module, embeddings = self.module[module_id].unwrapped(), fwd_out.get(Columns.EMBEDDINGS)
+        values = module.compute_values(batch, embeddings=embeddings)
+        return 0.0 * (values.sum() + fwd_out[Columns.ACTION_DIST_INPUTS].sum())
+
+
+class InStep(MaskedLoss):
     """Has all learners update the same modules equally often.
 
     Learners average their gradients in every update of a module, and wait for each other there. One without
     rows of a module, since its agents were away, with fewer minibatches or with an error would keep the
-    others waiting for ever. Where a module has no valid rows in a minibatch, its loss is 0 here.
+    others waiting for ever.
     """
 
     def build(self) -> None:
@@ -75,18 +91,6 @@ class InStep(TorchLearner):
             minibatch_size=minibatch_size,
             **kwargs,
         )
-
-    def compute_loss_for_module(
-        self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
-    ) -> torch.Tensor:
-        """Return the algorithm's loss, or 0 of the same networks where no row is valid."""
-        if _valid_rows(batch):
-            return super().compute_loss_for_module(
-                module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
-            )
-        module, embeddings = self.module[module_id].unwrapped(), fwd_out.get(Columns.EMBEDDINGS)
-        values = module.compute_values(batch, embeddings=embeddings)
-        return 0.0 * (values.sum() + fwd_out[Columns.ACTION_DIST_INPUTS].sum())
 
 
 def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) -> Iterator[MultiAgentBatch]:

@@ -29,12 +29,13 @@ from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import NETWORK, NetworkSpec
 from camac_dra.rllib.scaling import ObservationScaling
+from camac_dra.rllib.strict import make_strict, raise_learner_failure
 from camac_dra.training.algorithms.learner import FINAL_SHARE, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import Counters
-from camac_dra.utils.errors import CamacError, ConfigurationError
+from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.needs import sampled
 from camac_dra.utils.schema import Config
 
@@ -102,7 +103,7 @@ class RLlibTraining:
         self.returns = np.zeros((0, len(team.agent_ids)))
         self.stopping = False
         self._latest: dict[str, Any] | None = None
-        self.rllib: Algorithm = algorithm_config(config, team).build_algo()
+        self.rllib: Algorithm = _build(algorithm_config(config, team))
 
     @property
     def num_envs(self) -> int:
@@ -110,13 +111,20 @@ class RLlibTraining:
         return int(self.rllib.config.num_envs_per_env_runner)
 
     def train(self) -> dict[str, Any]:
-        """Make one of RLlib's iterations; return its result with the project's names of figures."""
+        """Make one of RLlib's iterations; return its result with the project's names of figures.
+
+        An error of an environment or a network is raised here, in whichever process it occurred.
+
+        Raises:
+            TrainingDivergedError: a loss, gradients or weights are not finite.
+        """
+        self._latest = None
         try:
-            result, self._latest = self.rllib.train(), None
-        except RuntimeError as error:  # without a message, around what an environment raised
-            if isinstance(error.__cause__, CamacError):
-                raise error.__cause__ from None
+            result = self.rllib.train()
+        except Exception:
+            raise_learner_failure(self.rllib)  # weights that are not finite make sampling fail too
             raise
+        raise_learner_failure(self.rllib)
         found = result["env_runners"]
         self.episodes = found.get("measures", [])
         earned = found.get("agent_episode_returns_mean", {})
@@ -146,6 +154,7 @@ class RLlibTraining:
         if self._latest is not None:
             return self._latest
         state = self.rllib.learner_group.get_state()["learner"]
+        raise_learner_failure(self.rllib)
         weights = {  # copies: what other processes send cannot be written to
             policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in own.items()}
             for policy, own in state["rl_module"].items()
@@ -158,7 +167,7 @@ class RLlibTraining:
         self.counters, self._latest = Counters(**state["counters"]), None
         self.rllib.stop()
         # RLlib counts from 0 again, so that its schedules must begin where they were.
-        self.rllib = algorithm_config(self._run, self.team, self.counters.env_steps).build_algo()
+        self.rllib = _build(algorithm_config(self._run, self.team, self.counters.env_steps))
         learner, group = state["learner"], self.rllib.learner_group
         weights = {
             policy: {
@@ -179,6 +188,17 @@ class RLlibTraining:
     def stop(self) -> None:
         """End all its processes."""
         self.rllib.stop()
+
+
+def _build(config: AlgorithmConfig) -> Algorithm:
+    """Return the algorithm, or raise the error that keeps its remote env runners from starting."""
+    try:
+        return config.build_algo()
+    except IndexError:
+        # RLlib has dropped all runners, and found none to ask for the spaces. It raises their own error only
+        # if it may not restart them.
+        config.copy(copy_frozen=False).fault_tolerance(restart_failed_env_runners=False).build_algo().stop()
+        raise
 
 
 # From the project's settings to RLlib's
@@ -208,6 +228,7 @@ def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
     settings = {NETWORK: network, "max_seq_len": 20, "shows_rows": team.rows}
     config.rl_module(rl_module_spec=NetworkSpec(model_config=settings))
     config.callbacks(callbacks)
+    make_strict(config)
     config.env_runners(num_env_runners=training.num_workers, num_envs_per_env_runner=copies)
     config.learners(num_learners=training.num_learners, num_gpus_per_learner=training.num_gpus)
     config.debugging(seed=(training.seed + done) % 2**32)  # a resumed run must not repeat its first episodes

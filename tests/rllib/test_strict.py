@@ -1,0 +1,119 @@
+"""A run with RLlib stops at an error of its learners or environments, in whichever process it occurs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import pytest
+import torch
+
+from camac_dra.training.trainers import make_algorithm
+from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
+from tests.rllib.small import Wide
+
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
+    pytest.mark.usefixtures("ray_cluster"),
+]
+SMALL = {
+    "environment.num_agents": 2,
+    "environment.max_episode_length": 5,
+    "model.hidden_sizes": [8],
+    "training.trainer": "rllib",
+    "training.num_envs": 2,
+    "training.num_workers": 0,
+    "training.fragment_length": 5,
+    "training.batch_size": 10,
+}
+
+
+class NanGradients(Wide):
+    """Its outputs are finite, but the square root has no slope at 0."""
+
+    def forward(self, state: Any) -> Any:
+        outputs = super().forward(state)
+        return outputs + (outputs - outputs).sqrt()
+
+
+class FailsToLearn(Wide):
+    def forward(self, state: Any) -> Any:
+        if torch.is_grad_enabled():
+            raise KeyError("only while learning")
+        return super().forward(state)
+
+
+def break_environment(runner: Any) -> None:
+    runner.env.unwrapped.envs[0].unwrapped.core.step = lambda actions: 1 / 0
+
+
+@contextmanager
+def training(algorithm: str, settings: dict[str, Any]) -> Iterator[Any]:
+    trainer = make_algorithm(build_config(None, {**SMALL, "training.algorithm": algorithm, **settings}))
+    try:
+        yield trainer
+    finally:
+        trainer.stop()
+
+
+def train(trainer: Any, iterations: int = 25) -> None:
+    """Train for longer than APPO and IMPALA can sample ahead of their learner."""
+    for _ in range(iterations):
+        trainer.train()
+
+
+@pytest.mark.parametrize("algorithm", ["PPO", "APPO"])
+def test_gradients_that_are_not_finite_stop_the_run(algorithm: str) -> None:
+    with training(algorithm, {"model.type": f"{__name__}.NanGradients"}) as trainer:
+        with pytest.raises(TrainingDivergedError, match="gradients must be finite"):
+            train(trainer)
+        with pytest.raises(TrainingDivergedError, match="gradients must be finite"):
+            trainer.get_training_state()
+
+
+@pytest.mark.parametrize("algorithm", ["DQN", "SAC"])
+def test_a_loss_that_is_not_finite_stops_the_run(algorithm: str) -> None:
+    with (
+        training(algorithm, {"model.learning_rate": 3e37}) as trainer,
+        pytest.raises(TrainingDivergedError, match="policy 'shared': the loss must be finite"),
+    ):
+        train(trainer)
+
+
+def test_weights_that_are_not_finite_are_not_handed_out() -> None:
+    with training("PPO", {}) as trainer:
+        trainer.rllib.learner_group.foreach_learner(
+            lambda learner: learner.module["shared"].critic.output.bias.data.fill_(torch.inf)
+        )
+        with pytest.raises(TrainingDivergedError, match="policy 'shared': weights must be finite"):
+            trainer.get_training_state()
+
+
+def test_an_error_in_the_learner_thread_is_raised() -> None:
+    with (
+        training("IMPALA", {"model.type": f"{__name__}.FailsToLearn"}) as trainer,
+        pytest.raises(KeyError, match="only while learning"),
+    ):
+        train(trainer)
+
+
+def test_a_minibatch_of_padding_is_no_divergence() -> None:
+    # An episode's last observation gets a sequence of its own here, without a row to learn from.
+    settings = {
+        "model.recurrent_size": 4,
+        "environment.max_episode_length": 20,
+        "training.fragment_length": 20,
+    }
+    with training("PPO", {**settings, "training.batch_size": 20}) as trainer:
+        trainer.train()
+
+
+@pytest.mark.slow
+def test_any_error_of_a_remote_environment_is_raised() -> None:
+    with training("DQN", {"training.num_workers": 1}) as trainer:
+        trainer.rllib.env_runner_group.foreach_env_runner(break_environment, local_env_runner=False)
+        with pytest.raises(ConfigurationError, match="sampling process 1 raised ZeroDivisionError"):
+            trainer.train()
