@@ -35,6 +35,7 @@ from ray.rllib.utils.schedules.scheduler import Scheduler
 from torch import nn
 
 from camac_dra.models.acting import Actor
+from camac_dra.models.base import class_path
 from camac_dra.models.distributions import IMPOSSIBLE, CategoricalHead
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.layers import linear
@@ -43,9 +44,10 @@ from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.distributions import Categorical
 from camac_dra.rllib.episodes import MASK, unmasked
 from camac_dra.rllib.scaling import scaler_for
-from camac_dra.utils.config_loader import build_config, import_path
+from camac_dra.utils.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.model import ALGORITHMS, ENTITY_MODELS
 from camac_dra.utils.validation import say_once
 
@@ -60,14 +62,15 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     Args:
         max_seq_len: steps through which a recurrent network learns, as RLlib has it.
         model: settings of the ``model`` section that describe a network: ``type`` (``attention``, ``gnn``,
-            ``communication``, ``choice``, an importable `BaseModel` or its dotted path; fully connected
-            layers if omitted), ``hidden_sizes``, ``recurrent_size``, ... RLlib's settings control learning.
+            ``communication``, ``choice``, a `BaseModel` of a module, script or notebook, or its dotted path;
+            fully connected layers if omitted), ``hidden_sizes``, ``recurrent_size``, ... RLlib's settings
+            control learning.
 
     Raises:
         ConfigurationError: a setting is wrong, or says how to learn.
     """
-    if isinstance(model.get("type"), type):
-        model["type"] = import_path(model["type"])
+    if "type" in model:
+        model["type"] = _portable(model["type"])
     config, defaults = described(model), Config().model
     kind, learned = config.model.type, ("learning_rate", "gamma", "double", "dueling")
     if kind in ALGORITHMS and kind not in _PLAIN:
@@ -81,7 +84,21 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
                 f"model.{name}: must be left out, got {getattr(config.model, name)!r}: set it in RLlib's "
                 "config.training(...)"
             )
+    try:
+        as_portable_dict(config)
+    except ConfigurationError as error:  # RLlib's own checkpoints can hold it
+        say_once(f"save_policies will refuse this network: {error}")
     return NetworkSpec(model_config={NETWORK: model, "max_seq_len": max_seq_len})
+
+
+def _portable(kind: Any) -> Any:
+    """Return a network's type in a form by which remote env runners and learners find its class."""
+    if isinstance(kind, str) and kind.startswith(SCRIPT):
+        kind = import_callable(kind, "model.type")
+    if not isinstance(kind, type):
+        return kind
+    path = class_path(kind)
+    return ScriptPath.of(path, kind) if path.startswith(SCRIPT) else path
 
 
 def is_recurrent(spec: Any) -> bool:
@@ -92,7 +109,9 @@ def is_recurrent(spec: Any) -> bool:
 
 def described(model: dict[str, Any]) -> Config:
     """Return the configuration of which networks are made."""
-    return build_config({"model": model, "training": {"normalize_observations": False}})
+    config = build_config({"model": model, "training": {"normalize_observations": False}})
+    # Validation turns a `ScriptPath` into a plain string.
+    return config.with_value("model.type", model.get("type", config.model.type))
 
 
 class NetworkSpec(RLModuleSpec):

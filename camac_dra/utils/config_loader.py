@@ -7,17 +7,19 @@ import importlib
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from dataclasses import dataclass
+from datetime import date
 from pathlib import Path
-from types import ModuleType
-from typing import Any
+from types import ModuleType, NoneType
+from typing import Any, NoReturn
 
 from camac_dra.utils.config_file import SHIPPED, Origin, dump_yaml, read_config_file
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.loaded_config import LoadedConfig
 from camac_dra.utils.schema import TWO_NAMES, About, Config
-from camac_dra.utils.schema.base import UNIMPORTABLE
+from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable, not_plain
 from camac_dra.utils.schema.catalog import MOST_LISTED, settings
-from camac_dra.utils.validation import checked, plain, validated
+from camac_dra.utils.validation import checked, plain, shown, validated
 
 COMMAND_LINE = "command line"
 # Settings that may be a function itself, in the place of its dotted path.
@@ -26,6 +28,7 @@ FUNCTIONS = (
     ("environment", "mechanism"),
     ("coordination", "conflict_resolver"),
 )
+_SAVED_TYPES = (str, int, float, NoneType, bytes, set, date)  # in YAML, besides lists and mappings
 Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
 
 
@@ -216,13 +219,53 @@ def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str,
 
     One that cannot be imported (a lambda, say) becomes ``unimportable:NAME``, which loading refuses with a
     request to pass the function again.
+
+    Raises:
+        ConfigurationError: an option of the user's own class is a function, or another object.
     """
     data = as_dict(config, changed_only=changed_only)
     for section, name in FUNCTIONS:
         function = data.get(section, {}).get(name)
         if callable(function):
             data[section][name] = import_path(function)
+    _check_plain(data, "")
     return data
+
+
+def _check_plain(value: Any, path: str) -> None:
+    if isinstance(value, dict | list):
+        for key, entry in value.items() if isinstance(value, dict) else enumerate(value):
+            _check_plain(entry, f"{path}.{key}".lstrip("."))
+    elif not isinstance(value, _SAVED_TYPES):
+        raise ConfigurationError(f"{path}: {not_plain(shown(value))}")
+
+
+def unimportable_functions(config: Config) -> list[str]:
+    """Return the settings of the environment that hold a function which a saved configuration cannot name."""
+    paths = (f"{section}.{name}" for section, name in FUNCTIONS if section == "environment")
+    functions = {path: config.value_at(path) for path in paths if callable(config.value_at(path))}
+    return [path for path, function in functions.items() if import_path(function).startswith(UNIMPORTABLE)]
+
+
+def with_stand_ins(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return saved settings that load although some of their functions cannot be imported.
+
+    A policy acts without the problem's functions. Their stand-ins raise `ConfigurationError` when called.
+    """
+    data: dict[str, Any] = plain(settings)
+    for section, name in FUNCTIONS:
+        values = data.get(section)
+        if isinstance(values, dict) and str(values.get(name)).startswith(UNIMPORTABLE):
+            values[name] = _StandIn(values[name])
+    return data
+
+
+@dataclass(frozen=True)
+class _StandIn:
+    saved: str  # as `import_path` named the function
+
+    def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise ConfigurationError(f"a function of the saved problem {not_importable(self.saved)}")
 
 
 def as_yaml(config: Config, *, changed_only: bool = False) -> str:
@@ -234,12 +277,30 @@ def as_yaml(config: Config, *, changed_only: bool = False) -> str:
 
 def import_path(function: Callable[..., Any]) -> str:
     """Return the dotted path of a function, or what `as_portable_dict` has in its place."""
+    if isinstance(function, _StandIn):
+        return function.saved
     module = getattr(function, "__module__", None) or "?"
     name = getattr(function, "__qualname__", type(function).__qualname__)
-    with suppress(ImportError):
-        if module != "__main__" and getattr(importlib.import_module(module), name, None) is function:
+    with suppress(ImportError, AttributeError):
+        if module != "__main__" and _resolve(f"{module}.{name}") is function:
             return f"{module}.{name}"
     return f"{UNIMPORTABLE}{module}.{name}"
+
+
+class ScriptPath(str):
+    """The dotted path of a class in a script or notebook, together with that class.
+
+    Other processes cannot import it, but Ray sends it to them by value along with this path.
+    """
+
+    target: Callable[..., Any]
+
+    @classmethod
+    def of(cls, path: str, target: Callable[..., Any]) -> ScriptPath:
+        """Return a path that `import_callable` resolves to ``target`` in any process."""
+        carrying = cls(path)
+        carrying.target = target
+        return carrying
 
 
 def import_callable(path: str, setting: str) -> Callable[..., Any]:
@@ -251,13 +312,17 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
         ConfigurationError: the path does not lead to a callable, or its module raises when it is imported;
             ``setting`` is named.
     """
-    module, _, name = path.rpartition(".")
+    if isinstance(path, ScriptPath):
+        return path.target
     try:
-        home = importlib.import_module(module)
-        with suppress(ImportError):  # unless the whole path is a module
-            importlib.import_module(path)
-        found = getattr(home, name)
+        found = _resolve(path)
     except Exception as error:  # whatever somebody else's module raises, a SyntaxError of its own included
+        if path.startswith(SCRIPT):
+            raise ConfigurationError(
+                f"{setting}: {path} belongs to a script or notebook, and this process has not defined it: "
+                f"define it here first, or move it into a module and set {setting} to its path there (other "
+                "processes can only import modules)"
+            ) from error
         raise ConfigurationError(
             f"{setting}: must be the dotted path of a function that can be imported, got {path!r} "
             f"({type(error).__name__}: {error})"
@@ -272,3 +337,18 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
         raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(found).__name__}")
     result: Callable[..., Any] = found
     return result
+
+
+def _resolve(path: str) -> Any:
+    """Return the object at a dotted path: a module, a name in a module, or a name in a class."""
+    parent, _, name = path.rpartition(".")
+    try:
+        home = importlib.import_module(parent)
+    except ModuleNotFoundError:
+        with suppress(ImportError, AttributeError, ValueError):
+            if isinstance(outer := _resolve(parent), type):
+                return getattr(outer, name)
+        raise
+    with suppress(ImportError):  # unless the whole path is a module
+        importlib.import_module(path)
+    return getattr(home, name)

@@ -21,7 +21,7 @@ from camac_dra.utils.config_file import Origin
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.needs import refuse_excess, to_play
 from camac_dra.utils.schema import Config, ContradictionError, Section
-from camac_dra.utils.schema.base import shown
+from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable, shown
 from camac_dra.utils.schema.catalog import Node, nearest, rule_of, section_of, step_into, tree_of
 
 logger = logging.getLogger(__name__)
@@ -134,6 +134,8 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
     path = ".".join(names)
     if isinstance(cause, ContradictionError):
         yield from ((f"{path}.{below}".lstrip("."), rule) for below, rule in cause.problems)
+    elif isinstance(value, str) and value.startswith(UNIMPORTABLE):
+        yield path, not_importable(value)
     elif cause is not None:
         yield path, str(cause)
     elif detail["type"] == "extra_forbidden":
@@ -166,9 +168,11 @@ def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[st
 
 
 def _hint(node: Node, value: Any) -> str:
-    """Say what may have been meant: text, a number, or the nearest of the choices."""
+    """Say what may have been meant: text, a number, a dotted path, or the nearest of the choices."""
     if not isinstance(value, str):
         takes_text = any(option.get("type") == "string" for option in (node, *node.get("anyOf", ())))
+        if takes_text and callable(value):
+            return " (define it in a module, and give its dotted path, as in 'my_module.name')"
         return " (text needs quotes)" if takes_text and isinstance(value, int | float) else ""
     options = [option for part in (node, *node.get("anyOf", ())) for option in part.get("enum", ())]
     if options:

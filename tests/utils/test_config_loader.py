@@ -17,7 +17,16 @@ from camac_dra.environment.scenarios.iot import Iot
 from camac_dra.environment.scenarios.manufacturing import Manufacturing
 from camac_dra.utils import ConfigLoader, ConfigurationError
 from camac_dra.utils.config_file import parse_yaml, read_config_file
-from camac_dra.utils.config_loader import as_dict, as_portable_dict, as_yaml, build_config
+from camac_dra.utils.config_loader import (
+    FUNCTIONS,
+    as_dict,
+    as_portable_dict,
+    as_yaml,
+    build_config,
+    import_callable,
+    import_path,
+    with_stand_ins,
+)
 from camac_dra.utils.schema import Config
 from camac_dra.utils.validation import checked
 
@@ -249,3 +258,46 @@ def test_what_is_settled_stays_so(kind: str, credited: bool | None) -> None:
     options = {"model": {"type": kind}, "coordination": {"protocol": "gossip"}}
     config = build_config({**options, "training": {"factored_credit": credited}})
     assert build_config(parse_yaml(as_yaml(config), "saved")) == config
+
+
+class Outer:
+    class Inner:
+        pass
+
+
+def test_a_class_inside_a_class_is_named_and_imported() -> None:
+    assert import_callable(import_path(Outer.Inner), "model.type") is Outer.Inner
+
+
+def test_a_name_that_only_a_script_has_says_what_to_do() -> None:
+    with pytest.raises(ConfigurationError, match=r"environment\.factory: .* script .* move it into a module"):
+        import_callable("__main__.Elsewhere", "environment.factory")
+
+
+def test_a_class_in_the_place_of_its_path_says_what_to_do() -> None:
+    with pytest.raises(ConfigurationError, match=r"dynamics\.kind: .* give its dotted path"):
+        build_config({"environment": {"dynamics": {"kind": Outer}}})
+
+
+def test_options_that_no_file_can_hold_are_named() -> None:
+    config = build_config({"environment": {"dynamics": {"kind": "my.Field", "options": {"rules": [len]}}}})
+    with pytest.raises(
+        ConfigurationError, match=r"environment\.dynamics\.options\.rules\.0: must be a number"
+    ):
+        as_yaml(config)
+    with pytest.raises(ConfigurationError, match=r"model\.options\.squash: must be a number"):
+        build_config({"model": {"type": "my.Network", "options": {"squash": import_path(lambda x: x)}}})
+
+
+def test_a_stand_in_loads_and_refuses_to_be_called() -> None:
+    saved = as_portable_dict(build_config({"environment": {"reward_fn": lambda a, b, c: 1.0}}))
+    config = build_config(with_stand_ins(saved))
+    assert as_portable_dict(config) == saved
+    with pytest.raises(ConfigurationError, match=r"lambda.* pass the function again"):
+        config.environment.reward_fn("agent_0", None, None)
+
+
+@pytest.mark.parametrize(("section", "name"), FUNCTIONS)
+def test_a_function_that_was_not_saved_is_asked_for_again(section: str, name: str) -> None:
+    with pytest.raises(ConfigurationError, match=rf"{name}: was __main__\.rule, .* top level of a module"):
+        build_config({section: {name: "unimportable:__main__.rule"}})

@@ -29,6 +29,7 @@ logger = logging.getLogger(__name__)
 LONGEST_VALUE = 80
 BUILTIN = "builtin:"  # prefix of data sets that come with the package
 UNIMPORTABLE = "unimportable:"  # prefix of a function that a saved configuration could not name
+SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
 SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # by the unit of a length of time
 DOTTED = r"[^\W\d]\w*(\.[^\W\d]\w*)+"  # a dotted path such as package.module.name
 
@@ -58,12 +59,25 @@ def _must_be_there(path: str) -> str:
 
 
 def _must_be_path(path: str) -> str:
-    if path.startswith(UNIMPORTABLE):
-        name = path.removeprefix(UNIMPORTABLE)
-        raise ValueError(f"was {name}, which cannot be imported: pass the function again")
     if not re.fullmatch(DOTTED, path):
         raise ValueError(f"must be a dotted path such as package.module.function, got {path!r}")
     return path
+
+
+def not_importable(path: str) -> str:
+    """Return the complaint about a function that a saved configuration could not name."""
+    return (
+        f"was {path.removeprefix(UNIMPORTABLE)}, which cannot be imported: pass the function again, or "
+        "define it at the top level of a module and give its dotted path"
+    )
+
+
+def not_plain(name: str) -> str:
+    """Return the complaint about an option that is a function or another object, which no file can hold."""
+    return (
+        f"must be a number, string, list or mapping to be saved, got {name}; pass a name instead, and look "
+        "the object up in your class"
+    )
 
 
 def in_steps(length: float | str, step_seconds: float | None) -> int:

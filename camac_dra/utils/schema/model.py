@@ -10,7 +10,17 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 
 from camac_dra.utils.errors import did_you_mean
-from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
+from camac_dra.utils.schema.base import (
+    DOTTED,
+    UNIMPORTABLE,
+    Count,
+    Positive,
+    Probability,
+    Section,
+    Text,
+    not_plain,
+    setting,
+)
 from camac_dra.utils.schema.conditions import If
 
 # What ``model.type`` knows besides dotted paths. A new algorithm or network is a file and a line here.
@@ -113,12 +123,18 @@ class ModelConfig(Section):
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """The type must be known or a path; heads have equal shares of a width."""
-        if self.type not in KNOWN_MODELS and not re.fullmatch(DOTTED, self.type):
+        if "<locals>" in self.type:
+            rule = "must be defined at the top level of a module or script, so that a checkpoint can name it"
+            yield "type", f"{rule}, got {self.type}, which is defined in a function"
+        elif self.type not in KNOWN_MODELS and not re.fullmatch(DOTTED, self.type):
             known = f"must be one of {', '.join(KNOWN_MODELS)}, or the dotted path of a class"
             yield "type", f"{known}, got {self.type!r}.{did_you_mean(self.type, KNOWN_MODELS)}"
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
             known = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
             yield "body", f"{known}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
+        for name, value in self.options.items():
+            if isinstance(value, str) and value.startswith(UNIMPORTABLE):
+                yield f"options.{name}", not_plain(value.removeprefix(UNIMPORTABLE))
         if self.bidding == "slack" and self.body is not None:
             yield "body", f"must be null with model.bidding 'slack', got {self.body!r}"
         if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:
