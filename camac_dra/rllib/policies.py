@@ -4,24 +4,37 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any
 
-import torch
 from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
+from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 from ray.rllib.utils.metrics import ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME
 
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
+from camac_dra.models.factory import input_shape
 from camac_dra.models.team import SHARED, Team
+from camac_dra.rllib.connectors import (
+    USE_RLLIB,
+    Connectors,
+    Weights,
+    check_filter_fits,
+    connectors_of,
+    with_normalized_actions,
+)
+from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import modules_of
-from camac_dra.rllib.modules import NETWORK, SoftActorCriticModule
-from camac_dra.utils.config_loader import as_yaml, build_config, import_path
+from camac_dra.rllib.modules import MODULES, NETWORK, SoftActorCriticModule, described
+from camac_dra.rllib.wrappers import problem_of
+from camac_dra.utils.config_loader import as_yaml, build_config, unimportable_functions
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.schema.base import UNIMPORTABLE
+from camac_dra.utils.schema import Config, EnvironmentConfig
 
 SHARINGS = (SHARED, "by_group", "per_agent")
+MAPPING_TRIALS = 64  # episodes in which policy_mapping_fn must give the same answers
 
 logger = logging.getLogger(__name__)
 
@@ -44,74 +57,146 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
 
 
 def save_policies(algorithm: Algorithm, path: StrPath) -> None:
-    """Write what acts as a checkpoint for `evaluate`, `deploy` and `load_policy`.
+    """Write the trained policies as a checkpoint for `evaluate`, `deploy` and `load_policy`.
 
-    It holds the problem as it was played, with its way to settle conflicts. An earlier one is replaced.
+    It holds the problem as it was played, with its way to settle conflicts, and the effect of
+    ``MeanStdFilter`` and ``normalize_actions=False``. That filter has statistics for each agent, so each
+    agent then gets its own copy of its policy. An earlier checkpoint is replaced.
 
     Raises:
-        CapabilityError: a network is not one of `network_spec`.
+        CapabilityError: a checkpoint would decide otherwise than the algorithm, because of a network, a
+            connector, an env runner or an environment of the user's own. Nothing is written.
+        ConfigurationError: an agent's policy changes between episodes, or a setting cannot be saved.
         OutputError: it cannot be written there, or the disk is full.
     """
-    group = algorithm.env_runner_group
-    problem: EnvironmentConfig = group.foreach_env_runner(
-        lambda runner: runner.env.unwrapped.envs[0].unwrapped.core.config,
-        local_env_runner=not group.num_remote_env_runners(),
-    )[0]
-    deciding = modules_of(algorithm.config, problem.agent_ids)
-    modules = {name: algorithm.get_module(name) for name in dict.fromkeys(deciding)}
-    for name, module in modules.items():
-        if NETWORK not in module.model_config:
-            raise CapabilityError(
-                f"rl_module_spec: must be one of network_spec for a checkpoint, got for {name!r} a "
-                f"{type(module).__name__}"
-            )
-    # APPO and IMPALA send new weights to remote env runners only.
-    for name, weights in algorithm.learner_group.get_weights(list(modules)).items():
-        modules[name].set_state(weights)
-    if callable(problem.mechanism) and import_path(problem.mechanism).startswith(UNIMPORTABLE):
-        logger.warning(
-            "%s: its resolver cannot be imported; put it in a module, and give evaluate and deploy "
-            "--environment.mechanism MODULE.FUNCTION",
-            path,
-        )
+    problem, connectors = _ask_env_runner(algorithm)
+    mapping = _constant_mapping(algorithm.config, problem.agent_ids)
+    modules = _trained_modules(algorithm, mapping)
+    team = _with_policies(Team.of(VectorEnvironment(problem)), mapping)
+    weights = {name: _acting_weights(module, team, connectors) for name, module in modules.items()}
+    if connectors.scalers:
+        pairs = zip(team.agent_ids, mapping, strict=True)
+        weights = {agent: weights[name] | connectors.scalers[agent] for agent, name in pairs}
+        team = _with_policies(team, list(team.agent_ids))
     first = next(iter(modules.values()))
-    network = dict(first.model_config[NETWORK])
-    if isinstance(first, SoftActorCriticModule):
-        network["type"] = "sac"
-    env = VectorEnvironment(problem)
-    settings = {
-        "environment": problem.model_dump(exclude_unset=True),
-        "model": network,
-        "training": {"normalize_observations": first.actor.observation_scaler.scales},
-    }
-    team = Team(
-        tuple(problem.agent_ids),
-        tuple(modules),
-        tuple(list(modules).index(name) for name in deciding),
-        tuple(env.single_observation_space.shape),
-        env.single_action_space,
-        tuple(problem.resource_ids),
+    config = _config_of(
+        problem, first, scales=bool(connectors.scalers) or first.actor.observation_scaler.scales
     )
     steps = algorithm.metrics.peek((ENV_RUNNER_RESULTS, NUM_ENV_STEPS_SAMPLED_LIFETIME), default=0)
     checkpoint = Checkpoint(
-        weights={name: _acting_weights(module) for name, module in modules.items()},
+        weights=weights,
         optimizers={},
         state={},
-        config=as_yaml(build_config(settings)),
+        config=as_yaml(config),
         metrics={},
         team=team,
         iteration=algorithm.iteration,
         env_steps=int(steps),
     )
     write_checkpoint(path, checkpoint, replace=True)
+    for setting in unimportable_functions(config):
+        advice = f"put it in a module, and give evaluate and deploy --{setting} MODULE.FUNCTION"
+        logger.warning("%s: its %s cannot be imported; %s", path, setting, advice)
 
 
-def _acting_weights(module: Any) -> dict[str, torch.Tensor]:
-    """Return what acts, without a scaler where observations are taken as they are."""
-    weights, scales = module.actor.acting_weights(), module.actor.observation_scaler.scales
+def _ask_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
+    """Return the problem and the connectors of an env runner that samples."""
+    group = algorithm.env_runner_group
+    if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner):
+        raise CapabilityError(
+            f"env_runner_cls: must be left out for a checkpoint, got {group.env_runner_cls.__name__}; "
+            f"{USE_RLLIB}"
+        )
+
+    def inspect(runner: Any) -> tuple[EnvironmentConfig, Connectors] | CapabilityError:
+        try:
+            return problem_of(runner), connectors_of(runner)
+        except CapabilityError as error:  # RLlib would end a remote runner that raises
+            return error
+
+    remote = group.healthy_env_runner_ids()[:1]
+    (answer,) = group.foreach_env_runner(inspect, local_env_runner=not remote, remote_worker_ids=remote)
+    if isinstance(answer, CapabilityError):
+        raise answer
+    return answer
+
+
+def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
+    """Return the module of each agent (N,), which must be the same in every episode."""
+    mapping = modules_of(config, agents)
+    for _ in range(MAPPING_TRIALS):
+        episode = MultiAgentEpisode()
+        for agent, name in zip(agents, mapping, strict=True):
+            if (other := config.policy_mapping_fn(agent, episode)) != name:
+                raise ConfigurationError(
+                    f"policy_mapping_fn: must give an agent the same policy in every episode for a "
+                    f"checkpoint, got {name!r} and {other!r} for {agent!r}; restore the algorithm with a "
+                    f"fixed mapping, or {USE_RLLIB}"
+                )
+    return mapping
+
+
+def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]:
+    """Return the modules that decide, with the learners' weights. A checkpoint describes only one network."""
+    modules = {name: algorithm.get_module(name) for name in dict.fromkeys(mapping)}
+    for name, module in modules.items():
+        if type(module) not in MODULES.values():
+            raise CapabilityError(
+                f"rl_module_spec: must be one of network_spec for a checkpoint, got for {name!r} a "
+                f"{type(module).__name__}; {USE_RLLIB}"
+            )
+        network = module.model_config[NETWORK]
+        first = modules[mapping[0]].model_config[NETWORK]
+        if described(network).model != described(first).model:
+            raise CapabilityError(
+                f"rl_module_spec: must be the same network for all policies of a checkpoint, got {first} for "
+                f"{mapping[0]!r} and {network} for {name!r}; {USE_RLLIB}"
+            )
+    # APPO and IMPALA send new weights to remote env runners only.
+    for name, weights in algorithm.learner_group.get_weights(list(modules)).items():
+        modules[name].set_state(weights)
+    return modules
+
+
+def _with_policies(team: Team, mapping: list[str]) -> Team:
+    names = tuple(dict.fromkeys(mapping))
+    return replace(team, policies=names, assignment=tuple(names.index(name) for name in mapping))
+
+
+def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
+    """Return the weights of a checkpoint's actor, without a scaler if observations are taken as they are."""
+    actor = module.actor
+    scales = actor.observation_scaler.scales
+    expected = input_shape(described(module.model_config[NETWORK]).model, team)
+    if actor.input_shape != expected or module.action_space != team.action_space:
+        raise CapabilityError(
+            f"rl_module_spec: a checkpoint's network must take observations of shape {expected} and decide "
+            f"on {team.action_space}, got {actor.input_shape} and {module.action_space}; train without "
+            f"FlattenObservations and spaces of your own, or {USE_RLLIB}"
+        )
+    if connectors.scalers:
+        check_filter_fits(actor, scales)
     known = ("observation_scaler.mean", "observation_scaler.scale") if scales else ()
-    return {
+    weights = {
         name: value
-        for name, value in weights.items()
+        for name, value in actor.acting_weights().items()
         if name in known or not name.startswith("observation_scaler.")
     }
+    if connectors.normalize_actions:
+        return weights
+    return with_normalized_actions(actor, weights, team.action_space)
+
+
+def _config_of(problem: EnvironmentConfig, module: Any, *, scales: bool) -> Config:
+    """Return the configuration of a checkpoint whose networks are like this module's."""
+    network = dict(module.model_config[NETWORK])
+    if isinstance(module, SoftActorCriticModule):
+        network["type"] = "sac"
+    elif "type" in network:
+        network["type"] = str(network["type"])
+    settings = {
+        "environment": problem.model_dump(exclude_unset=True),
+        "model": network,
+        "training": {"normalize_observations": scales},
+    }
+    return build_config(settings)

@@ -1,0 +1,256 @@
+"""A checkpoint of `save_policies` decides as the algorithm does, or is refused by name."""
+
+from __future__ import annotations
+
+import itertools
+import sys
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pytest
+import torch
+from gymnasium import Wrapper
+from ray.rllib.algorithms.algorithm import Algorithm
+from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
+from ray.rllib.callbacks.callbacks import RLlibCallback
+from ray.rllib.connectors.connector_v2 import ConnectorV2
+from ray.rllib.connectors.env_to_module import FlattenObservations, MeanStdFilter
+from ray.rllib.core.rl_module.multi_rl_module import MultiRLModuleSpec
+from ray.rllib.core.rl_module.rl_module import RLModuleSpec
+from ray.rllib.env.multi_agent_env_runner import MultiAgentEnvRunner
+from ray.tune import register_env
+
+from camac_dra.environment import VectorEnvironment
+from camac_dra.environment.vector_api import StepResult
+from camac_dra.models import load_policy
+from camac_dra.rllib import ObservationScaling, RLlibEnvironment, network_spec, save_policies
+from camac_dra.rllib.modules import NetworkModule
+from camac_dra.utils.errors import ConfigurationError
+from tests.rllib.small import Wide, small
+
+pytestmark = [
+    pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
+]
+Build = Callable[[AlgorithmConfig], Algorithm]
+
+
+@pytest.fixture
+def build(ray_cluster: Any) -> Iterator[Build]:
+    built = []
+
+    def make(config: AlgorithmConfig) -> Algorithm:
+        built.append(config.build_algo())
+        return built[-1]
+
+    yield make
+    for algorithm in built:
+        algorithm.stop()
+
+
+def unscaled(name: str = "PPO", **model: Any) -> AlgorithmConfig:
+    return small(name, **model).callbacks(RLlibCallback).debugging(seed=0)
+
+
+def continuous(name: str = "PPO", **model: Any) -> AlgorithmConfig:
+    return unscaled(name, **model).environment(env_config={"action_type": "continuous"})
+
+
+def raw_actions(config: AlgorithmConfig) -> AlgorithmConfig:
+    return config.environment(normalize_actions=False, clip_actions=True)
+
+
+def filtered(config: AlgorithmConfig, kind: type = MeanStdFilter, **options: Any) -> AlgorithmConfig:
+    return config.env_runners(env_to_module_connector=lambda *_: kind(multi_agent=True, **options))
+
+
+def play(runner: Any) -> list[tuple[np.ndarray, np.ndarray]]:
+    """Return observations (B, N, ...) and the actions that reached the problem, without exploration."""
+    for connector in runner._env_to_module.connectors:
+        connector._update_stats = False
+    core = runner.env.unwrapped.envs[0].unwrapped.core
+    step = core.step
+    steps = []
+
+    def watched(actions: np.ndarray) -> StepResult:
+        steps.append((core.observations.copy(), actions))
+        return step(actions)
+
+    core.step = watched
+    runner.sample(num_episodes=8, explore=False)
+    return steps
+
+
+def assert_saved_alike(algorithm: Algorithm, path: Path) -> None:
+    save_policies(algorithm, path)
+    policy = load_policy(path)
+    group = algorithm.env_runner_group
+    steps = group.foreach_env_runner(play, local_env_runner=not group.num_remote_env_runners())[0]
+    assert steps
+    for observations, actions in steps:
+        np.testing.assert_allclose(policy.actions(observations.copy()), actions, atol=1e-5)
+
+
+class Shaped(RLlibEnvironment):
+    def step(self, action_dict: dict[Any, Any]) -> Any:
+        observations, rewards, *rest = super().step(action_dict)
+        return observations, {agent: 2.0 * reward for agent, reward in rewards.items()}, *rest
+
+
+class Doubled(RLlibEnvironment):
+    def step(self, action_dict: dict[Any, Any]) -> Any:
+        observations, *rest = super().step(action_dict)
+        return {agent: 2.0 * seen for agent, seen in observations.items()}, *rest
+
+
+class Halved(Wrapper):
+    def step(self, action: Any) -> Any:
+        return self.env.step({agent: level // 2 for agent, level in action.items()})
+
+
+class ShiftedCore(VectorEnvironment):
+    def step(self, actions: np.ndarray) -> StepResult:
+        result = super().step(actions)
+        return replace(result, observations=result.observations + 1.0)
+
+
+class Shifted(RLlibEnvironment):
+    vectorized = ShiftedCore
+
+
+class Own(ConnectorV2):
+    def __call__(self, *, batch: Any, **kwargs: Any) -> Any:
+        return batch
+
+
+class OwnFilter(MeanStdFilter):
+    pass
+
+
+class OwnRunner(MultiAgentEnvRunner):
+    pass
+
+
+class OwnModule(NetworkModule):
+    pass
+
+
+def wrapped() -> AlgorithmConfig:
+    register_env("halved", lambda problem: Halved(RLlibEnvironment(problem)))
+    return unscaled().environment("halved")
+
+
+def two_networks() -> AlgorithmConfig:
+    specs = {
+        f"agent_{n}": network_spec(hidden_sizes=[8], activation="relu" if n else "tanh") for n in range(4)
+    }
+    config = unscaled(sharing="per_agent")
+    return config.rl_module(rl_module_spec=MultiRLModuleSpec(rl_module_specs=specs))
+
+
+def taking_turns() -> AlgorithmConfig:
+    turns = itertools.cycle("aab")
+    return unscaled().multi_agent(policies={"a", "b"}, policy_mapping_fn=lambda *_, **__: next(turns))
+
+
+SAVED: dict[str, Callable[[], AlgorithmConfig]] = {
+    "filter": lambda: filtered(continuous()),
+    "filter without centring": lambda: filtered(continuous(sharing="by_group"), de_mean_to_zero=False),
+    "raw actions": lambda: raw_actions(continuous()),
+    "raw actions with arrays": lambda: raw_actions(continuous("PPOArrays")),
+    "flattened": lambda: filtered(
+        unscaled().environment(env_config={"observation_type": "graph"}), FlattenObservations
+    ),
+    "shaped rewards": lambda: continuous().environment(Shaped),
+    "dueling": lambda: unscaled("DQN").training(dueling=True),
+}
+
+
+@pytest.mark.parametrize("case", SAVED)
+def test_the_checkpoint_decides_as_the_algorithm_does(case: str, build: Build, tmp_path: Path) -> None:
+    algorithm = build(SAVED[case]())
+    algorithm.train()
+    assert_saved_alike(algorithm, tmp_path / "saved")
+
+
+def test_raw_actions_keep_their_spread(build: Build, tmp_path: Path) -> None:
+    algorithm = build(raw_actions(continuous()))
+    save_policies(algorithm, tmp_path / "saved")
+    saved = load_policy(tmp_path / "saved").actors[0].log_std.exp()
+    # From -1 to 1 is twice as far as from 0 to 1.
+    torch.testing.assert_close(saved, 2.0 * algorithm.get_module("shared").actor.log_std.exp())
+
+
+REFUSED: dict[str, Callable[[], AlgorithmConfig]] = {
+    "env_to_module_connector: .* got Own;": lambda: unscaled().env_runners(
+        env_to_module_connector=lambda *_: Own()
+    ),
+    "module_to_env_connector: .* got Own;": lambda: unscaled().env_runners(
+        module_to_env_connector=lambda *_: Own()
+    ),
+    "env_to_module_connector: .* got OwnFilter;": lambda: filtered(unscaled(), OwnFilter),
+    "add_default_connectors_to_module_to_env_pipeline": lambda: unscaled().env_runners(
+        add_default_connectors_to_module_to_env_pipeline=False
+    ),
+    "clip_by_value must be 10": lambda: filtered(unscaled(), clip_by_value=5.0),
+    "MeanStdFilter: .* reads rows": lambda: filtered(unscaled(type="attention")),
+    "FlattenObservations": lambda: filtered(
+        unscaled(type=Wide).environment(env_config={"observation_type": "graph"}), FlattenObservations
+    ),
+    "normalize_actions: .* SAC": lambda: raw_actions(unscaled("SAC")),
+    "normalize_actions: .* your own": lambda: raw_actions(continuous(type=Wide)),
+    "leave observations .* got Doubled": lambda: unscaled().environment(Doubled),
+    "leave observations .* got ShiftedCore": lambda: unscaled("PPOArrays").environment(Shifted),
+    "leave actions .* got Halved": wrapped,
+    "env_runner_cls: .* OwnRunner": lambda: unscaled().env_runners(env_runner_cls=OwnRunner),
+    "rl_module_spec: .* OwnModule": lambda: unscaled().rl_module(
+        rl_module_spec=RLModuleSpec(OwnModule, model_config={"network": {}})
+    ),
+    "rl_module_spec: must be the same network": two_networks,
+    "policy_mapping_fn: .* same policy": taking_turns,
+}
+
+
+@pytest.mark.parametrize("message", REFUSED)
+def test_what_a_checkpoint_cannot_hold_is_refused(message: str, build: Build, tmp_path: Path) -> None:
+    algorithm = build(REFUSED[message]())
+    with pytest.raises(ConfigurationError, match=message):
+        save_policies(algorithm, tmp_path / "saved")
+    assert not (tmp_path / "saved").exists()
+
+
+def test_observations_that_are_scaled_twice_are_refused(build: Build, tmp_path: Path) -> None:
+    algorithm = build(filtered(unscaled()).callbacks(ObservationScaling))
+    algorithm.train()
+    with pytest.raises(ConfigurationError, match=r"MeanStdFilter: .* ObservationScaling"):
+        save_policies(algorithm, tmp_path / "saved")
+
+
+@pytest.mark.slow
+def test_a_class_of_a_script_and_a_filter_in_a_remote_env_runner(
+    build: Build, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    kind = type("InScript", (Wide,), {"__module__": "__main__"})
+    with monkeypatch.context() as patch:
+        patch.setattr(sys.modules["__main__"], "InScript", kind, raising=False)
+        algorithm = build(filtered(continuous(type=kind)).env_runners(num_env_runners=1))
+        algorithm.train()
+        assert_saved_alike(algorithm, tmp_path / "saved")
+    with pytest.raises(ConfigurationError, match=r"model\.type: __main__\.InScript belongs to a script"):
+        load_policy(tmp_path / "saved", trust=True)
+
+
+def test_a_class_of_a_function_is_refused_at_once() -> None:
+    class Local(Wide):
+        pass
+
+    with pytest.raises(ConfigurationError, match=r"model\.type: must be defined at the top level"):
+        network_spec(type=Local)
+
+
+def test_an_option_that_cannot_be_saved_is_named_before_training(caplog: pytest.LogCaptureFixture) -> None:
+    network_spec(type=Wide, options={"squash": lambda x: x})
+    assert "save_policies will refuse this network: model.options.squash" in caplog.text
