@@ -7,8 +7,8 @@ import importlib
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
 from datetime import date
+from functools import cache
 from pathlib import Path
 from types import ModuleType, NoneType
 from typing import Any, NoReturn
@@ -253,16 +253,17 @@ def with_stand_ins(settings: Mapping[str, Any]) -> dict[str, Any]:
     A policy acts without the problem's functions. Their stand-ins raise `ConfigurationError` when called.
     """
     data: dict[str, Any] = plain(settings)
+    stand_in = cache(_StandIn)  # a setting with two names must have the same value under both
     for section, name in FUNCTIONS:
         values = data.get(section)
         if isinstance(values, dict) and str(values.get(name)).startswith(UNIMPORTABLE):
-            values[name] = _StandIn(values[name])
+            values[name] = stand_in(values[name])
     return data
 
 
-@dataclass(frozen=True)
 class _StandIn:
-    saved: str  # as `import_path` named the function
+    def __init__(self, saved: str) -> None:
+        self.saved = saved  # as `import_path` named the function
 
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise ConfigurationError(f"a function of the saved problem {not_importable(self.saved)}")
