@@ -72,7 +72,7 @@ class _StrictEnvRunner(ReportingEnvRunner):
     def sample(self, **kwargs: Any) -> list[Any]:
         try:
             return super().sample(**kwargs)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001 (raised below)
             # RLlib wraps an error of the environment's step in a RuntimeError without a message.
             wrapped = error.__cause__ if type(error) is RuntimeError and not error.args else None
             cause = wrapped or error

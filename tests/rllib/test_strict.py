@@ -74,13 +74,19 @@ def test_gradients_that_are_not_finite_stop_the_run(algorithm: str) -> None:
             trainer.get_training_state()
 
 
-@pytest.mark.parametrize("algorithm", ["DQN", "SAC"])
-def test_a_loss_that_is_not_finite_stops_the_run(algorithm: str) -> None:
-    with (
-        training(algorithm, {"model.learning_rate": 3e37}) as trainer,
-        pytest.raises(TrainingDivergedError, match="policy 'shared': the loss must be finite"),
-    ):
-        train(trainer)
+# RLlib's DQN turns NaN targets into zeros, so its loss stays finite.
+@pytest.mark.parametrize(("algorithm", "spoiled"), [("DQN", "weights"), ("SAC", "the loss")])
+def test_targets_that_are_not_finite_stop_the_run(algorithm: str, spoiled: str) -> None:
+    def spoil_targets(learner: Any) -> None:
+        for _, target in learner.module["shared"].get_target_network_pairs():
+            for weight in target.parameters():
+                weight.data.fill_(torch.nan)
+
+    with training(algorithm, {}) as trainer:
+        train(trainer, 2)  # until there is enough to replay
+        trainer.rllib.learner_group.foreach_learner(spoil_targets)
+        with pytest.raises(TrainingDivergedError, match=f"policy 'shared': {spoiled} must be finite"):
+            trainer.train()
 
 
 def test_weights_that_are_not_finite_are_not_handed_out() -> None:
