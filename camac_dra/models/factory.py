@@ -13,7 +13,8 @@ from gymnasium import spaces
 from torch import nn
 
 from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
-from camac_dra.models.acting import Actor, JointPolicy, Policy
+from camac_dra.models.acting import JointPolicy, Policy
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path
 from camac_dra.models.distributions import (
     ActionHead,

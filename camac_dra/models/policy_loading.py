@@ -5,7 +5,7 @@ needs; and whose word is enough to import code that a file names.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -30,7 +30,7 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import Team
 from camac_dra.models.version_1 import exactly
 from camac_dra.utils.config_file import inline_yaml
-from camac_dra.utils.config_loader import build_config, import_path
+from camac_dra.utils.config_loader import build_config, import_path, with_stand_ins
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -79,7 +79,7 @@ def _saved_policy(path: StrPath, trust: Trust, problem: EnvironmentConfig | None
     """Return the policy of a checkpoint, or of a run's best one; for ``problem`` see `read_checkpoint`."""
     folder = find_checkpoint(path, prefer_best=True)
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
-    config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment",))
+    config = saved_config(checkpoint.config, str(folder), trust=trust, unused=("environment", "coordination"))
     with fitting(folder):
         return joint_policy(config, checkpoint.team, checkpoint.weights, checkpoint.action_mode)
 
@@ -132,7 +132,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     if policy.config.model.type == "choice":
         may_differ.add("actions")
     if differing.keys() <= may_differ:
-        missing = _missing(policy.config, policy.team.observation_shape, problem, now.observation_shape)
+        missing = _missing(policy.config, policy.team, problem, now.observation_shape)
         if missing is None:
             weights = (actor.acting_weights() for actor in policy.actors)
             by_policy = dict(zip(now.policies, weights, strict=True))
@@ -143,20 +143,21 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     )
 
 
-def _missing(
-    trained: Config, before: tuple[int, ...], problem: EnvironmentConfig, after: tuple[int, ...]
-) -> str | None:
+def _missing(trained: Config, team: Team, problem: EnvironmentConfig, after: tuple[int, ...]) -> str | None:
     """Return what a policy lacks to decide for other agents, None where it can."""
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null: what others' agents see may depend on who there is"
     kinds = (trained.environment.observation_type, problem.observation_type)
-    if trained.training.policies != "shared":
-        return f"one policy must decide for all (training.policies: shared), got {trained.training.policies}"
+    if len(team.policies) > 1:
+        return (
+            f"one policy must decide for all (training.policies: shared), got {len(team.policies)} policies"
+        )
     if "full" in kinds or kinds[0] != kinds[1]:
         return (
             "environment.observation_type must be as in training, and not full, "
             f"got {kinds[0]} in training and {kinds[1]} here"
         )
+    before = team.observation_shape
     rows = trained.model.type in _READ_ROWS and len(before) == len(after) == 2 and before[1] == after[1]
     if before != after and not rows:
         return (
@@ -234,7 +235,7 @@ def saved_config(
     overrides: Mapping[str, Any] | None = None,
     *,
     trust: Trust = False,
-    unused: Iterable[str] = (),
+    unused: Collection[str] = (),
 ) -> Config:
     """Return the configuration in a checkpoint, with overrides.
 
@@ -248,6 +249,8 @@ def saved_config(
     """
     with exactly(name):
         settings, _ = without_retired(settings_in(text, name))
+    if "environment" in unused:
+        settings = with_stand_ins(settings)
     config = build_config(settings, overrides)
     known = ("model",) if "." in config.model.type and known_class(config.model.type) else ()
     refuse_strange_code(config, name, trust, (*(overrides or ()), *unused, *known))

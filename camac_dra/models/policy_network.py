@@ -8,7 +8,7 @@ from typing import Any
 import torch
 from gymnasium import spaces
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.checkpoints import TrainedPolicy
 from camac_dra.models.distributions import CategoricalHead, make_action_head

@@ -17,7 +17,7 @@ from ray.rllib.utils.filter import RunningStat
 from ray.rllib.utils.numpy import SMALL_NUMBER
 from torch import nn
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import GaussianHead, SquashedGaussianHead
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.utils.errors import CapabilityError

@@ -34,7 +34,7 @@ from ray.rllib.core.rl_module.torch import TorchRLModule
 from ray.rllib.utils.schedules.scheduler import Scheduler
 from torch import nn
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import class_path
 from camac_dra.models.distributions import IMPOSSIBLE, CategoricalHead
 from camac_dra.models.factory import make_actor, make_critic

@@ -26,7 +26,7 @@ from camac_dra.rllib.connectors import (
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import modules_of
-from camac_dra.rllib.modules import MODULES, NETWORK, SoftActorCriticModule, described
+from camac_dra.rllib.modules import MODULES, NETWORK, QNetworkModule, SoftActorCriticModule, described
 from camac_dra.rllib.wrappers import problem_of
 from camac_dra.utils.config_loader import as_yaml, build_config, unimportable_functions
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
@@ -194,9 +194,12 @@ def _config_of(problem: EnvironmentConfig, module: Any, *, scales: bool) -> Conf
         network["type"] = "sac"
     elif "type" in network:
         network["type"] = str(network["type"])
+    training: dict[str, Any] = {"normalize_observations": scales}
+    if isinstance(module, QNetworkModule):  # Q-values are no distribution to sample actions from
+        training |= {"trainer": "rllib", "algorithm": "DQN"}
     settings = {
         "environment": problem.model_dump(exclude_unset=True),
         "model": network,
-        "training": {"normalize_observations": scales},
+        "training": training,
     }
     return build_config(settings)

@@ -21,7 +21,8 @@ from ray.rllib.env.env_context import EnvContext
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.faces.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
-from camac_dra.models.acting import Actor, JointPolicy
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.actor import Actor
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.policy_loading import joint_policy
 from camac_dra.models.team import Team

@@ -13,7 +13,7 @@ import torch
 
 from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.settings import environment_section
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.models.devices import copy_to_cpu

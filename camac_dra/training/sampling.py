@@ -14,7 +14,8 @@ import numpy as np
 import torch
 
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
-from camac_dra.models.acting import Actor, JointPolicy
+from camac_dra.models.acting import JointPolicy
+from camac_dra.models.actor import Actor
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment, Learner

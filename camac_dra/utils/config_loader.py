@@ -17,7 +17,7 @@ from camac_dra.utils.config_file import SHIPPED, Origin, dump_yaml, read_config_
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.loaded_config import LoadedConfig
 from camac_dra.utils.schema import TWO_NAMES, About, Config
-from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable, not_plain
+from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MOST_LISTED, settings
 from camac_dra.utils.validation import checked, plain, shown, validated
 
@@ -237,7 +237,10 @@ def _check_plain(value: Any, path: str) -> None:
         for key, entry in value.items() if isinstance(value, dict) else enumerate(value):
             _check_plain(entry, f"{path}.{key}".lstrip("."))
     elif not isinstance(value, _SAVED_TYPES):
-        raise ConfigurationError(f"{path}: {not_plain(shown(value))}")
+        raise ConfigurationError(
+            f"{path}: must be a number, string, list or mapping to be saved, got {shown(value)}; pass a name "
+            "instead, and look the object up in your class"
+        )
 
 
 def unimportable_functions(config: Config) -> list[str]:

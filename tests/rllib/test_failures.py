@@ -19,7 +19,7 @@ FOREIGN = {"factory": "tests.training.foreign_environments.Strict", "factory_opt
 OWN = {"num_agents": 2, "dynamics": {"kind": "tests.environment.spoiled.Spoiled"}}
 
 
-@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("PPO", OWN)])
+@pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("DQN", OWN)])
 def test_a_value_that_is_not_finite_ends_the_training(
     algorithm: str, environment: dict[str, Any], ray_cluster: Any
 ) -> None:

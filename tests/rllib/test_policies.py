@@ -174,6 +174,7 @@ def test_the_checkpoint_decides_as_the_algorithm_does(case: str, build: Build, t
     algorithm = build(SAVED[case]())
     algorithm.train()
     assert_saved_alike(algorithm, tmp_path / "saved")
+    assert ("sampled" in load_policy(tmp_path / "saved").action_modes) == (case != "dueling")
 
 
 def test_raw_actions_keep_their_spread(build: Build, tmp_path: Path) -> None:

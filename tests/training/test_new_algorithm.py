@@ -9,7 +9,7 @@ import pytest
 import torch
 from torch import nn
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.factory import make_actor
 from camac_dra.training.algorithms.learner import Figures, Fragment, Learner

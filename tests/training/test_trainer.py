@@ -203,6 +203,31 @@ def test_a_reward_of_ones_own_is_what_is_learned(settings: dict[str, Any]) -> No
     assert results["episode_rewards"] == [60.0, 60.0]
 
 
+def test_a_policy_is_loaded_although_its_reward_was_a_lambda(settings, tmp_path):
+    settings["environment"].update(reward_fn=lambda agent, allocation, resources: 1.0)
+    model = dqn()
+    trainer_of(settings, model).save_checkpoint(tmp_path / "checkpoint")
+    observation = np.linspace(0.0, 1.0, FEATURES)
+    assert load_policy(tmp_path / "checkpoint").act(observation) == model.get_q_values(observation).argmax()
+
+
+class Squashing(BaseModel):
+    def __init__(self, input_size, output_size, squash):
+        super().__init__(input_size, output_size, squash=squash)
+        self.layer = torch.nn.Linear(input_size, output_size)
+        self.squash = squash
+
+    def forward(self, state):
+        return self.layer(self.squash(state))
+
+
+def test_a_model_whose_option_is_a_lambda_is_trained(settings):
+    model = Squashing(FEATURES, LEVELS, lambda state: state.tanh())
+    before = weights(model)
+    trainer_of(settings, model).train(2)
+    assert not same(before, weights(model))
+
+
 def test_two_trainers_of_one_model_both_train_it(settings: dict[str, Any]) -> None:
     model = dqn()
     first, second = trainer_of(settings, model), trainer_of(settings, model)

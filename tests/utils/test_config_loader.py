@@ -285,8 +285,6 @@ def test_options_that_no_file_can_hold_are_named() -> None:
         ConfigurationError, match=r"environment\.dynamics\.options\.rules\.0: must be a number"
     ):
         as_yaml(config)
-    with pytest.raises(ConfigurationError, match=r"model\.options\.squash: must be a number"):
-        build_config({"model": {"type": "my.Network", "options": {"squash": import_path(lambda x: x)}}})
 
 
 def test_a_stand_in_loads_and_refuses_to_be_called() -> None:

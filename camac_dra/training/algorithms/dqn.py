@@ -15,7 +15,7 @@ from torch import nn
 from torch.nn import functional
 
 from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import (
     IMPOSSIBLE,
     CategoricalDistribution,

@@ -18,7 +18,7 @@ from scipy.stats import rankdata
 from torch import nn
 from torch.func import functional_call, vmap
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, Learner

@@ -19,7 +19,7 @@ import numpy as np
 import torch
 from torch import nn
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.devices import move_to
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.robust_moments import RobustMoments

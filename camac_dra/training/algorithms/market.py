@@ -28,7 +28,7 @@ from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.market import at_length, cleared, demand_of, per_served
 from camac_dra.environment.objective import Objective
 from camac_dra.environment.state import EnvironmentState
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.bidding import LENGTHS, BiddingNetwork, served
 from camac_dra.models.team import Team

@@ -13,7 +13,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import IMPOSSIBLE, ActionDistribution, factored_head
 from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stacked

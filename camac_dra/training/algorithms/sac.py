@@ -13,7 +13,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import SquashedGaussianHead
 from camac_dra.models.factory import make_actor
 from camac_dra.models.scaling import ReturnScaler

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import torch
 
 from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
-from camac_dra.models.acting import Actor
+from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.algorithms.hindsight import History, look_back, squared_error

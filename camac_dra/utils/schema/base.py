@@ -72,14 +72,6 @@ def not_importable(path: str) -> str:
     )
 
 
-def not_plain(name: str) -> str:
-    """Return the complaint about an option that is a function or another object, which no file can hold."""
-    return (
-        f"must be a number, string, list or mapping to be saved, got {name}; pass a name instead, and look "
-        "the object up in your class"
-    )
-
-
 def in_steps(length: float | str, step_seconds: float | None) -> int:
     """Return how many whole steps a time lasts, given in steps or as ``30min``, ``12h`` or ``2d``.
 

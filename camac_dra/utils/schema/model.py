@@ -10,17 +10,7 @@ from typing import Annotated, Any, Literal
 from pydantic import Field
 
 from camac_dra.utils.errors import did_you_mean
-from camac_dra.utils.schema.base import (
-    DOTTED,
-    UNIMPORTABLE,
-    Count,
-    Positive,
-    Probability,
-    Section,
-    Text,
-    not_plain,
-    setting,
-)
+from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
 from camac_dra.utils.schema.conditions import If
 
 # What ``model.type`` knows besides dotted paths. A new algorithm or network is a file and a line here.
@@ -132,9 +122,6 @@ class ModelConfig(Section):
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
             known = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
             yield "body", f"{known}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
-        for name, value in self.options.items():
-            if isinstance(value, str) and value.startswith(UNIMPORTABLE):
-                yield f"options.{name}", not_plain(value.removeprefix(UNIMPORTABLE))
         if self.bidding == "slack" and self.body is not None:
             yield "body", f"must be null with model.bidding 'slack', got {self.body!r}"
         if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:
