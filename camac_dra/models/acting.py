@@ -12,7 +12,7 @@ import torch
 from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
-from camac_dra.models.distributions import ActionDistribution, ActionHead
+from camac_dra.models.distributions import ActionDistribution
 from camac_dra.models.team import Team
 from camac_dra.utils.errors import (
     ConfigurationError,
@@ -115,15 +115,9 @@ class JointPolicy:
         ``observations`` are (B, N, *shape) float32; where ``masks`` (B, N, O) is false, an action is
         impossible.
         """
-        drawn = [
-            (
-                who,
-                _distribution(actor.head, inputs, None if masks is None else masks[:, who]).sample(generator),
-            )
-            for who, actor, inputs in self._head_inputs(observations)
-        ]
-        actions, log_probs = ([(who, pair[i]) for who, pair in drawn] for i in (0, 1))
-        return _together(actions, observations), _together(log_probs, observations)
+        cells = observations.shape[:2]
+        actions, log_probs = self._distribution(self._head_inputs(observations), masks).sample(generator)
+        return actions.unflatten(0, cells), log_probs.unflatten(0, cells)
 
     @torch.no_grad()
     def actions(
@@ -151,8 +145,7 @@ class JointPolicy:
                 actor.eval()
         rows = torch.from_numpy(np.ascontiguousarray(observations, np.float32)).to(self.actors[0].device)
         numbers = None if agents is None else np.asarray(agents, int)
-        parts = [(who, inputs.t()) for who, _, inputs in self._head_inputs(rows, numbers)]
-        return self.choose(_together(parts, rows).cpu(), numbers, masks, mode)
+        return self.choose(self._head_inputs(rows, numbers).cpu(), numbers, masks, mode)
 
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
@@ -160,11 +153,11 @@ class JointPolicy:
         """Return `actions` for the head's inputs (B, n, O), which the networks have computed."""
         if inputs.isnan().any():
             raise ModelError("policy must give numbers, got nan from its network")
-        head = self.actors[0].head  # the same for all policies
+        head = self.actors[0].head
         possible = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool))
         if action_mode == SAMPLED:
             return head.to_environment(self._draw(inputs, agents, possible))
-        best = _distribution(head, inputs.flatten(0, 1).t(), possible).mode()
+        best = self._distribution(inputs, possible).mode()
         return head.to_environment(best.unflatten(0, inputs.shape[:2]))
 
     def _draw(
@@ -182,13 +175,18 @@ class JointPolicy:
         if self._generator is None:
             self._generator = torch.Generator()
             self._generator.seed()
-        distribution = _distribution(self.actors[0].head, inputs.flatten(0, 1).t(), masks)
-        return distribution.sample(self._generator)[0].unflatten(0, inputs.shape[:2])
+        return self._distribution(inputs, masks).sample(self._generator)[0].unflatten(0, inputs.shape[:2])
 
-    def _head_inputs(
-        self, observations: torch.Tensor, agents: np.ndarray | None = None
-    ) -> Iterator[tuple[Any, Actor, torch.Tensor]]:
-        """Yield each policy's agents among the n, its actor, and the inputs (O, rows) of its head."""
+    def _distribution(self, inputs: torch.Tensor, masks: torch.Tensor | None) -> ActionDistribution:
+        """Return the B * n distributions of inputs (B, n, O), without the actions that masks forbid."""
+        head = self.actors[0].head  # the same for all policies
+        if masks is None:
+            return head.distribution(inputs.flatten(0, 1).t())
+        return head.masked_distribution(inputs.flatten(0, 1).t(), masks.flatten(0, 1).t())
+
+    def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
+        """Return the networks' outputs (B, n, O), and advance the hidden state of these agents."""
+        parts = []
         for who, mine, actor in self._deciding(agents):
             rows = observations[:, who].flatten(0, 1)
             if actor.memory_size:
@@ -196,8 +194,9 @@ class JointPolicy:
                 inputs, memory = actor.step(rows, remembered[:, mine].flatten(0, 1))
                 remembered[:, mine] = memory.unflatten(0, (len(observations), -1))
             else:
-                inputs = actor(rows)
-            yield who, actor, inputs
+                inputs = actor(rows)  # (O, rows)
+            parts.append((who, inputs.t()))
+        return _together(parts, observations)
 
     def _deciding(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
         """Yield what picks an actor's agents out of the n that ask, and out of all; and the actor."""
@@ -374,10 +373,3 @@ def _padded(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor
     whole = values.new_zeros(len(values), size, *values.shape[2:])
     whole[:, agents] = values
     return whole
-
-
-def _distribution(head: ActionHead, inputs: torch.Tensor, masks: torch.Tensor | None) -> ActionDistribution:
-    """Return the distributions of inputs (O, B * n), without the actions that masks (B, n, O) forbid."""
-    if masks is None:
-        return head.distribution(inputs)
-    return head.masked_distribution(inputs, masks.flatten(0, 1).t())

@@ -1,7 +1,7 @@
 """The processor time of training, as a ratio to that of an earlier commit.
 
 Run it with ``python experiments/benchmarks/training_cost.py [--against COMMIT] [--quick] [--json FILE]`` in a
-clone; it takes about five minutes. Each version trains the same runs in a process of its own, with validation
+clone; it takes about ten minutes. Each version trains the same runs in a process of its own, with validation
 and checkpoints at their default intervals. The two take turns after every iteration, so that a slow moment of
 the machine hits both.
 """
@@ -16,11 +16,13 @@ import sys
 import tempfile
 from contextlib import ExitStack
 from pathlib import Path
-from statistics import median
 from typing import Any
 
+import numpy as np
+
 ROOT = Path(__file__).resolve().parents[2]
-MAX_RATIO = 1.03
+MAX_RATIO = 1.03  # of sampling and learning
+PARTS = ("sampling and learning", "with validation and checkpoints")
 # The configuration, changes to it, and iterations that end with a validation
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
     "default": (None, {}, 20),
@@ -38,11 +40,20 @@ from camac_dra.training.training_loop import Status
 from camac_dra.utils.config_loader import build_config
 
 def take_turns():
-    print(time.process_time(), flush=True)
-    return None if sys.stdin.readline() else Status.COMPLETE
+    global started
+    print(iterated - started, time.process_time() - started, flush=True)
+    status = None if sys.stdin.readline() else Status.COMPLETE
+    started = time.process_time()
+    return status
 
+def note_iteration(row):
+    global iterated
+    iterated = time.process_time()
+
+started = iterated = 0.0
 torch.set_num_threads(1)
 with Experiment.start(build_config(*json.loads(sys.argv[1]))) as experiment:
+    experiment.loop.on_iteration = note_iteration
     experiment.loop.train(take_turns)
 """
 
@@ -62,25 +73,25 @@ class Training:
             stdout=subprocess.PIPE,
             text=True,
         )
-        self._start = self._clock()
-        self.seconds = 0.0  # of the processor, in all iterations so far
+        self._answer()
+        self.seconds = np.zeros(len(PARTS))  # of the processor, in all iterations so far
 
     def iterate(self) -> None:
         """Make an iteration, and validate and save if that is due."""
         print(file=self._process.stdin, flush=True)
-        self.seconds = self._clock() - self._start
+        self.seconds += self._answer()
 
-    def _clock(self) -> float:
+    def _answer(self) -> np.ndarray:
         assert self._process.stdout is not None
-        return float(self._process.stdout.readline())
+        return np.array(self._process.stdout.readline().split(), float)
 
     def close(self) -> None:
         """End the process."""
         self._process.communicate(timeout=60)
 
 
-def ratio_of(problem: str, earlier: Path, iterations: int, folder: Path) -> float:
-    """Return the time of some iterations with today's code over that with the earlier one."""
+def ratios_of(problem: str, earlier: Path, iterations: int, folder: Path) -> np.ndarray:
+    """Return the time of some iterations with today's code over that with the earlier one, by `PARTS`."""
     with ExitStack() as stack:
         trainings = []
         for source in (earlier, ROOT):
@@ -113,16 +124,17 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         check_out(options.against, folder)
-        print(f"Time of training over that of {options.against}: median [least, most] of {repeats}")
+        print(f"Time over that of {options.against}: median [least, most] of {repeats}")
+        print(f"{'':15}{PARTS[0]:24}{PARTS[1]}")
         for problem in problems:
             iterations = 2 if options.quick else PROBLEMS[problem][2]
-            ratios = [ratio_of(problem, folder, iterations, folder / "runs") for _ in range(repeats)]
-            figures[problem] = ratios
-            missed = f"  missed {MAX_RATIO}" if median(ratios) > MAX_RATIO and not options.quick else ""
-            print(
-                f"{problem:14} {median(ratios):.3f} [{min(ratios):.3f}, {max(ratios):.3f}]{missed}",
-                flush=True,
+            ratios = np.array(
+                [ratios_of(problem, folder, iterations, folder / "runs") for _ in range(repeats)]
             )
+            figures[problem] = dict(zip(PARTS, ratios.T.tolist(), strict=True))
+            cells = [f"{np.median(part):.3f} [{part.min():.3f}, {part.max():.3f}]" for part in ratios.T]
+            missed = not options.quick and np.median(ratios[:, 0]) > MAX_RATIO
+            print(f"{problem:15}{cells[0]:24}{cells[1]}{f'  missed {MAX_RATIO}' * missed}", flush=True)
     if options.json is not None:
         options.json.write_text(json.dumps({"against": options.against, "ratios": figures}, indent=2))
 

@@ -42,6 +42,7 @@ def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_p
     topology = "grid" if config.environment.observation_type == "graph" else "fully_connected"
     problem = changed(config, num_agents=9, topology=topology, dynamics=SECOND)
     own, other = load_policy(run), load_policy_for(run, problem)
+    own.action_mode = other.action_mode = "most_likely"
     env = VectorEnvironment(problem, 3)
     observations = env.reset(4)
     actions = other.actions(observations)
@@ -60,6 +61,7 @@ def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> N
     config, run = trained("gnn", tmp_path)
     wider = changed(config, max_neighbors=6)
     own, other = load_policy(run), load_policy_for(run, wider)
+    own.action_mode = other.action_mode = "most_likely"
     narrow = VectorEnvironment(config.environment, 8).reset(3)
     padded = VectorEnvironment(wider, 8).reset(3)
     assert padded.shape[2] > narrow.shape[2]
@@ -69,7 +71,7 @@ def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> N
 @pytest.mark.parametrize(
     ("kind", "sections", "changes", "message"),
     [
-        ("per_agent_gnn", {}, {"num_agents": 6}, r"agents: 4 .*shared\), got per_agent"),
+        ("per_agent_gnn", {}, {"num_agents": 6}, r"agents: 4 .*shared\), got 4 policies"),
         ("gnn", {}, {"num_agents": 6, "action_size": 5}, r"actions: Discrete\(4\), here Discrete\(5\)$"),
         ("gnn", {}, {"num_agents": 6, "resource_limits": {"ram": 1.0}}, r"resources: 2"),
         ("custom", {}, {"num_agents": 6, "observation_type": "full"}, "got partial in training and full"),
