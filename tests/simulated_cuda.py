@@ -1,14 +1,15 @@
 """A CUDA device simulated on the CPU, to find code that would mix up devices on a real one.
 
 All arithmetic runs on the CPU. The simulator remembers which storages count as device memory, and applies the
-rules of https://pytorch.org/docs/stable/notes/cuda.html to every torch call. It covers this thread only, and
-does not look inside the backward pass or simulate kernels, streams or memory limits.
+rules of https://pytorch.org/docs/stable/notes/cuda.html to every torch call. It covers the threads that start
+meanwhile, but does not look inside the backward pass or simulate kernels, streams or memory limits.
 """
 
 from __future__ import annotations
 
 import io
 import pickle
+import threading
 import weakref
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -153,5 +154,22 @@ def simulate_cuda(monkeypatch: pytest.MonkeyPatch) -> Iterator[SimulatedCuda]:
     """Have torch see one GPU within the block."""
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 1)
     monkeypatch.setattr(torch.cuda, "get_device_name", lambda index: "simulated")
-    with SimulatedCuda() as simulator, register_optimizer_step_pre_hook(simulator.record_step):
+    monkeypatch.setattr(torch.cuda, "Stream", lambda device: None)  # RLlib then loads batches without one
+    monkeypatch.setattr(torch.Tensor, "pin_memory", lambda tensor: tensor)
+    simulator = SimulatedCuda()
+    start = threading.Thread.start
+
+    def start_simulated(thread: threading.Thread) -> None:
+        """Enter the simulator in a new thread, such as APPO's learner: torch keeps its modes by thread."""
+        run = thread.run
+
+        def simulated() -> None:
+            with simulator:
+                run()
+
+        thread.run = simulated
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start_simulated)
+    with simulator, register_optimizer_step_pre_hook(simulator.record_step):
         yield simulator

@@ -1,0 +1,57 @@
+"""RLlib's algorithms on a simulated GPU: train, checkpoint, resume, evaluate."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+from ray.rllib.core.learner.torch import torch_learner
+
+from camac_dra.models.policy_loading import load_policy
+from camac_dra.training.evaluation.comparison import validate
+from camac_dra.training.experiment import Experiment
+from camac_dra.training.training_loop import Status
+from camac_dra.utils.config_loader import build_config
+from tests.simulated_cuda import CUDA
+from tests.training.test_gpu import CONTINUOUS, GRAPH, QUEUES, SMALL
+
+pytestmark = [
+    pytest.mark.usefixtures("ray_cluster"),
+    pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env"),
+    pytest.mark.filterwarnings("ignore::DeprecationWarning"),  # RLlib's own
+]
+
+RUNS = {
+    "PPO": {**GRAPH, "model.type": "attention"},
+    "APPO": QUEUES,
+    "IMPALA": {**QUEUES, "environment.action_type": "multi_discrete"},
+    "DQN": {**QUEUES, "training.batch_size": 4},
+    "SAC": {**CONTINUOUS, "training.batch_size": 4},
+}
+
+
+def assert_learned_on_the_gpu(cuda):
+    deadline = time.monotonic() + 60.0
+    while not cuda.optimizer_steps and time.monotonic() < deadline:  # APPO and IMPALA learn in a thread
+        time.sleep(0.01)
+    assert set(cuda.optimizer_steps) == {True}
+
+
+@pytest.mark.parametrize("algorithm", RUNS)
+def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(algorithm, cuda, tmp_path, monkeypatch):
+    monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver
+    rllib = {"training.trainer": "rllib", "training.algorithm": algorithm, "training.num_episodes": 8}
+    config = build_config(None, {**SMALL, **RUNS[algorithm], **rllib, "training.output_dir": str(tmp_path)})
+    with Experiment.start(config) as experiment:
+        assert experiment.train() is Status.COMPLETE
+        assert_learned_on_the_gpu(cuda)
+        run = experiment.run.path
+
+    cuda.optimizer_steps.clear()
+    with Experiment.resume(run, {"training.num_episodes": 16}) as experiment:
+        assert experiment.train() is Status.COMPLETE
+        assert_learned_on_the_gpu(cuda)
+        policy = experiment.algorithm.joint_policy()
+        assert cuda.count_in([policy, experiment.loop.snapshot()]) == 0
+        last = experiment.run.checkpoints.latest()
+    assert validate(config, load_policy(last)) == validate(config, policy)
