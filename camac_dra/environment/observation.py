@@ -44,7 +44,7 @@ SINE, COSINE, OVER, WEIGHT, PRESENT = range(5)
 _SCALARS = PRESENT + 1
 # The load of a group without capacity is as good as infinite: no number for a network.
 _MOST_LOAD = 100.0
-# Smaller features are rounding errors of float64, which scaling would blow up where a feature is always 0.
+# Smaller built-in features are rounding errors of float64, which scaling would blow up in a column of zeros.
 _MIN_FEATURE = 1e-12
 
 
@@ -116,6 +116,7 @@ class OwnRow:
         self._features: np.ndarray  # (B, N, X)
         self._more: np.ndarray  # (B, N, Y)
         self._due: np.ndarray  # (B, N, C * R)
+        self._floor: np.ndarray  # (width,) smaller values become 0
         self._reduced: bool  # whether the capacity shown is another than the nominal one
 
     def begin(
@@ -139,6 +140,8 @@ class OwnRow:
         self._scalars = [raw[:, :, first + index] for index in range(_SCALARS)]
         end = first + _SCALARS + self._num_features
         self._features = raw[:, :, first + _SCALARS : end]
+        self._floor = np.full(width, _MIN_FEATURE, np.float32)
+        self._floor[first + _SCALARS : end] = 0.0  # a scenario's own features may have any unit
         first_due = size - len(self._slacks) * r
         if preferences is not None:
             raw[:, :, end:first_due] = preferences[:, None]
@@ -199,7 +202,7 @@ class OwnRow:
             due = due_within(state.pending, offer.recent, self._patience, self._slacks)  # (B, N, C, R)
             self._due[...] = due.reshape(self._due.shape)
         rows = self._raw * self._factor
-        rows *= np.abs(rows) >= _MIN_FEATURE
+        rows *= np.abs(rows) >= self._floor
         return rows
 
 

@@ -13,6 +13,7 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.distributions import ActionDistribution
+from camac_dra.models.scaling import EntityScaler, ObservationScaler, ReturnScaler  # noqa: F401 (in old pickles)
 from camac_dra.models.team import Team
 from camac_dra.utils.errors import (
     ConfigurationError,
@@ -23,11 +24,9 @@ from camac_dra.utils.errors import (
     did_you_mean,
 )
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.model import ACTION_MODES, ALGORITHMS, MOST_LIKELY, SAMPLED, STOCHASTIC
 from camac_dra.utils.validation import say_once, shown
 
-MOST_LIKELY, SAMPLED = "most_likely", "sampled"
-ACTION_MODES = (MOST_LIKELY, SAMPLED)
-_DETERMINISTIC = ("dqn", "evolution", "market", "auction")  # their noise is exploration, and is not learned
 _ACTION_STREAM = 2**31 + 2  # keeps action draws apart from an environment's of the same seed
 
 
@@ -55,6 +54,8 @@ class JointPolicy:
 
     name = "trained"
     agreement: Agreement | None = None
+    _action_mode = MOST_LIKELY
+    _generator: torch.Generator | None = None
 
     def __init__(
         self,
@@ -66,14 +67,13 @@ class JointPolicy:
         self.actors, self.team, self.config = list(actors), team, config
         self.action_mode = action_mode
         self.memory: torch.Tensor | None = None  # (B, N, M) what was seen, where networks remember
-        self._generator: torch.Generator | None = None
 
     # Most likely or sampled actions
 
     @property
     def action_modes(self) -> tuple[str, ...]:
         """The modes in which it can act; only a learned distribution can be sampled."""
-        if self.config is not None and self.config.learns in _DETERMINISTIC:
+        if self.config is not None and self.config.learns in ALGORITHMS.keys() - STOCHASTIC:
             return (MOST_LIKELY,)
         return ACTION_MODES
 
@@ -81,7 +81,7 @@ class JointPolicy:
     def action_mode(self) -> str:
         """``most_likely`` (the means of continuous actions) or ``sampled``; it starts as the checkpoint's.
 
-        Setting another than `action_modes` raises ``ConfigurationError``.
+        A value that is not in `action_modes` raises ``ConfigurationError``.
         """
         return self._action_mode
 
@@ -266,9 +266,7 @@ class JointPolicy:
         spaces = self._own_spaces(agent_id)
         row, mask = self._read(observation, agent_id, index, spaces)
         if action_mask is not None:
-            head = self.actors[0].head
-            given = head.mask_of(action_mask)
-            mask = given if mask is None else head.mask_of(given & mask)  # refuses an empty intersection
+            mask = self._restricted(mask, action_mask, index, spaces)
         agents = None if self.team is None else [index]
         masks = None if mask is None else mask[None, None]
         action = self.actions(row[None, None], agents, masks, action_mode=action_mode)[0, 0]
@@ -299,6 +297,16 @@ class JointPolicy:
                 if isinstance(observation, Mapping) or not self._is_flat(observation):
                     raise
         return self._flat(observation, agent_id), spaces.possible_actions(index)
+
+    def _restricted(
+        self, possible: np.ndarray | None, action_mask: Any, index: int, spaces: AgentSpaces | None
+    ) -> np.ndarray:
+        """Return the ``possible`` actions that a mask of the agent's space, or the common one, allows."""
+        head = self.actors[0].head
+        allowed = None if spaces is None else spaces.common_mask(index, action_mask)
+        if allowed is None:
+            allowed = head.mask_of(action_mask)
+        return allowed if possible is None else head.mask_of(allowed & possible)  # refuses an empty mask
 
     def _is_flat(self, observation: Any) -> bool:
         """Return whether an observation is an array of the size that the network takes."""

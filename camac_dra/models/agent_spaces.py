@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.models.spaces import Description, describe_observation_space, describe_space, space_of
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
@@ -57,6 +57,15 @@ class AgentSpaces:
     def possible_actions(self, index: int) -> np.ndarray | None:
         """Return the common actions that an agent has, as a mask; None: actions are continuous."""
         return None if self._common.masks is None else self._common.masks[index]
+
+    def common_mask(self, index: int, action_mask: Any) -> np.ndarray | None:
+        """Return a mask from an agent's infos as one of the common actions; None if it does not fit."""
+        if self._common.masks is None:
+            return None
+        try:
+            return self._common.mask_of(index, None, {MASK: action_mask})
+        except ConfigurationError:
+            return None
 
     def own_action(self, index: int, action: np.ndarray) -> Any:
         """Return an action of the common space as a value of an agent's own."""

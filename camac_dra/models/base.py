@@ -200,3 +200,12 @@ def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
     for child in reversed(base.__subclasses__()):  # of several with one path the latest counts
         yield child
         yield from _subclasses(child)
+
+
+def has_own_forward(model: BaseModel, base: type[BaseModel]) -> bool:
+    """Return whether a subclass, the instance or a hook may change the outputs that ``base`` computes."""
+    replaced = any(
+        getattr(getattr(model, name), "__func__", None) is not getattr(base, name)
+        for name in ("forward", "outputs")
+    )
+    return replaced or bool(model._forward_hooks or model._forward_pre_hooks)

@@ -31,7 +31,6 @@ import torch
 from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as earlier
-from camac_dra.models.acting import ACTION_MODES, MOST_LIKELY
 from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
 from camac_dra.models.team import Team
 from camac_dra.models.version_1 import parts_of_today
@@ -46,6 +45,7 @@ from camac_dra.utils.errors import (
 from camac_dra.utils.file_handler import StrPath, atomic_directory, json_bytes, read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 from camac_dra.utils.schema import EnvironmentConfig
+from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
 from camac_dra.utils.validation import shown
 
 _log = logging.getLogger(__name__)

@@ -15,7 +15,7 @@ from torch import nn
 from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
-from camac_dra.models.base import BaseModel, EntityModel, class_path
+from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
 from camac_dra.models.distributions import (
     ActionHead,
     CertainHead,
@@ -219,6 +219,7 @@ def _own(
                 torso = ModelTorso(make(**options), outputs, None if seen == shape else seen)
                 with torch.no_grad():
                     torso(torch.zeros(2, *shape))
+                _check_storable(torso.model)
                 return torso
             except Exception as error:  # noqa: BLE001 (whatever a user's class raises)
                 failures[seen] = error
@@ -231,6 +232,16 @@ def _own(
         f"observations of shape {' or '.join(str((2, *seen)) for seen in failures)} to {(2, outputs)}, but "
         f"raised {'; or '.join(dict.fromkeys(reasons))}"
     ) from first
+
+
+def _check_storable(model: nn.Module) -> None:
+    """Refuse a new network with a constant such as a mask of -inf, which would look like divergence."""
+    for name, value in model.state_dict().items():
+        if isinstance(value, torch.Tensor) and not value.isfinite().all():
+            raise ModelError(
+                f"{type(model).__name__}.{name} must be finite for a checkpoint; register a constant that is "
+                "not with register_buffer(..., persistent=False)"
+            )
 
 
 def mention_unused(config: Config) -> None:
@@ -269,6 +280,7 @@ class ModelTorso(nn.Module):
     """
 
     places: torch.Tensor | None
+    _evaluation_mode = EvaluationMode()  # for objects that released versions pickled
 
     def __init__(
         self, model: nn.Module, output_size: int | None = None, shape: tuple[int, ...] | None = None
@@ -317,7 +329,7 @@ def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> A
         ModelError: it has other actions.
     """
     if isinstance(model, PolicyNetwork) and model.action_space == space:
-        return model.actor if type(model).forward is PolicyNetwork.forward else _through_forward(model)
+        return _through_forward(model) if has_own_forward(model, PolicyNetwork) else model.actor
     head = make_action_head(space)
     scored = getattr(model, "action_size", head.num_outputs)
     if scored not in (None, head.num_outputs) or isinstance(model, PolicyNetwork):
@@ -330,7 +342,7 @@ def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> A
 
 
 def _through_forward(model: PolicyNetwork) -> Actor:
-    """Return an actor that calls a subclass's ``forward``, which scales raw observations itself."""
+    """Return an actor that calls the user's ``forward``, which scales raw observations itself."""
     actor = Actor(model.actor.head, model.actor.input_shape, ModelTorso(model), None)
     actor.log_std = model.actor.log_std
     return actor

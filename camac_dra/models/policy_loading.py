@@ -16,7 +16,7 @@ from gymnasium import spaces
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import without_retired
-from camac_dra.models.acting import MOST_LIKELY, JointPolicy
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import known_class, load_model
 from camac_dra.models.checkpoints import (
     find_checkpoint,
@@ -34,7 +34,7 @@ from camac_dra.utils.config_loader import build_config, import_path, with_stand_
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.model import ENTITY_MODELS
+from camac_dra.utils.schema.model import ENTITY_MODELS, MOST_LIKELY
 
 Trust = bool | Config  # of a checkpoint: all that it names, or what a configuration of the user names too
 

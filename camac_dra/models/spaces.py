@@ -57,11 +57,11 @@ def space_of(description: Mapping[str, Any]) -> spaces.Space[Any]:
         space = _build(description)
     except (KeyError, TypeError, ValueError, AssertionError) as error:
         raise ConfigurationError(
-            f"action_space must describe a space, got {description}: {error!r}"
+            f"a space must be described as describe_space does, got {description}: {error!r}"
         ) from None
     if space is None:
         raise ConfigurationError(
-            f"action_space: kind must be one of {', '.join(KINDS)}, got {description['kind']!r}"
+            f"a space's kind must be one of {', '.join(KINDS)}, got {description['kind']!r}"
         )
     return space
 

@@ -15,7 +15,7 @@ from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.reward import Rewarder
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.base import BaseModel
+from camac_dra.models.base import BaseModel, has_own_forward
 from camac_dra.models.devices import device_of
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
@@ -136,7 +136,7 @@ def changes_outputs(model: BaseModel) -> bool:
         return False
     if isinstance(model, DQNAgent) and overridden(model.online, QNetwork, ["forward"]):
         return True
-    if not overridden(model, base, ["forward", "outputs"]):
+    if not has_own_forward(model, base):
         return False
     built_in = ("online.", "target.") if base is DQNAgent else ("actor.", "value.")
     if any(not name.startswith(built_in) for name, _ in model.named_parameters()):

@@ -15,7 +15,7 @@ import torch
 from camac_dra.coordination.agreement import make_agreement
 from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.faces.sequential import SequentialEnvironment
-from camac_dra.models.acting import MOST_LIKELY, JointPolicy
+from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint, fitting, read_checkpoint, write_checkpoint
 from camac_dra.models.devices import device_of, move_to
@@ -45,6 +45,7 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelErr
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.needs import refuse_excess, sampled, to_play, to_train
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.model import MOST_LIKELY
 from camac_dra.utils.validation import say_once
 
 Series = dict[str, list[float]]  # a number per episode, by name
@@ -321,7 +322,7 @@ class Trainer:
         self._refuse_other_scaling()
         to_play(self.config, num_episodes).refuse_excess(f"num_episodes {num_episodes}")
         seed = self.config.training.evaluation_seed
-        policy = JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
+        policy = self._policy_in(action_mode)
         self._follow_environment()
         with self._on_learner_device():
             if self._sequential:
@@ -334,15 +335,23 @@ class Trainer:
         return found
 
     def score(self) -> float:
-        """Return what training is to raise, on the episodes on which ``early_stopping`` looks at it."""
+        """Return the validation score that ``early_stopping`` goes by: that of the better action mode."""
         self._refuse_other_scaling()
         self._follow_environment()
+        modes = self._policy_in(MOST_LIKELY).action_modes
         with self._on_learner_device():
-            if not self._sequential:
-                return float(held_out_measures(self.config, self._policy)["score"])
-            episodes = validation_episodes(self.config)
-            result = evaluate_sequentially(self._policy, self.env, episodes, selection_seed(self.config))
-        return result.means()["avg_reward"]
+            return max(self._score_of(self._policy_in(mode)) for mode in modes)
+
+    def _score_of(self, policy: JointPolicy) -> float:
+        if not self._sequential:
+            return float(held_out_measures(self.config, policy)["score"])
+        episodes = validation_episodes(self.config)
+        return evaluate_sequentially(policy, self.env, episodes, selection_seed(self.config)).means()[
+            "avg_reward"
+        ]
+
+    def _policy_in(self, action_mode: str) -> JointPolicy:
+        return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
 
     def _refuse_other_scaling(self) -> None:
         """Raise `ModelError` where the model scales otherwise since it was given, by what it loaded."""

@@ -13,7 +13,6 @@ from typing import Any
 import numpy as np
 import torch
 
-from camac_dra.models.acting import MOST_LIKELY
 from camac_dra.models.checkpoints import Checkpoint
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
@@ -33,6 +32,7 @@ from camac_dra.training.trainers import TrainingAlgorithm
 from camac_dra.utils.config_loader import as_yaml
 from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeError, TrainingDivergedError
 from camac_dra.utils.schema import Config
+from camac_dra.utils.schema.model import MOST_LIKELY
 from camac_dra.utils.time_limit import TimeLimit, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down

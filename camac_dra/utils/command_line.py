@@ -21,6 +21,7 @@ from typing import Any
 from camac_dra.migrations.settings import judged
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
 from camac_dra.utils.schema.catalog import nearest, settings
+from camac_dra.utils.schema.model import ACTION_MODES
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
 from camac_dra.utils.streams import TolerantStream, tolerant_output
@@ -244,7 +245,7 @@ WHO = {
     "--action_mode": option(
         "MODE",
         "most_likely or sampled; without it, the one that did better in validation",
-        choices=["most_likely", "sampled"],
+        choices=ACTION_MODES,
     ),
 }
 TRUST = {"--trust": flag("import whatever code the checkpoint names")}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from importlib import import_module
+from pkgutil import resolve_name
 from string import digits
 from typing import Any
 
@@ -43,9 +43,8 @@ def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
     work gets the sizes of the default problem; building it for use says what is wrong.
     """
     if problem.factory is not None:
-        module, _, name = problem.factory.rpartition(".")
         with suppress(Exception):  # whatever somebody else's code raises
-            return _measure(getattr(import_module(module), name), problem.factory_options)
+            return _measure(resolve_name(problem.factory), problem.factory_options)
     return allocation_sizes(problem)
 
 

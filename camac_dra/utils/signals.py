@@ -1,7 +1,7 @@
 """The signals that ask a process to stop: Ctrl-C (SIGINT), SIGTERM, and a terminal's hangup (SIGHUP).
 
-A hangup is nobody's wish to hurry, and comes twice, from the shell and from the kernel. So it counts only as
-the first signal. Under ``nohup`` it stays ignored.
+A hangup does not mean "stop at once", and arrives twice, from the shell and from the kernel. So it counts
+only as the first signal. Under ``nohup`` it stays ignored.
 """
 
 from __future__ import annotations

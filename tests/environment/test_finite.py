@@ -45,3 +45,9 @@ def test_the_agent_and_the_step_are_named(array: str, step: int, message: str, n
         pytest.raises(ConfigurationError, match=f"{message} of 'agent_2' .* step {step}"),
     ):
         play()
+
+
+def test_a_scenarios_tiny_feature_is_shown():
+    options = {"array": "features", "step": 0, "number": "1e-20"}
+    dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
+    assert np.float32(1e-20) in VectorEnvironment({"num_agents": 3, "dynamics": dynamics}, 2).reset()

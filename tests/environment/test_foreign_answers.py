@@ -118,7 +118,7 @@ def test_observations_that_are_not_finite_are_refused(
         (spaces.MultiDiscrete([2, 2]), np.array([2, 0]), "of 'b' must be in MultiDiscrete"),
         (spaces.MultiBinary(3), 1, r"of 'b' must be numbers of shape \(3,\)"),
         (NESTED, {"cell": 1}, "of 'b' must have the entry 'pair'"),
-        (NESTED, np.zeros(6), "of 'b' must have the entry 'cell'"),
+        (NESTED, np.zeros(6), "of 'b' must have 2 parts"),
         (NESTED, {"cell": 0, "pair": ([0, 0], 0)}, r"\['cell'\] of 'b' must be in Discrete"),
         (NESTED, {"cell": 1, "pair": ([0, 0],)}, r"\['pair'\] of 'b' must have the entry 1"),
         (NESTED, {"cell": 1, "pair": ([0], [0, 0])}, r"\['pair'\]\[0\] of 'b' must be numbers"),
@@ -255,3 +255,10 @@ def test_a_deep_copy_plays_on_like_the_original() -> None:
     env.reset()
     twin = copy.deepcopy(env)
     assert np.array_equal(twin.step(NOTHING).observations, env.step(NOTHING).observations)
+
+
+@pytest.mark.parametrize(("reported", "returns"), [({"b": False}, False), ({"a": False, "b": False}, True)])
+def test_a_terminated_agent_that_stays_in_agents_returns_only_if_reported_as_running(reported, returns):
+    later = {"rewards": {"b": 1.0}, "terminations": reported, "truncations": reported}
+    results = play({1: {"terminations": {"a": True, "b": False}}, 2: later})
+    assert [result.active[0].tolist() for result in results] == [[True, True], [False, True], [returns, True]]

@@ -33,6 +33,7 @@ OBSERVATIONS = [
     spaces.MultiBinary([2, 2]),
     spaces.Text(3, charset="xyz"),
     spaces.Tuple([spaces.Discrete(3), UNIT]),
+    spaces.Tuple([spaces.Discrete(2), spaces.Discrete(2)]),  # its flat vector begins like a value of its own
     spaces.OneOf([spaces.Discrete(2), UNIT]),
     spaces.Dict([("load", UNIT), ("age", spaces.Discrete(3))]),  # not in the order of the alphabet
     spaces.Dict({7: spaces.Dict({"b": UNIT, "a": spaces.MultiBinary(2)}), 3: UNIT}),
@@ -133,6 +134,14 @@ def test_masks_in_the_observation_and_beside_it_both_count(mode):
         policy.act(observation, action_mask=[0, 0, 1])
 
 
+def test_a_mask_is_of_the_agents_own_space():
+    policy, _ = policy_and_environment([UNIT] * 2, [spaces.MultiDiscrete([2]), spaces.MultiDiscrete([3, 3])])
+    for allowed in range(2):
+        assert policy.act([0.5, 0.5], 0, action_mask=(np.eye(2)[allowed],)).tolist() == [allowed]
+    unmasked = policy.act([0.5, 0.5], 0)
+    assert policy.act([0.5, 0.5], 0, action_mask=(np.zeros(2),)) == unmasked  # as in training
+
+
 @pytest.mark.parametrize(
     ("observation", "agent", "message"),
     [
@@ -146,7 +155,7 @@ def test_masks_in_the_observation_and_beside_it_both_count(mode):
     ],
 )
 def test_an_observation_of_no_space_is_refused(observation, agent, message):
-    policy, _ = policy_and_environment([OBSERVATIONS[10], UNIT], [spaces.Discrete(2)] * 2)
+    policy, _ = policy_and_environment([OBSERVATIONS[-2], UNIT], [spaces.Discrete(2)] * 2)
     with pytest.raises(ModelError, match=message):
         policy.act(observation, agent)
 

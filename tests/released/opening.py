@@ -107,6 +107,19 @@ def computed(path: Path) -> Any:
     return plain(load_model(path)(torch.from_numpy(observations((8,), 2))).detach())
 
 
+def unpickled(path: Path) -> Any:
+    """Return the outputs of models, and the actions of policies, that ``torch.save`` pickled whole."""
+    seen = observations((64,), 2)
+    return {
+        name: plain(
+            stored(torch.from_numpy(seen)).detach()
+            if isinstance(stored, torch.nn.Module)
+            else [stored.act(one, "agent_0") for one in seen]
+        )
+        for name, stored in torch.load(path, weights_only=False).items()
+    }
+
+
 def delivered(path: Path) -> Any:
     """Return the messages for ``b`` that a journal kept."""
     with copied(path) as copy, MessageBus(backend="local", journal=copy) as bus:
@@ -123,7 +136,7 @@ def recorded(path: Path) -> Any:
 
 WAYS: dict[str, Callable[[Path], Any]] = {
     function.__name__: function
-    for function in (acted, evaluated, played, resumed, trained_on, computed, delivered, recorded)
+    for function in (acted, evaluated, played, resumed, trained_on, computed, unpickled, delivered, recorded)
 }
 
 

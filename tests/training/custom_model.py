@@ -74,3 +74,9 @@ class ByRow(BaseModel):
 
     def forward(self, state: torch.Tensor) -> torch.Tensor:
         return (self.answer(state[..., :-1]) * state[..., -1:]).sum(-2)
+
+
+class Causal(CustomModel):
+    def __init__(self, input_size: int, output_size: int, persistent: bool) -> None:
+        super().__init__(input_size, output_size)
+        self.register_buffer("mask", torch.full((2, 2), -torch.inf).triu(1), persistent=persistent)

@@ -9,16 +9,19 @@ from typing import ClassVar
 
 import numpy as np
 import pytest
+import torch
 from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
 from camac_dra.environment import Environment
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.models import PolicyNetwork, load_policy
+from camac_dra.models import JointPolicy, PolicyNetwork, load_policy
 from camac_dra.models.checkpoints import MANIFEST, find_checkpoint, read_manifest
 from camac_dra.models.policy_loading import load_policy_for
+from camac_dra.models.team import Team
 from camac_dra.run import main
 from camac_dra.training import Trainer
+from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.foreign import play_policy
 from camac_dra.training.progress import Display
@@ -183,6 +186,16 @@ def test_a_trainer_samples_on_request():
     trainer = Trainer(env, PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0), {})
     sampled = trainer.evaluate(2, action_mode="sampled")
     assert trainer.evaluate(2, action_mode="sampled") == sampled != trainer.evaluate(2)
+
+
+def test_a_trainer_stops_early_by_the_better_mode():
+    model = PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0)
+    with torch.no_grad():
+        model.actor.output.bias[0] = 0.5  # the most likely action is to request nothing
+    env = Environment({"num_agents": 3, "max_episode_length": 10})
+    trainer = Trainer(env, model, {"training": {"evaluation_seed": 1, "evaluation_episodes": 2}})
+    scores = validate(trainer.config, JointPolicy([model.actor], Team.of(env.core)))
+    assert trainer.score() == scores["score_sampled"] > scores["score_most_likely"]
 
 
 def test_a_rule_has_no_action_mode(capsys):

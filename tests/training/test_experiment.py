@@ -24,6 +24,7 @@ from camac_dra.utils import file_handler
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.errors import (
     ConfigurationError,
+    ModelError,
     OutputError,
     TopologyError,
     TrainingDivergedError,
@@ -360,3 +361,10 @@ def test_what_cannot_be_built_leaves_no_folder(
     with pytest.raises(error, match=message):
         Experiment.start(small(**json.loads(text)))
     assert not (tmp_path / "runs").exists()
+
+
+def test_a_constant_that_is_not_finite_is_refused_at_once_with_a_remedy(small):
+    causal = {"model__type": "tests.training.custom_model.Causal", "training__num_episodes": 4}
+    with pytest.raises(ModelError, match=r"Causal\.mask must be finite .* persistent=False"):
+        train(small(**causal, model__options={"persistent": True}))
+    assert train(small(**causal, model__options={"persistent": False}))[0] is Status.COMPLETE

@@ -15,7 +15,7 @@ from gymnasium import spaces
 
 from camac_dra.environment import Environment
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models import DQNAgent, PolicyNetwork
+from camac_dra.models import DQNAgent, PolicyNetwork, as_policy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import Fragment
@@ -219,6 +219,7 @@ def test_an_episode_that_an_own_step_ends_is_terminated_and_one_cut_off_is_not()
         (lambda a: (a[0], {"nobody": 1.0}, *a[2:]), "rewards only for env.agent_ids.*'nobody' in step 1"),
         (lambda a: (a[0], {"agent_1": np.nan}, *a[2:]), "finite number.*'agent_1' in step 1"),
         (lambda a: ({"agent_2": np.full(FEATURES, np.inf)}, *a[1:]), "finite observations.*'agent_2'"),
+        (lambda a: ({"agent_2": np.full(FEATURES, 1e39)}, *a[1:]), "finite observations.*'agent_2'"),
     ],
 )
 def test_wrong_answers_of_an_own_step_are_refused(change: Any, message: str) -> None:
@@ -317,6 +318,24 @@ def test_the_forward_of_a_policy_network_is_trained_and_saved(tmp_path: Path) ->
     model.save(tmp_path / "model.pt")
     for policy in (load_policy(tmp_path / "checkpoint"), load_policy(tmp_path / "model.pt"), trainer._policy):
         assert torch.equal(policy.actors[0](states).t(), model(states))
+
+
+def negated_by_hook(model):
+    model.register_forward_hook(lambda module, inputs, outputs: -outputs)
+
+
+def negated_on_the_instance(model):
+    model.outputs = lambda states: -model(states)
+
+
+@pytest.mark.parametrize("negate", [negated_by_hook, negated_on_the_instance])
+def test_training_and_acting_use_the_same_outputs(negate):
+    model = PolicyNetwork(FEATURES, LEVELS, hidden_sizes=(8,), seed=0)
+    negate(model)
+    trainer = Trainer(Environment(PROBLEM), model, {})
+    states = torch.randn(5, FEATURES)
+    for policy in (trainer._policy, as_policy(model, LEVELS)):
+        assert torch.equal(policy.actors[0](states).t(), model.outputs(states))
 
 
 def test_a_checkpoint_that_was_trained_without_that_forward_loads(tmp_path, monkeypatch, caplog):

@@ -13,8 +13,10 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.faces.dicts import Environment
+from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.validation import say_once
 
 
 class SequentialEnvironment:
@@ -92,7 +94,7 @@ class SequentialEnvironment:
             return result
         observations, rewards, dones, info = self._call_step(actions[0])
         self._read_observations(observations)
-        result.rewards[0] = self._read_rewards(rewards)
+        result.rewards[0] = self._read_rewards(rewards, active[0])
         result.terminated[0], result.done[0] = self._read_endings(dones, info)
         if result.done[0]:
             result.truncated[0] = not result.terminated[active].all()
@@ -153,19 +155,25 @@ class SequentialEnvironment:
             if row.shape != shape:
                 rule = f"observations of shape {shape}, or the environment must set its observation_space"
                 raise self._error(rule, f"shape {row.shape} for {agent!r}")
-            if not np.isfinite(row).all():
-                raise self._error("finite observations", f"{row[~np.isfinite(row)][0]} for {agent!r}")
+            if not all_finite(row):
+                wrong = row[~(np.abs(row) <= FLOAT32_MAX)][0]
+                raise self._error("finite observations in float32", f"{wrong} for {agent!r}")
             self.observations[0, index] = row
             self.present[0, index] = True
 
-    def _read_rewards(self, rewards: Mapping[str, Any]) -> np.ndarray:
-        """Return the rewards (N,) to learn from."""
+    def _read_rewards(self, rewards: Mapping[str, Any], active: np.ndarray) -> np.ndarray:
+        """Return the rewards (N,) to learn from; only the ``active`` agents (N,) have acted."""
         returned = np.zeros(len(self.agent_ids))
         for agent, reward in rewards.items():
             number = _numbers(reward)
-            if number.size != 1 or not np.isfinite(number).all():
+            if number.size != 1 or not all_finite(number):
                 raise self._error("a finite number as each reward", f"{reward!r} for {agent!r}")
             returned[self._index_of(agent, "rewards")] = number.item()
+        for index in np.flatnonzero(returned * ~active)[:1]:
+            say_once(
+                f"{type(self._env).__name__}.step pays {self.agent_ids[index]!r} in a step in which it "
+                "does not act: no agent learns from that reward"
+            )
         credited = self._credit(returned)
         self._returned += returned.sum()
         self._credited += credited.sum()

@@ -88,8 +88,9 @@ class Transition:
 class CheckedEnvironment:
     """Plays episodes of one ``ParallelEnv``, and keeps its observations and masks in the common spaces.
 
-    An agent is present while it is in ``env.agents``, unless the last step terminated or truncated it. The
-    episode is over when no agent is present, or after ``max_steps``.
+    An agent is present while it is in ``env.agents``, until a step terminates or truncates it. One that stays
+    in ``env.agents`` even so returns only when a later step says that it is neither. The episode is over when
+    no agent is present, or after ``max_steps``.
 
     Attributes:
         env: the environment as its author made it.
@@ -119,6 +120,7 @@ class CheckedEnvironment:
         self._index = {name: number for number, name in enumerate(spaces.names)}
         self._has_masks = False  # until the first one, `masks` need no update
         self._warned: set[str] = set()
+        self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
 
     def reset(self, seed: int) -> None:
         """Start an episode.
@@ -130,6 +132,7 @@ class CheckedEnvironment:
         self.steps = 0
         self.reward = 0.0
         self.present = []
+        self._ended = set()
         self.rows[...] = 0.0
         if self.masks is not None:
             self.masks[...] = self._spaces.masks
@@ -155,8 +158,10 @@ class CheckedEnvironment:
             earned = self._read_rewards(rewards)
             terminated, truncated = self._read_ends(terminations, truncations)
             staying = self._listed_agents()
-            if terminated or truncated:
-                staying = [name for name in staying if name not in terminated and name not in truncated]
+            if terminated or truncated or self._ended:
+                unreported = self._ended - terminations.keys() - truncations.keys()
+                self._ended = (unreported | terminated | truncated).intersection(staying)
+                staying = [name for name in staying if name not in self._ended]
             cut = [name for name in self.present if name in truncated] if truncated else []
             if self.steps == self._max_steps:
                 cut += staying

@@ -70,6 +70,8 @@ def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndar
     if isinstance(space, _CHOICES):
         return _one_hot(agent, space, seen, path)
     if isinstance(space, spaces.Dict | spaces.Tuple):
+        if _is_sequence(seen) and len(seen) > len(space.spaces):  # such as the flat vector
+            raise _misfit(agent, path, f"have {len(space.spaces)} parts", seen)
         parts = space.spaces.items() if isinstance(space, spaces.Dict) else enumerate(space.spaces)
         return np.concatenate(
             [flattened(agent, own, part_of(agent, seen, key, path), f"{path}[{key!r}]") for key, own in parts]
@@ -78,6 +80,10 @@ def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndar
         return np.reshape(spaces.flatten(space, seen), spaces.flatdim(space))  # type: ignore[arg-type]
     except Exception as error:  # each kind of space fails in its own way
         raise _misfit(agent, path, f"be in {space}", seen) from error
+
+
+def _is_sequence(value: Any) -> bool:
+    return isinstance(value, list | tuple) or (hasattr(value, "ndim") and value.ndim > 0)
 
 
 def part_of(agent: Hashable, seen: Any, key: Any, path: str = "") -> Any:

@@ -19,12 +19,13 @@ from rich.table import Table
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, draw_seed, group_of
 from camac_dra.environment.foreign.spaces import possible_actions
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.models.acting import MOST_LIKELY, JointPolicy, mode_notes
+from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.training.progress import table_of
 from camac_dra.utils.config_loader import import_callable
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
 from camac_dra.utils.needs import MAX_EVALUATION_ENVS
 from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema.model import MOST_LIKELY
 from camac_dra.utils.statistics import Interval, stratified_bootstrap_interval
 
 # Takes the environment as its author made it and what each agent observes, and also their infos if it has an

@@ -23,6 +23,11 @@ ALGORITHMS = {
     "auction": "camac_dra.training.algorithms.auction.Auction",
     "evolution": "camac_dra.training.algorithms.evolution.Evolution",
 }
+# Algorithms that learn a distribution of actions, as PPO does for networks. The others' noise only explores.
+STOCHASTIC = ("actor_critic", "policy_gradient", "sac")
+MOST_LIKELY = "most_likely"
+SAMPLED = "sampled"
+ACTION_MODES = (MOST_LIKELY, SAMPLED)
 SLACK_MARKET = "camac_dra.training.algorithms.slack_market.SlackMarket"  # market, bidding by slack
 NETWORKS = {  # trained by PPO
     "attention": "camac_dra.models.networks.attention.AttentionNetwork",
