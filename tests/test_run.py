@@ -152,7 +152,7 @@ def test_names_with_a_slash_are_recorded_too(root: Path, tmp_path: Path) -> None
 def test_what_agents_saw_and_did_is_recorded(finished: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     arguments = ["evaluate", "--checkpoint", str(finished), "--episodes", "3", "--heuristics", "none"]
-    assert main([*arguments, "--record", str(target)]) == 0
+    assert main([*arguments, "--record", str(target), "--action_mode", "most_likely"]) == 0
     arrays = FileHandler.load(target)
     parts = ("trajectories", "actions", "episodes")
     assert set(arrays) == {f"/{part}/agent_{number}" for part in parts for number in range(3)}
@@ -161,7 +161,7 @@ def test_what_agents_saw_and_did_is_recorded(finished: Path, tmp_path: Path) -> 
     assert (len(states), states.ndim, len(actions)) == (3 * 20, 2, 3 * 20)
     np.testing.assert_array_equal(arrays["/episodes/agent_1"], np.repeat(np.arange(3), 20))
     policy = load_policy(finished)
-    chosen = policy.act(states[25])
+    chosen = policy.act(states[25], action_mode="most_likely")
     np.testing.assert_array_equal(chosen, actions[25])
     assert main([*arguments, "--record", "trajectories.txt"]) == 2
 
@@ -295,8 +295,8 @@ def corrupted(finished: Path, folder: Path, name: str, change: Callable[[bytes],
         ("model_weights.pt", lambda data: data[:-10], "model_weights.pt: is damaged: its SHA-256"),
         (
             "manifest.json",
-            lambda data: data.replace(b'"version": 3', b'"version": 4'),
-            "must be a checkpoint of version 1 or 3",
+            lambda data: data.replace(b'"version": 4', b'"version": 5'),
+            "must be a checkpoint of version 1, 3 or 4",
         ),
         ("manifest.json", lambda data: data.replace(b'"cpu"', b'"oil"'), "belongs to another environment"),
         ("manifest.json", lambda data: b"{}", "manifest.json is foreign or damaged"),

@@ -225,17 +225,21 @@ class JointPolicy:
             )
         return self.memory
 
-    def reset(self, agent_id: str | None = None) -> None:
-        """Clear the hidden state of all agents, or of one: an episode begins."""
+    def reset(self, agent_id: Hashable | None = None) -> None:
+        """Clear the hidden state of all agents, when an episode begins, or of one that joins again."""
         if agent_id is None or self.team is None:
             self.memory = None
         elif self.memory is not None:
             self.memory[:, self._number(self.team, agent_id)] = 0.0
 
     def forget(self, copies: np.ndarray) -> None:
-        """Forget what was seen in those copies (B,) bool, whose episodes begin anew."""
+        """Clear the hidden state in those copies (B,) bool whose episodes begin anew, or of agents (B, N)."""
         if self.memory is not None and copies.any():
             self.memory[torch.from_numpy(copies)] = 0.0
+
+    def to_forget(self, present: np.ndarray) -> np.ndarray:
+        """Return the agents (B, N) whose hidden state is void after a decision of the ``present`` ones."""
+        return ~present & (self.team is not None and self.team.blind_while_absent)
 
     # One agent
 
@@ -352,7 +356,10 @@ class JointPolicy:
 
     def actions_in(self, env: Any) -> np.ndarray:
         """Return the environment's actions for its last observations, those that are possible."""
-        return self.actions(env.observations, masks=getattr(env, "action_masks", None))
+        actions = self.actions(env.observations, masks=getattr(env, "action_masks", None))
+        if self.memory is not None:
+            self.forget(self.to_forget(env.present))
+        return actions
 
     def requests(self, env: Any) -> np.ndarray:
         """Return requests (B, N, R) in the resources' units for the environment's last observations."""

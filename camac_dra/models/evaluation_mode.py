@@ -70,7 +70,7 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
     if effects:
         say_once(
             f"{name} samples and learns in evaluation mode, so that both use the same probabilities: "
-            f"{'; '.join(effects)}. Use LayerNorm to normalise, and weight decay to regularise"
+            f"{'; '.join(effects)}. Use LayerNorm to normalise, and training.optimizer adamw to regularise"
         )
 
 

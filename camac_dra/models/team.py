@@ -64,6 +64,15 @@ class Team:
             AgentSpaces.of(agent_ids, env.spaces) if isinstance(env, ForeignVectorEnvironment) else None,
         )
 
+    @property
+    def blind_while_absent(self) -> bool:
+        """Whether absent agents get no observations, so that their hidden state starts anew when they join.
+
+        That holds in somebody else's environment. Policies of checkpoints before version 4 were trained on
+        the stale rows of absent agents, and go on seeing them.
+        """
+        return self.own_spaces is not None
+
     def members(self, policy: str) -> np.ndarray | slice:
         """Return what picks a policy's agents out of an axis of all."""
         if len(self.policies) == 1:

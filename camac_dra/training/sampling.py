@@ -84,12 +84,15 @@ class EpisodeManager:
         observations, masks, decided, seen = [self._seen()], [self._possible()], [], []
         results: list[StepResult] = []
         returns = [self.earned[:0]]
+        forgotten: list[np.ndarray] = []
         while len(results) < steps and (not results or seconds_left() > 0.0):
             decided.append(policy.sample(observations[-1], generator, masks[-1]))
             seen.append(watch(self.env))
             results.append(self.step(head.to_environment(decided[-1][0])))
             returns.append(self.returns)
-            policy.forget(results[-1].done)
+            if remembers:
+                forgotten.append(results[-1].done[:, None] | policy.to_forget(results[-1].active))
+                policy.forget(forgotten[-1])
             observations.append(self._seen())
             masks.append(self._possible())
         actions, log_probs = (torch.stack(column).numpy() for column in zip(*decided, strict=True))
@@ -111,6 +114,7 @@ class EpisodeManager:
             masks=None if masks[0] is None else torch.stack(masks).numpy(),
             final_masks=np.concatenate(final_masks) if final_masks else None,
             memory=memory,
+            forgotten=np.stack(forgotten) if remembers else None,
             seen=tuple(seen),
         )
 

@@ -393,6 +393,11 @@ class Trainer:
             env_steps=self.env_steps,
         )
         write_checkpoint(path, checkpoint, replace=True)
+        if self._sequential:
+            say_once(
+                f"A checkpoint holds the settings of {type(self.env).__name__}, but not its code: the "
+                "commands evaluate and deploy would play the plain problem. Use Trainer.evaluate instead"
+            )
 
     def load_checkpoint(self, path: StrPath) -> None:
         """Go on from a checkpoint that `save_checkpoint` of an equal trainer wrote.

@@ -13,14 +13,17 @@ from gymnasium import spaces
 from pettingzoo import ParallelEnv
 
 from camac_dra.environment.foreign import ForeignVectorEnvironment
+from camac_dra.environment.foreign.values import flattened
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
 from camac_dra.models.team import Team
+from camac_dra.training.algorithm import build_algorithm
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.errors import ActionError, ModelError
 from camac_dra.utils.file_handler import json_bytes
 from camac_dra.utils.validation import say_once
+from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
 
 UNIT = spaces.Box(0.0, 1.0, (2,))
 OBSERVATIONS = [
@@ -31,7 +34,8 @@ OBSERVATIONS = [
     spaces.Discrete(4, start=-2),
     spaces.MultiDiscrete([[2, 3], [4, 2]], start=[[1, 0], [0, -1]]),
     spaces.MultiBinary([2, 2]),
-    spaces.Text(3, charset="xyz"),
+    spaces.Text(3, charset="zxy"),
+    spaces.Text(2),
     spaces.Tuple([spaces.Discrete(3), UNIT]),
     spaces.Tuple([spaces.Discrete(2), spaces.Discrete(2)]),  # its flat vector begins like a value of its own
     spaces.OneOf([spaces.Discrete(2), UNIT]),
@@ -115,6 +119,67 @@ def test_act_gives_an_agent_the_action_that_evaluation_gives_it(seed):
 @pytest.mark.parametrize("space", [space for kind in ACTIONS for space in kind], ids=str)
 def test_an_action_space_survives_its_description(space):
     assert space_of(json.loads(json_bytes(describe_space(space)))) == space
+
+
+@pytest.mark.parametrize(
+    ("space", "expected"), [(spaces.Text(3), [10, 1, 62]), (spaces.Text(3, charset="A01"), [0, 2, 3])]
+)
+def test_characters_have_the_same_numbers_in_every_process(space, expected):
+    assert flattened("agent", space, "A1").tolist() == expected
+
+
+class Visiting(Sampler):
+    """Agent 1 is there in the steps ``VISITS``."""
+
+    VISITS = (2, 3, 6, 7, 8)
+
+    def reset(self, seed=None, options=None):
+        super().reset(seed)
+        self.time = 0
+        self.agents = [0]
+        return self._show(), {}
+
+    def step(self, actions):
+        _, rewards, _, never, infos = super().step(actions)
+        self.time += 1
+        ends = {agent: agent == 1 and self.time not in self.VISITS for agent in self.agents}
+        self.agents = [0, 1] if self.time in self.VISITS else [0]
+        return self._show(), rewards, ends, never, infos
+
+
+def visiting(num_envs=1, seed=0):
+    return ForeignVectorEnvironment(lambda: Visiting([UNIT] * 2, [UNIT] * 2), num_envs, seed, max_steps=10)
+
+
+RECURRENT = {
+    "model": {"hidden_sizes": [8], "recurrent_size": 4},
+    "training": {"num_envs": 2, "fragment_length": 15},
+}
+
+
+def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
+    env = visiting()
+    team = Team.of(env)
+    actor = make_actor(build_config(RECURRENT), team)
+    with torch.no_grad():
+        actor.output.weight.mul_(50.0)
+    evaluated, own_loop = JointPolicy([actor], team), JointPolicy([actor], team)
+    env.reset(0)
+    own = env.envs[0]
+    for time in range(9):
+        if time == 6:
+            own_loop.reset(1)
+        actions = {agent: own_loop.act(observation, agent) for agent, observation in own.shown.items()}
+        env.step(evaluated.actions_in(env))
+        for agent, action in actions.items():
+            np.testing.assert_allclose(action, own.received[agent], atol=1e-6)
+
+
+def test_it_learns_from_the_hidden_state_with_which_it_sampled():
+    algorithm = build_algorithm(build_config(RECURRENT), visiting)
+    fragment = algorithm.env_runner.sample()
+    assert fragment.forgotten[:6, 0, 1].tolist() == [True, True, False, False, True, True]
+    assert_learning_sees_what_sampling_saw(algorithm, fragment)
 
 
 def test_the_description_of_an_image_has_no_bounds():

@@ -85,8 +85,9 @@ def test_a_network_of_one_s_own_gets_what_is_shown_in_its_shape(
     x = torch.rand(3, *shape)
     x[..., -1] = 1.0
     Sees.shapes.clear()
-    policy(x)
-    policy.values(policy.scaled(x))
+    with torch.no_grad():  # the first pass with gradients also probes for dropout
+        policy(x)
+        policy.values(policy.scaled(x))
     assert Sees.shapes == [(3, *shape)] * 2
 
 

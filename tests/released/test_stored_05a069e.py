@@ -213,7 +213,7 @@ def test_runs_go_on(copied: Any, name: str) -> None:
     metrics = json.loads((run / "metrics.json").read_text())
     assert metrics["curves"]["iteration"] == [1, 2, 3, 4, 5, 6, 7, 8]
     latest = checkpoints_in(run / "checkpoints")[-1]
-    assert json.loads((latest / "manifest.json").read_text())["version"] == 3
+    assert json.loads((latest / "manifest.json").read_text())["version"] == 4
     load_policy(latest, trust=True)
 
 

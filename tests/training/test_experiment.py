@@ -83,7 +83,7 @@ def test_policies_and_agents_can_be_told_apart(small: Any) -> None:
     for kind, quantity, mean in (("policy", "loss", np.mean), ("agent", "reward", np.sum)):
         points = [[p.value for p in events.Scalars(f"{quantity}_by_{kind}/{name}")] for name in agents]
         whole = [point.value for point in events.Scalars(f"training/{quantity}")]
-        assert mean(points, axis=0) == pytest.approx(whole, rel=1e-5)
+        assert mean(points, axis=0) == pytest.approx(whole, rel=1e-5, abs=1e-6)  # float32 cancels near 0
         latest = metrics[f"by_{kind}"][quantity]
         assert [latest[name] for name in agents] == pytest.approx([column[-1] for column in points])
 
@@ -106,7 +106,7 @@ def test_a_divergence_names_the_policy(small: Any, monkeypatch: pytest.MonkeyPat
 
 def test_latest_and_best_checkpoints_are_kept(finished: Path) -> None:
     scores = {e["iteration"]: e["score"] for e in metrics_of(finished)["evaluations"]}
-    best = max(scores, key=lambda iteration: (scores[iteration], -iteration))
+    best = max(scores, key=lambda iteration: (scores[iteration], iteration))
     kept = {int(path.name.split("_")[1]) for path in (finished / "checkpoints").iterdir()}
     assert kept == {4, 6, best}
     assert read_checkpoint(finished / "checkpoints" / f"iteration_{best:06d}").score == scores[best]
@@ -129,7 +129,7 @@ def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.M
         score = next(scores)
         return {"avg_reward": score, "std_reward": 0.0, "success_rate": 0.0, "score": score}
 
-    monkeypatch.setattr(training_loop, "held_out_measures", scripted)
+    monkeypatch.setattr(training_loop, "validate", scripted)
     status, run = train(
         small(
             training__early_stopping=True,
@@ -143,7 +143,7 @@ def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.M
     assert [evaluation["score"] for evaluation in metrics["evaluations"]] == [1.0, 3.0, 2.0, 3.0, 2.5]
     assert metrics["status"] == "stopped early"
     with Experiment.resume(run) as experiment:
-        assert read_checkpoint(experiment.best_checkpoint()).iteration == 2
+        assert read_checkpoint(experiment.best_checkpoint()).iteration == 4  # the later of two
 
 
 def test_the_time_limit_counts_over_all_sessions(small: Any) -> None:

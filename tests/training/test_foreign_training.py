@@ -512,3 +512,8 @@ def test_ours_is_not_built_from_a_section_that_names_another(tmp_path: Path) -> 
 
     with pytest.raises(CapabilityError, match="deploy works on the allocation problem"):
         deploy(config, Request("unused"))
+
+
+def test_a_baseline_that_raises_is_named_with_its_signature():
+    with pytest.raises(ConfigurationError, match=r"'rule' must take \(env, observations\).*TypeError"):
+        play_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)

@@ -122,6 +122,7 @@ def assert_alike(one: JointPolicy, other: JointPolicy, config: Config) -> None:
     """Let both act for some steps, in which what is remembered grows."""
     env = vector_environment(config, 2, 5)
     observations = env.reset(5)
+    one.action_mode = other.action_mode = "most_likely"
     for _ in range(4):
         actions = one.actions(observations)
         np.testing.assert_array_equal(actions, other.actions(observations))

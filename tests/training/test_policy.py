@@ -53,6 +53,7 @@ def test_a_saved_policy_acts_as_the_trained_one(config: Any, kind: dict[str, Any
         runner: Any = experiment.algorithm.env_runner  # type: ignore[union-attr]
         expected = runner.policy.actions(observations)
     saved = load_policy(run / "checkpoints" / "iteration_000002")
+    saved.action_mode = "most_likely"
     assert np.array_equal(live.actions(observations), expected)
     assert np.array_equal(saved.actions(observations), expected)
     assert held_out_measures(setup, saved) == held_out_measures(setup, live)

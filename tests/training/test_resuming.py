@@ -127,7 +127,7 @@ def test_an_evaluation_that_a_signal_ends_is_made_when_the_run_goes_on(
             os.kill(os.getpid(), signal.SIGINT)
             return held_out_measures(config, policy)
 
-        patch.setattr("camac_dra.training.training_loop.held_out_measures", interrupted)
+        patch.setattr("camac_dra.training.training_loop.validate", interrupted)
         assert experiment.train() is Status.INTERRUPTED
         cut = experiment.run.path
     assert metrics_of(cut)["evaluations"] == []

@@ -43,7 +43,7 @@ def test_a_signal_ends_an_evaluation_too(small: Any, monkeypatch: pytest.MonkeyP
             os.kill(os.getpid(), signal.SIGINT)
             return held_out_measures(config, policy)
 
-        monkeypatch.setattr("camac_dra.training.training_loop.held_out_measures", interrupted)
+        monkeypatch.setattr("camac_dra.training.training_loop.validate", interrupted)
         assert experiment.train() is Status.INTERRUPTED
         assert (loop.history.iterations, loop.history.evaluations) == (1, [])
 

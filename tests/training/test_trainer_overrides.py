@@ -125,6 +125,13 @@ def test_the_rewards_of_an_own_step_are_learned_and_reported(name: str, model: A
     assert trainer.score() == total
 
 
+def test_saving_warns_that_commands_would_play_without_an_own_step(tmp_path, caplog):
+    Trainer(Environment(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "plain")
+    assert not caplog.text
+    Trainer(Fining(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "own")
+    assert "settings of Fining, but not its code" in caplog.text
+
+
 def test_a_step_patched_on_the_class_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     step = Environment.step
     monkeypatch.setattr(Environment, "step", lambda self, actions: fined(step(self, actions)))

@@ -88,8 +88,8 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     if config.environment.factory is not None:
         raise CapabilityError(
             f"environment.factory: deploy works on the allocation problem, whose plant it knows, got "
-            f"{config.environment.factory!r}: camac_dra.models.load_policy(checkpoint).act(observation) acts "
-            "anywhere"
+            f"{config.environment.factory!r}: camac_dra.models.load_policy(checkpoint)"
+            ".act(observation, agent) acts anywhere"
         )
     environment = config.environment.held_out()
     policy = _policy_of(config, request)

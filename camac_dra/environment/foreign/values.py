@@ -13,6 +13,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 _ARRAYS = (spaces.Box, spaces.MultiBinary)
 _CHOICES = (spaces.Discrete, spaces.MultiDiscrete)
+_MIN_SET = 10  # characters; a shorter string could have the order of its set by chance
 
 
 def numbers_of(value: Any) -> np.ndarray | None:
@@ -77,9 +78,28 @@ def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndar
             [flattened(agent, own, part_of(agent, seen, key, path), f"{path}[{key!r}]") for key, own in parts]
         )
     try:
+        if isinstance(space, spaces.Text):
+            return _character_indices(space, seen)
         return np.reshape(spaces.flatten(space, seen), spaces.flatdim(space))  # type: ignore[arg-type]
     except Exception as error:  # each kind of space fails in its own way
         raise _misfit(agent, path, f"be in {space}", seen) from error
+
+
+def characters_of(space: spaces.Text) -> str:
+    """Return the characters of a Text space in an order that is the same in every process.
+
+    Gymnasium numbers a set, such as its default, in the order of its hashes, which differ between processes.
+    """
+    characters = space.character_list
+    from_set = len(characters) >= _MIN_SET and characters == tuple(space.character_set)
+    return "".join(sorted(characters) if from_set else characters)
+
+
+def _character_indices(space: spaces.Text, text: str) -> np.ndarray:
+    characters = characters_of(space)
+    indices = np.full(space.max_length, len(characters))
+    indices[: len(text)] = [characters.index(character) for character in text]
+    return indices
 
 
 def _is_sequence(value: Any) -> bool:

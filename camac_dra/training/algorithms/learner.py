@@ -61,6 +61,7 @@ class Fragment:
     worker_index: int = 0
     weights_number: int = 0  # updates that the weights had seen which acted
     seconds: float = 0.0  # that sampling took
+    forgotten: np.ndarray | None = None  # (T, B, N) bool, whose hidden state was cleared after the step
 
     @property
     def env_steps(self) -> int:

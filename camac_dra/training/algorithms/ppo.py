@@ -260,7 +260,7 @@ def columns_of(
     if fragment.masks is not None:
         arrays["masks"] = fragment.masks[:-1, :, who]
     if policy.memory_size:
-        arrays |= {"starts": _starts(fragment, active.shape[2])[:-1], "active": active}
+        arrays |= {"starts": _starts(fragment, who)[:-1], "active": active}
     columns = {name: as_tensor(array, policy.device) for name, array in arrays.items()}
     columns["observations"] = x[:-1]
     if joint is not None:
@@ -307,10 +307,11 @@ def _returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor | None) -
     return returns.unflatten(0, x.shape[:3]).cpu().numpy()
 
 
-def _starts(fragment: Fragment, agents: int) -> np.ndarray:
-    """Return where episodes begin (T + 1, B, n); before the first step is what is remembered already."""
-    first = np.zeros_like(fragment.done[:1])
-    return np.concatenate([first, fragment.done])[:, :, None].repeat(agents, axis=2)
+def _starts(fragment: Fragment, who: slice | np.ndarray) -> np.ndarray:
+    """Return where the hidden state starts anew (T + 1, B, n); before the first step it is the fragment's."""
+    assert fragment.forgotten is not None
+    forgotten = fragment.forgotten[:, :, who]
+    return np.concatenate([np.zeros_like(forgotten[:1]), forgotten])
 
 
 @torch.no_grad()
@@ -322,7 +323,7 @@ def _remembered(
     """
     assert fragment.memory is not None
     memory = as_tensor(fragment.memory[:, who], policy.device).flatten(0, 1)  # (B * n, M)
-    starts = as_tensor(_starts(fragment, x.shape[2]), policy.device)
+    starts = as_tensor(_starts(fragment, who), policy.device)
     memories = policy.torso.sequence(x.flatten(1, 2), memory, starts.flatten(1, 2)).unflatten(1, x.shape[1:3])
     before = memories[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
     _, ended = policy.torso.remember(finals.flatten(0, 2), before.flatten(0, 1))

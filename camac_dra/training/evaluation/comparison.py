@@ -40,6 +40,7 @@ _AS_GOOD = 0.005  # of the optimum between two policies that say the same
 _LARGEST_SILENT_GAP = 0.001  # below this, a table need not say that the optimum is not quite known
 _SHORT = {"together": "agreed", "centrally": "central"}
 _OPTIMUM = "Optimum: what a planner would earn that knows everything in advance."
+_INTERVAL = "The share is of all episodes together; its interval is of a typical one (interquartile mean)."
 WORDS = (
     "Served, lost (or late), and left waiting at the end: shares of what was asked for. Waits: steps that a "
     "unit waits (mean). Fair: 1 where all got the same share (Jain's index)."
@@ -311,6 +312,8 @@ def notes(comparison: Comparison) -> str:
     """Return what has to be said about words, the optimum, and planners that are told more than others."""
     lines = [_about_the_optimum(comparison.reference)]
     words = [_OPTIMUM] if comparison.reference.optimum is not None else []
+    if any(row.interval is not None for row in comparison.rows.values()):
+        words.append(_INTERVAL)
     if not next(iter(comparison.rows.values())).figures:
         words.append(WORDS)
     lines = [" ".join(words), *lines] if words else lines

@@ -97,7 +97,7 @@ def play_baseline(
     The episodes are played one after the other, so that the function may keep state.
 
     Raises:
-        ConfigurationError: the environment cannot be made, or ``num_episodes`` is below 1.
+        ConfigurationError: the environment or the function fails, or ``num_episodes`` is below 1.
         ActionError: the function returns actions that do not fit.
     """
     check_whole("num_episodes", num_episodes, 1, ConfigurationError)
@@ -107,7 +107,13 @@ def play_baseline(
 
     def step() -> StepResult:
         more = {"infos": copy.infos} if wants_infos else {}
-        actions = baseline(copy.env, copy.observations, **more)
+        try:
+            actions = baseline(copy.env, copy.observations, **more)
+        except Exception as error:  # whatever somebody else's code raises
+            raise ConfigurationError(
+                f"baseline {name!r} must take (env, observations) and return actions by agent, but raised "
+                f"{type(error).__name__}: {error}"
+            ) from error
         try:
             return env.step_own([actions])
         except (ActionError, ConfigurationError) as error:
