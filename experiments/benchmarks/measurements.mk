@@ -11,7 +11,7 @@ OPENB ?=
 # These measure results, not time, and run two at a time.
 shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus
 # These measure time, and need the machine to themselves.
-alone := online_actors rllib_speed tables messaging sizes chaos cluster scaling days miscounts namespaces cgroups
+alone := training_cost online_actors rllib_speed tables messaging sizes chaos cluster scaling days miscounts namespaces cgroups
 
 online_summer := online_learning.py --only summer
 online_shifts := online_learning.py --only shifts
@@ -34,6 +34,7 @@ tables := tables.py
 messaging := messaging.py
 cluster := cluster.py
 scaling := scaling.py
+training_cost := training_cost.py --against 4672541e
 memory := deployment.py --only memory
 sizes := deployment.py --only sizes
 chaos := deployment.py --only chaos

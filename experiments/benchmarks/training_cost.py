@@ -134,7 +134,8 @@ def main() -> None:
             figures[problem] = dict(zip(PARTS, ratios.T.tolist(), strict=True))
             cells = [f"{np.median(part):.3f} [{part.min():.3f}, {part.max():.3f}]" for part in ratios.T]
             missed = not options.quick and np.median(ratios[:, 0]) > MAX_RATIO
-            print(f"{problem:15}{cells[0]:24}{cells[1]}{f'  missed {MAX_RATIO}' * missed}", flush=True)
+            remark = f"  missed {MAX_RATIO}" if missed else ""
+            print(f"{problem:15}{cells[0]:24}{cells[1]}{remark}", flush=True)
     if options.json is not None:
         options.json.write_text(json.dumps({"against": options.against, "ratios": figures}, indent=2))
 
