@@ -13,7 +13,11 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.models.actor import Actor
 from camac_dra.models.agent_spaces import AgentSpaces
 from camac_dra.models.distributions import ActionDistribution
-from camac_dra.models.scaling import EntityScaler, ObservationScaler, ReturnScaler  # noqa: F401 (in old pickles)
+from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versions look for them here)
+    EntityScaler,
+    ObservationScaler,
+    ReturnScaler,
+)
 from camac_dra.models.team import Team
 from camac_dra.utils.errors import (
     ConfigurationError,

@@ -17,7 +17,7 @@ from rich.console import Console
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.comparison import Comparison
+from camac_dra.training.evaluation.comparison import Comparison, validate
 from camac_dra.training.evaluation.episodes import evaluate, reference_points, summarise
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.ray_session import quiet_ray
@@ -108,13 +108,21 @@ def train(config: Config) -> tuple[Path, dict[str, Any]]:
         return Path(experiment.best_checkpoint()), took
 
 
+def validated_policy(checkpoint: Path, config: Config) -> JointPolicy:
+    """Return a policy in the action mode that validates better at this size, which training never saw."""
+    policy = load_policy_for(checkpoint, config.environment.held_out())
+    if len(policy.action_modes) > 1:
+        policy.action_mode = validate(config, policy)["action_mode"]
+    return policy
+
+
 def judge(checkpoints: Sequence[Path], config: Config, episodes: int) -> dict[str, Any]:
     """Play the same held-out episodes with all policies and rules; print, and return as plain values."""
     problem, seed = config.environment.held_out(), config.training.evaluation_seed
     known, trained = reference_points(problem, episodes, seed), JointPolicy.name
     assert known.optimum is not None, known.unknown_because
     players: dict[str, list[RequestPolicy]] = {
-        trained: [load_policy_for(checkpoint, problem) for checkpoint in checkpoints]
+        trained: [validated_policy(checkpoint, config) for checkpoint in checkpoints]
     }
     players |= {name: [rule()] for name, rule in heuristics_of(problem).items()}
     results = {name: [evaluate(p, problem, episodes, seed) for p in some] for name, some in players.items()}

@@ -11,6 +11,7 @@ import numpy as np
 import torch
 from torch import nn
 
+from camac_dra.environment.finite import all_finite
 from camac_dra.models.replay_buffer import COLUMNS, ExperienceBuffer, Transitions
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import (
@@ -189,7 +190,7 @@ def _check_finite(fragment: Fragment, who: slice | np.ndarray) -> None:
     """Refuse rewards and observations of some agents that are not finite, before any is remembered."""
     rewards = fragment.rewards[:, :, who][fragment.active[:, :, who]]
     arrays = {"rewards": rewards, "observations": fragment.observations[:, :, who]}
-    names = [name for name, array in arrays.items() if not np.isfinite(array).all()]
+    names = [name for name, array in arrays.items() if not all_finite(array)]
     if names:
         raise TrainingDivergedError(
             f"{' and '.join(names)} must be finite to be learned from, got NaN or infinity; weights were not "
