@@ -11,6 +11,8 @@ import numpy as np
 import torch
 
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
+from camac_dra.environment.market import PRICES
+from camac_dra.environment.observation import LAST_REQUEST
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import Team
@@ -68,6 +70,19 @@ class Fixed:
         while self.hang is not None and 0 in agents and self.hang.exists():
             time.sleep(0.01)
         return np.full(observations.shape[:2], self.action)
+
+
+class PriceWatcher:
+    """Bids less the higher the last price that it is shown."""
+
+    def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
+        """Return bids (B, n, P, R) for the five resources of the default problem."""
+        last_price = observations[:, :, None, 5 * LAST_REQUEST : 5 * (LAST_REQUEST + 1)]
+        urgency = 1.0 + np.arange(4)[slice(None) if agents is None else agents][:, None, None]
+        return np.exp(-(1.0 + urgency * last_price) * PRICES[:, None])
+
+    def forget(self, copies: np.ndarray) -> None:
+        """Do nothing: the price is in the observation."""
 
 
 class Flaky(SimulatedPlant):

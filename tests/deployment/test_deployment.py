@@ -29,6 +29,7 @@ from tests.deployment.small_deployments import (
     PROBLEM,
     Fixed,
     Flaky,
+    PriceWatcher,
     Works,
     config_of,
     policy_for,
@@ -69,11 +70,12 @@ def policy_with_state(kind):
     if kind == "messages":
         config = talking_config(message_delay=2.0, max_episode_length=5)
         return config, talking_policy(config)
-    settings = {"environment.max_episode_length": 5, "model.recurrent_size": 8}
-    if kind != "recurrent":  # they see the last price, which this protocol finds
-        settings = {"environment.max_episode_length": 5, "environment.dynamics.synthetic.load": 3.0}
-        settings |= {"model.type": "market", "environment.patience": 3, "coordination.protocol": kind}
-    config = build_config(None, {**PROBLEM, "coordination.message_timeout": 30.0, **settings})
+    settings = {**PROBLEM, "environment.max_episode_length": 5, "coordination.message_timeout": 30.0}
+    if kind != "recurrent":  # the protocol that finds the price
+        config = build_config(None, {**settings, "coordination.protocol": kind})
+        config = config.with_value("environment.action_type", "bids")
+        return config.with_value("environment.dynamics.synthetic.load", 20.0), PriceWatcher()
+    config = build_config(None, {**settings, "model.recurrent_size": 8})
     team = Team.of(VectorEnvironment(config.environment))
     actor = make_actor(config, team, torch.Generator().manual_seed(0))
     with torch.no_grad():
