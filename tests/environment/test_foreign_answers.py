@@ -132,7 +132,9 @@ def test_observations_must_fit_their_space(space: spaces.Space, seen: Any, messa
 
 def test_observations_are_laid_out_as_gymnasium_flattens_them() -> None:
     parts = [NESTED, spaces.MultiDiscrete([[2, 3]], start=[[1, -1]]), spaces.MultiBinary((2, 2))]
-    space = spaces.Tuple([*parts, spaces.Text(3), spaces.OneOf([LINE, spaces.Box(0, 1, (1,))])], seed=0)
+    space = spaces.Tuple(
+        [*parts, spaces.Text(3, charset="zxy"), spaces.OneOf([LINE, spaces.Box(0, 1, (1,))])], seed=0
+    )
     common = CommonSpaces(["a"], [space], [spaces.Discrete(2)])
     row = np.zeros(common.observation.shape, np.float32)
     for seen in (space.sample() for _ in range(20)):

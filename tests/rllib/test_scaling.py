@@ -17,6 +17,9 @@ from camac_dra.utils.errors import TrainingDivergedError
 from tests.rllib.small import small
 from tests.training.mode_dependent import ModeDependent
 
+# RLlib registers its environment again for every env runner of a process.
+pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-multi-agent-env")
+
 
 def scale(runner: Any, samples: list[Any]) -> None:
     """Call back as an algorithm does whose only env runner returned these samples."""
