@@ -119,9 +119,14 @@ class JointPolicy:
         ``observations`` are (B, N, *shape) float32; where ``masks`` (B, N, O) is false, an action is
         impossible.
         """
-        cells = observations.shape[:2]
-        actions, log_probs = self._distribution(self._head_inputs(observations), masks).sample(generator)
-        return actions.unflatten(0, cells), log_probs.unflatten(0, cells)
+        actions, log_probs = [], []
+        for who, inputs in self._head_inputs(observations):
+            action, log_prob = self._distribution(inputs, None if masks is None else masks[:, who]).sample(
+                generator
+            )
+            actions.append((who, action))
+            log_probs.append((who, log_prob))
+        return _together(actions, observations), _together(log_probs, observations)
 
     @torch.no_grad()
     def actions(
@@ -149,7 +154,8 @@ class JointPolicy:
                 actor.eval()
         rows = torch.from_numpy(np.ascontiguousarray(observations, np.float32)).to(self.actors[0].device)
         numbers = None if agents is None else np.asarray(agents, int)
-        return self.choose(self._head_inputs(rows, numbers).cpu(), numbers, masks, mode)
+        inputs = _together(self._head_inputs(rows, numbers), rows)
+        return self.choose(inputs.cpu(), numbers, masks, mode)
 
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
@@ -161,7 +167,7 @@ class JointPolicy:
         possible = None if masks is None else torch.from_numpy(np.ascontiguousarray(masks, bool))
         if action_mode == SAMPLED:
             return head.to_environment(self._draw(inputs, agents, possible))
-        best = self._distribution(inputs, possible).mode()
+        best = self._distribution(inputs.flatten(0, 1), possible).mode()
         return head.to_environment(best.unflatten(0, inputs.shape[:2]))
 
     def _draw(
@@ -179,17 +185,20 @@ class JointPolicy:
         if self._generator is None:
             self._generator = torch.Generator()
             self._generator.seed()
-        return self._distribution(inputs, masks).sample(self._generator)[0].unflatten(0, inputs.shape[:2])
+        actions, _ = self._distribution(inputs.flatten(0, 1), masks).sample(self._generator)
+        return actions.unflatten(0, inputs.shape[:2])
 
     def _distribution(self, inputs: torch.Tensor, masks: torch.Tensor | None) -> ActionDistribution:
-        """Return the B * n distributions of inputs (B, n, O), without the actions that masks forbid."""
+        """Return the distributions of inputs (B * n, O), without the actions that masks (B, n, O) forbid."""
         head = self.actors[0].head  # the same for all policies
         if masks is None:
-            return head.distribution(inputs.flatten(0, 1).t())
-        return head.masked_distribution(inputs.flatten(0, 1).t(), masks.flatten(0, 1).t())
+            return head.distribution(inputs.t())
+        return head.masked_distribution(inputs.t(), masks.flatten(0, 1).t())
 
-    def _head_inputs(self, observations: torch.Tensor, agents: np.ndarray | None = None) -> torch.Tensor:
-        """Return the networks' outputs (B, n, O), and advance the hidden state of these agents."""
+    def _head_inputs(
+        self, observations: torch.Tensor, agents: np.ndarray | None = None
+    ) -> list[tuple[Any, torch.Tensor]]:
+        """Return each policy's agents among the n and their outputs (rows, O); advance their hidden state."""
         parts = []
         for who, mine, actor in self._deciding(agents):
             rows = observations[:, who].flatten(0, 1)
@@ -200,7 +209,7 @@ class JointPolicy:
             else:
                 inputs = actor(rows)  # (O, rows)
             parts.append((who, inputs.t()))
-        return _together(parts, observations)
+        return parts
 
     def _deciding(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
         """Yield what picks an actor's agents out of the n that ask, and out of all; and the actor."""

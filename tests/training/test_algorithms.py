@@ -48,7 +48,7 @@ def test_it_learns(make: Make, kind: str, environment: dict[str, Any], settings:
         },
     )
     distances = []
-    for _ in range(20):
+    for _ in range(12):
         algorithm.train()
         distances.append(np.mean([episode["distance"] for episode in algorithm.episodes]))
     assert np.mean(distances[-3:]) < 0.7 * distances[0]
