@@ -83,7 +83,7 @@ class Actor(nn.Module):
         return {name: value.detach().to("cpu", copy=True) for name, value in self._acting(self.state_dict())}
 
     def load_acting_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
-        """Take over what acting needs of a policy's weights.
+        """Load the acting weights among a policy's weights.
 
         Raises:
             CheckpointError: they do not fit.

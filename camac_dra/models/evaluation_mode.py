@@ -51,7 +51,7 @@ def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextMan
 
 
 def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
-    """Warn of what evaluation mode switches off in a model, and of what it cannot switch off."""
+    """Warn of the layers that evaluation mode disables, and of any randomness that remains."""
     name = type(model).__name__
     effects = [
         f"{type(layer).__name__} {path!r} {effect}"
@@ -75,7 +75,7 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
 
 
 def _effect_on(layer: nn.Module) -> str | None:
-    """Return what evaluation mode does to one of torch's layers; None if it makes no difference."""
+    """Return the effect of evaluation mode on one of torch's layers; None if it has none."""
     if isinstance(layer, _DropoutNd) and layer.p > 0.0:
         return "is off"
     if isinstance(layer, nn.MultiheadAttention | nn.RNNBase) and layer.dropout > 0.0:

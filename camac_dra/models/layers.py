@@ -1,4 +1,4 @@
-"""What networks are made of: fully connected layers, memory and rows of entities."""
+"""Building blocks of networks: fully connected layers, a recurrent torso and rows of entities."""
 
 from __future__ import annotations
 

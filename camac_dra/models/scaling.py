@@ -117,7 +117,7 @@ class ObservationScaler(nn.Module):
         return x
 
     def moments(self) -> RunningMoments:
-        """Return what this scaling says of observations seen elsewhere; nothing where it is the identity."""
+        """Return the observation moments that this scaling implies; empty ones if it is the identity."""
         return RunningMoments.trusted(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
@@ -174,7 +174,7 @@ class ReturnScaler(nn.Module):
         self.register_buffer("std", torch.ones(()))
 
     def moments(self) -> RunningMoments:
-        """Return what these units say of returns seen elsewhere; nothing where they are plain."""
+        """Return the moments of returns that this scaling implies; empty ones if it is the identity."""
         return RunningMoments.trusted(self.mean[None], self.std[None])
 
     def to_returns(self, values: torch.Tensor) -> torch.Tensor:

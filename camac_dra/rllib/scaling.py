@@ -135,7 +135,7 @@ def _has_scaler(network: Any) -> bool:
 
 
 def _take(env_runner: Any) -> dict[str, RobustMoments | TrainingDivergedError]:
-    """Return what an env runner has taken down, by module, and have it begin anew."""
+    """Return an env runner's observation moments by module, and reset them."""
     return {name: actor.observation_scaler.take() for name, actor in _actors(env_runner.module).items()}
 
 

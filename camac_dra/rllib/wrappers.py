@@ -69,7 +69,7 @@ def _own_classes(env: Any, core: Any) -> list[type]:
 
 
 class _Recording(VectorEnvironment):
-    """Keeps what the problem itself shows and is asked to do, below any subclass."""
+    """Records the problem's own observations and requests, below any subclass."""
 
     shown: np.ndarray  # (B, N, ...)
     requested: np.ndarray  # (B, N, R)

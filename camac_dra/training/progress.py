@@ -146,7 +146,7 @@ def time_text(seconds: float) -> str:
 
 
 class StopRequest:
-    """Ctrl-C, SIGTERM and SIGHUP as requests that whoever works answers when it suits.
+    """Ctrl-C, SIGTERM and SIGHUP as stop requests, which the caller handles between its steps.
 
     While active, the first signal only sets ``signal_number``; another Ctrl-C or a second SIGTERM interrupts
     at once. SIGHUP never does, and stays ignored under ``nohup``.

@@ -117,7 +117,7 @@ class Trainer:
         self._follow_environment()
 
     def _follow_environment(self) -> None:
-        """Take over what has changed in ``env``, which may happen between any two calls."""
+        """Adopt changes to ``env``, which may happen between any two calls."""
         warn_of_unused_changes(self.env)
         config = up_to_date(self.config, self.env)
         change = environment_change(self.env) if self.env.core is self._core else "core"
@@ -237,7 +237,7 @@ class Trainer:
         return played
 
     def _make_algorithm(self, length: int, copies: int, total: int) -> ArrayAlgorithm:
-        """Return what plays rounds of ``copies`` episodes for the learner, kept until `_close`."""
+        """Return an algorithm that plays rounds of ``copies`` episodes, kept until `_close`."""
         self._refuse_other_scaling()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)

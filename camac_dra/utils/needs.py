@@ -57,9 +57,7 @@ class Needs:
         return max(0.0 if memory is None else self.memory / (SHARE * memory), self.seconds / MOST_SECONDS)
 
     def refuse_excess(self, cause: str, to_lower: Sequence[str] = ()) -> None:
-        """Raise ``ConfigurationError`` where it is more than there is; say what ``cause`` needs, and which
-        settings help.
-        """
+        """Raise ``ConfigurationError`` beyond the limits, naming ``cause`` and the settings to lower."""
         if self.excess() > 1.0:
             memory = memory_bytes()
             there = "" if memory is None else f"{SHARE:.0%} of this machine's {gib(memory)}, and "
@@ -101,7 +99,7 @@ def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
 
 
 def to_play(config: Config, copies: int = 1) -> Needs:
-    """Return what an episode in so many copies of the allocation problem needs.
+    """Return the memory and time of an episode in so many copies of the allocation problem.
 
     An ``environment.factory`` counts as nothing: this is asked before its code is trusted.
     """
@@ -116,7 +114,7 @@ def to_play(config: Config, copies: int = 1) -> Needs:
 
 
 def to_judge(config: Config) -> Needs:
-    """Return what the held-out episodes need, which are played side by side; see `sizes_of` on factories."""
+    """Return the memory and time of the held-out episodes, played side by side; see also `sizes_of`."""
     episodes = config.training.evaluation_episodes
     if config.environment.factory is None:
         return to_play(config, episodes)
@@ -127,7 +125,7 @@ def to_judge(config: Config) -> Needs:
 def to_train(
     config: Config, sizes: Callable[[Config], tuple[int, int]] | None = None, *, on_cluster: bool = False
 ) -> Needs:
-    """Return what this machine needs to train and to evaluate; see `sizes_of` on factories.
+    """Return the memory and time of training and evaluation on this machine; see `sizes_of` on factories.
 
     Args:
         config: the whole configuration.
@@ -170,7 +168,7 @@ def sampled(config: Config) -> tuple[int, int]:
 
 
 def _to_step(config: Config, copies: int) -> Needs:
-    """Return what so many copies of any environment need; of somebody else's, only our arrays are known."""
+    """Return the memory and time of so many environments; of a third-party one, only our arrays count."""
     if config.environment.factory is None:
         return to_play(config, copies)
     problem = sizes_of(config.environment)

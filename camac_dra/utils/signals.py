@@ -47,7 +47,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
 
 
 def as_ctrl_c(numbers: Iterable[int]) -> AbstractContextManager[list[int]]:
-    """Have these signals do what Ctrl-C does in the block; see `handling`."""
+    """Treat these signals as Ctrl-C within the block; see `handling`."""
     return handling(numbers, _press_ctrl_c)
 
 

@@ -14,7 +14,7 @@ _WRITE_ERRORS = (OSError, ValueError, RuntimeError)
 
 
 class TolerantStream:
-    """Wraps an output stream: what cannot be written is dropped, and the error is kept instead of raised.
+    """Wraps an output stream: unwritable text is dropped, and the error is kept instead of raised.
 
     Every write is tried, so a log continues once its disk has room again.
     """

@@ -168,7 +168,7 @@ def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[st
 
 
 def _hint(node: Node, value: Any) -> str:
-    """Say what may have been meant: text, a number, a dotted path, or the nearest of the choices."""
+    """Return a hint at the intended value: text, a number, a dotted path, or the nearest of the choices."""
     if not isinstance(value, str):
         takes_text = any(option.get("type") == "string" for option in (node, *node.get("anyOf", ())))
         if takes_text and callable(value):

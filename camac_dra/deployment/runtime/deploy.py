@@ -85,17 +85,11 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
     """
-    if config.environment.factory is not None:
-        raise CapabilityError(
-            f"environment.factory: deploy works on the allocation problem, whose plant it knows, got "
-            f"{config.environment.factory!r}: camac_dra.models.load_policy(checkpoint)"
-            ".act(observation, agent) acts anywhere"
-        )
-    environment = config.environment.held_out()
+    _check_deployable(config)
     policy = _policy_of(config, request)
     for note in mode_notes(getattr(policy, "action_mode", None)):
         say(note)
-    steps = environment.max_episode_length if request.steps is None else request.steps
+    steps = config.environment.held_out().max_episode_length if request.steps is None else request.steps
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)
@@ -106,15 +100,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
             learning = _open_store(config, request, policy, plant, say)
             stack.callback(_close_store, learning, failures)
         writer = None if folder is None else stack.enter_context(closing(EventWriter(folder)))
-        figures: deque[Mapping[str, float]] = deque(maxlen=_DECISIONS_DRAWN)
-        tell = _teller(say, steps, learning)
-
-        def report(step: int, now: dict[str, float]) -> None:
-            figures.append({tag: now[tag] for tag in now if tag.startswith(("granted/", "applied/"))})
-            tell(step, now)
-            if writer is not None:
-                writer.add_scalars(now, step)
-
+        report = _Reporter(say, steps, learning, writer)
         deployment = stack.enter_context(
             Deployment(
                 plant,
@@ -144,8 +130,17 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     failure = next(iter(failures), None)
     simulated = request.plant is None
     return Deployed(
-        summary, stop.signal_number, deployment.problems, failure, figures, simulated, learned, grants
+        summary, stop.signal_number, deployment.problems, failure, report.figures, simulated, learned, grants
     )
+
+
+def _check_deployable(config: Config) -> None:
+    if config.environment.factory is not None:
+        raise CapabilityError(
+            f"environment.factory: deploy works on the allocation problem, whose plant it knows, got "
+            f"{config.environment.factory!r}: camac_dra.models.load_policy(checkpoint)"
+            ".act(observation, agent) acts anywhere"
+        )
 
 
 def _connect(
@@ -260,23 +255,41 @@ def _sole_owner(plant: str | None) -> Iterator[None]:
         ray.kill(owner)
 
 
-def _teller(
-    say: Callable[[str], None], steps: int, learning: LearningStore | None
-) -> Callable[[int, Mapping[str, float]], None]:
-    """Return a callback that takes each decision's figures, and prints progress from time to time."""
-    said = time.monotonic()
+class _Reporter:
+    """Sends each decision's metrics to TensorBoard and the report, and prints progress from time to time.
 
-    def tell(step: int, now: Mapping[str, float]) -> None:
-        nonlocal said
-        if time.monotonic() - said < SECONDS_BETWEEN_LINES:
-            return
-        said, took = time.monotonic(), 1000.0 * now["decision/latency"]
-        news = f"{now['allocation/reward']:.4g} earned, in {took:.0f} ms"
-        if learning is not None:
-            news = f"{learning.accepted:,} of {learning.updates:,} updates accepted"
-        say(f"{step + 1} of {steps} decisions: {news}")
+    Attributes:
+        figures: the grants of the latest decisions, for the report's charts.
+    """
 
-    return tell
+    def __init__(
+        self,
+        say: Callable[[str], None],
+        steps: int,
+        learning: LearningStore | None,
+        writer: EventWriter | None,
+    ) -> None:
+        self.figures: deque[Mapping[str, float]] = deque(maxlen=_DECISIONS_DRAWN)
+        self._say = say
+        self._steps = steps
+        self._learning = learning
+        self._writer = writer
+        self._last_line = time.monotonic()
+
+    def __call__(self, step: int, metrics: dict[str, float]) -> None:
+        self.figures.append(
+            {tag: metrics[tag] for tag in metrics if tag.startswith(("granted/", "applied/"))}
+        )
+        if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
+            self._last_line = time.monotonic()
+            self._say(f"{step + 1} of {self._steps} decisions: {self._progress(metrics)}")
+        if self._writer is not None:
+            self._writer.add_scalars(metrics, step)
+
+    def _progress(self, metrics: Mapping[str, float]) -> str:
+        if self._learning is not None:
+            return f"{self._learning.accepted:,} of {self._learning.updates:,} updates accepted"
+        return f"{metrics['allocation/reward']:.4g} earned, in {1000.0 * metrics['decision/latency']:.0f} ms"
 
 
 def log_folder(checkpoint: Path | None, what: str = "deployed") -> Path:

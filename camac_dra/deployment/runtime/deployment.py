@@ -147,26 +147,8 @@ class Deployment:
         if isinstance(policy, Heuristic):
             alone = agreement_for(coordination, env.config)
             env.agreement = None if policy.central else policy.agreement or alone
-        self.bus = MessageBus(
-            self._timeout,
-            max_queue_size=coordination.max_queue_size,
-            backend="ray" if self._members else "local",
-        )
-        # A process has the mailbox of its first agent, so an agent by itself has its own.
-        homes = {names[agent]: names[agents[0]] for agents in self._members for agent in agents}
-        specs = [
-            HostSpec(tuple(agents.tolist()), env.config, coordination, policy, homes, chaos)
-            for agents in self._members
-            if not isinstance(policy, Heuristic)
-        ]
-        with contextlib.ExitStack() as undo:
-            undo.callback(self.bus.close)
-            patience = max(self.options.patience * self._timeout, _STARTING)
-            self.fleet = Fleet(specs, self.bus, patience, self.options.outage, say, learning)
-            undo.callback(self.fleet.close)
-            self._plant_thread = PlantThread()
-            undo.callback(self._plant_thread.close)
-            self._undo = undo.pop_all()  # nothing went wrong: it is for `close`
+        specs = [] if isinstance(policy, Heuristic) else self._host_specs(policy, coordination)
+        self._start(specs, coordination.max_queue_size, say)
         self.telemetry = Telemetry(env.resource_ids, env.agent_ids, shadow=self.options.shadow)
         self._shortfalls = Shortfalls(names, env.resource_ids, env.constraints.groups)
         self._metrics = DecisionMetrics(names, env.resource_ids) if ray.is_initialized() else None
@@ -176,6 +158,31 @@ class Deployment:
         self._cut: frozenset[str] = frozenset()
         self.last_decided: Decided | None = None
         self.on_effect: Callable[[Effect], None] = lambda effect: None
+
+    def _host_specs(self, policy: BatchPolicy, coordination: CoordinationConfig) -> list[HostSpec]:
+        """Return the spec of each process of agents."""
+        env = self.plant.env
+        names = env.agent_ids
+        # A process has the mailbox of its first agent, so an agent by itself has its own.
+        homes = {names[agent]: names[agents[0]] for agents in self._members for agent in agents}
+        return [
+            HostSpec(tuple(agents.tolist()), env.config, coordination, policy, homes, self.options.chaos)
+            for agents in self._members
+        ]
+
+    def _start(self, specs: list[HostSpec], max_queue_size: int, say: Callable[[str], None]) -> None:
+        """Start the bus, the processes and the plant's thread; after a failure, none is left running."""
+        with contextlib.ExitStack() as undo:
+            self.bus = MessageBus(
+                self._timeout, max_queue_size=max_queue_size, backend="ray" if specs else "local"
+            )
+            undo.callback(self.bus.close)
+            patience = max(self.options.patience * self._timeout, _STARTING)
+            self.fleet = Fleet(specs, self.bus, patience, self.options.outage, say, self._learning)
+            undo.callback(self.fleet.close)
+            self._plant_thread = PlantThread()
+            undo.callback(self._plant_thread.close)
+            self._undo = undo.pop_all()  # nothing went wrong: it is for `close`
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
         """Make so many decisions, or fewer where ``stop()`` is true before one; return the figures of all.

@@ -89,7 +89,7 @@ class CommonSpaces:
         return mask.ravel()
 
     def write(self, row: np.ndarray, number: int, seen: Any) -> None:
-        """Put what agent ``number`` sees into its float32 row (*observation.shape).
+        """Write the observation of agent ``number`` into its float32 row (*observation.shape).
 
         Raises:
             ConfigurationError: the observation does not fit the agent's space, or is not finite.

@@ -74,7 +74,7 @@ class Fragment:
         return int(np.count_nonzero(self.active))
 
     def observed_by(self, who: slice | np.ndarray) -> np.ndarray:
-        """Return the observations (rows, *shape) upon which the agents ``who`` decided."""
+        """Return the observations (rows, *shape) of these agents' decisions."""
         observations = self.observations[:-1, :, who]
         active = self.active[:, :, who]
         return observations.reshape(-1, *observations.shape[3:]) if active.all() else observations[active]

@@ -321,7 +321,7 @@ def notes(comparison: Comparison) -> str:
 
 
 def remarks(comparison: Comparison) -> list[str]:
-    """Return whether the agents sample their actions, who is told more than others, and who is left out."""
+    """Return notes on the action mode, on rules with extra information, and on omitted rules."""
     told = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
         *mode_notes(comparison.action_mode),
