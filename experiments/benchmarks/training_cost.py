@@ -1,7 +1,7 @@
 """The processor time of training, as a ratio to that of an earlier commit.
 
 Run it with ``python experiments/benchmarks/training_cost.py [--against COMMIT] [--quick] [--json FILE]`` in a
-clone; it takes about ten minutes. Each version trains the same runs in a process of its own, with validation
+clone; it takes about 15 minutes. Each version trains the same runs in a process of its own, with validation
 and checkpoints at their default intervals. The two take turns after every iteration, so that a slow moment of
 the machine hits both.
 """
