@@ -144,6 +144,16 @@ def _ray_is_shut_down() -> Iterator[None]:
         pytest.fail("A test started Ray by itself and did not shut it down: use ray_cluster", pytrace=False)
 
 
+@pytest.fixture(autouse=True)
+def _ctrl_c_is_handled_as_before() -> Iterator[None]:
+    """Fail the test that leaves another handler of Ctrl-C behind, and not a later one that needs it."""
+    before = signal.getsignal(signal.SIGINT)
+    yield
+    left = signal.signal(signal.SIGINT, before)
+    if left is not before:
+        pytest.fail(f"The test left {left!r} as the handler of SIGINT", pytrace=False)
+
+
 @pytest.fixture
 def hangup_not_ignored() -> Iterator[None]:
     """Let SIGHUP reach the code under test even under ``nohup``, and fail if it does not handle it."""

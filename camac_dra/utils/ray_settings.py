@@ -20,8 +20,11 @@ from typing import Any
 
 from camac_dra.utils.shipping import packed
 
-# No reports to its makers, and GPUs are left visible to processes that ask for none.
-SURROUNDINGS = {"RAY_USAGE_STATS_ENABLED": "0", "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0"}
+SURROUNDINGS = {
+    "RAY_USAGE_STATS_ENABLED": "0",  # no reports to its makers
+    "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that ask for none
+    "RAY_worker_niceness": "0",  # at Ray's 15, an agent gets 3 % of a core that another program wants
+}
 JOB = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
 TRIES = 4  # to connect, one a second: a cluster that does not take the token says nothing else
 TOKEN, TOKEN_PATH = "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"

@@ -25,7 +25,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
     thread gets signals: elsewhere nothing is handled.
     """
     received: list[int] = []
-    if threading.current_thread() is not threading.main_thread():
+    if not _in_main_thread():
         yield received
         return
 
@@ -36,14 +36,25 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
             each.append(number)
         handler(number)
 
+    handled = [each for each in numbers if each not in HANGUP or signal.getsignal(each) is not signal.SIG_IGN]
+    _received_by_block[receive] = received
+    try:
+        with keeping_handlers(handled):
+            for number in handled:
+                signal.signal(number, receive)
+            yield received
+    finally:
+        del _received_by_block[receive]
+
+
+@contextmanager
+def keeping_handlers(numbers: Iterable[int]) -> Iterator[None]:
+    """Restore the present handlers of these signals after the block."""
     with ExitStack() as stack:
-        _received_by_block[receive] = received
-        stack.callback(_received_by_block.pop, receive)
-        for number in numbers:
-            if number not in HANGUP or signal.getsignal(number) is not signal.SIG_IGN:
-                before = signal.signal(number, receive)  # None: it was set outside Python
-                stack.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
-        yield received
+        for number in numbers if _in_main_thread() else ():
+            before = signal.getsignal(number)  # None: it was set outside Python
+            stack.callback(signal.signal, number, signal.SIG_DFL if before is None else before)
+        yield
 
 
 def as_ctrl_c(numbers: Iterable[int]) -> AbstractContextManager[list[int]]:
@@ -55,3 +66,7 @@ def _press_ctrl_c(number: int) -> None:
     if not callable(signal.getsignal(signal.SIGINT)):  # ignored, as in the background of a script
         raise KeyboardInterrupt
     signal.raise_signal(signal.SIGINT)
+
+
+def _in_main_thread() -> bool:
+    return threading.current_thread() is threading.main_thread()

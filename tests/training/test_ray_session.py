@@ -91,6 +91,14 @@ def test_signals_to_our_process_group_miss_the_processes_of_ray(ray_cluster: Any
     assert os.getpgrp() not in groups
 
 
+@pytest.mark.ray
+@pytest.mark.skipif(sys.platform == "win32", reason="Windows has no niceness")
+def test_the_processes_of_ray_have_the_priority_of_ours(ray_cluster: Any) -> None:
+    """With a lower one, agents miss their deadlines whenever another program is busy."""
+    niceness = ray.remote(lambda: os.nice(0))
+    assert ray.get(niceness.remote(), timeout=120) == os.nice(0)
+
+
 def test_a_ray_that_does_not_start_is_a_message(
     started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -37,6 +37,7 @@ from camac_dra.training.experiment import Experiment
 from camac_dra.training.ray_session import in_short, quiet_ray, ray_session, resources_of
 from camac_dra.training.run_directory import CONFIG, hold, kept_settings, refuse_other_settings
 from camac_dra.training.studies.shared_folder import SharedFolder
+from camac_dra.training.studies.tuning import run_tuner
 from camac_dra.utils.config_file import SHIPPED, parse_yaml, read_config_file
 from camac_dra.utils.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CamacError, ConfigurationError, check_one_of
@@ -224,7 +225,7 @@ def carry_out(
         configs = {name: as_yaml(run.config) for name, run in left.items()}
         work = partial(carry_out_one, configs=configs, shared=shared)
         work.__name__ = "run"  # type: ignore[attr-defined]  # Tune names it so
-        results = Tuner(
+        tuner = Tuner(
             tune.with_resources(work, lambda settings: resources_of(left[settings["run"]["name"]].config)),
             param_space={"run": tune.grid_search(grid_points)},
             tune_config=TuneConfig(trial_name_creator=lambda trial: trial.config["run"]["name"]),
@@ -235,7 +236,8 @@ def carry_out(
                 failure_config=FailureConfig(max_failures=0 if address is None else RETRIES),
                 verbose=0,
             ),
-        ).fit()
+        )
+        results = run_tuner(tuner)
     failed = {one.config["run"]["name"]: in_short(one.error) for one in results if one.error}
     if any(run.result() is None for name, run in left.items() if name not in failed):
         raise KeyboardInterrupt

@@ -31,6 +31,7 @@ from camac_dra.training.environments import prove
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.ray_session import in_short, quiet_ray, resources_of
 from camac_dra.training.run_directory import CONFIG, METRICS, kept_settings, refuse_other_settings
+from camac_dra.training.studies.tuning import run_tuner
 from camac_dra.utils.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, check_one_of
@@ -91,7 +92,7 @@ class Search:
             refuse_other_settings(self._folder, self._begun_with(), own)
         else:
             atomic_write_text(self._folder / SEARCH, json.dumps(own, indent=2) + "\n")
-        found = self._tuner(resume=resume).fit()
+        found = run_tuner(self._tuner(resume=resume))
         errors = {Path(result.path).name: result.error for result in found if result.error}
         if self._is_finished():
             return self._report(errors)
