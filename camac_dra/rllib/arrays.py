@@ -31,6 +31,7 @@ from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, members
 from camac_dra.rllib.failures import raise_reported_errors
 from camac_dra.rllib.learners import in_step
 from camac_dra.rllib.modules import is_recurrent
+from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, TrainingDivergedError
 
@@ -239,8 +240,8 @@ class ArraysToBatch(ConnectorV2):
     def _columns(self, module: Any, episodes: ArrayEpisodes, who: Any) -> dict[str, torch.Tensor]:
         device = next(module.parameters()).device
         arrays = {name: column[:, :, who] for name, column in episodes.columns.items()}
-        observations = torch.from_numpy(arrays.pop(Columns.OBS)).to(device)  # (T + 1, B, n, ...)
-        finals = torch.from_numpy(episodes.finals[:, who]).to(device)  # (D, n, ...)
+        observations = as_tensor(arrays.pop(Columns.OBS), device)  # (T + 1, B, n, ...)
+        finals = as_tensor(episodes.finals[:, who], device)  # (D, n, ...)
 
         def values(seen: torch.Tensor, axes: int) -> np.ndarray:
             cells = seen.shape[:axes]
@@ -260,7 +261,7 @@ class ArraysToBatch(ConnectorV2):
         arrays[Postprocessing.ADVANTAGES] = advantages
         arrays[Postprocessing.VALUE_TARGETS] = advantages + estimated[:-1]
         arrays[Columns.LOSS_MASK] = active
-        columns = {name: torch.from_numpy(column).to(device) for name, column in arrays.items()}
+        columns = {name: as_tensor(column, device) for name, column in arrays.items()}
         columns[Columns.OBS] = observations[:-1]
         return {name: column.flatten(0, 2) for name, column in columns.items()}
 

@@ -30,12 +30,18 @@ from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import NETWORK, NetworkSpec
 from camac_dra.rllib.scaling import ObservationScaling
-from camac_dra.rllib.strict import make_strict, raise_learner_failure
+from camac_dra.rllib.strict import (
+    EnvRunnersDownError,
+    make_strict,
+    raise_learner_failure,
+    raise_without_env_runners,
+)
 from camac_dra.training.algorithms.learner import FINAL_SHARE, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import Counters
+from camac_dra.training.outage import OutageTimer
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.needs import sampled
 from camac_dra.utils.schema import Config
@@ -104,6 +110,7 @@ class RLlibTraining:
         self.returns = np.zeros((0, len(team.agent_ids)))
         self.stopping = False
         self._latest: dict[str, Any] | None = None
+        self._outage = OutageTimer(config.training)
         self.rllib: Algorithm = _build(algorithm_config(config, team))
 
     @property
@@ -114,17 +121,23 @@ class RLlibTraining:
     def train(self) -> dict[str, Any]:
         """Make one of RLlib's iterations; return its result with the project's names of figures.
 
-        An error of an environment or a network is raised here, in whichever process it occurred.
+        An error of an environment or a network is raised here, in whichever process it occurred. Nothing is
+        returned, and the counters stay, if every sampling process is down.
 
         Raises:
+            ClusterError: that has lasted too long, see `OutageTimer`.
             TrainingDivergedError: a loss, gradients or weights are not finite.
         """
         self._latest = None
         try:
             result = self.rllib.train()
+        except EnvRunnersDownError:
+            self._outage.check()
+            return {}
         except Exception:
             raise_learner_failure(self.rllib)  # weights that are not finite make sampling fail too
             raise
+        self._outage.reset()
         raise_learner_failure(self.rllib)
         found = result["env_runners"]
         self.episodes = found.get("measures", [])
@@ -194,12 +207,14 @@ class RLlibTraining:
 def _build(config: AlgorithmConfig) -> Algorithm:
     """Return the algorithm, or raise the error that keeps its remote env runners from starting."""
     try:
-        return config.build_algo()
+        algorithm = config.build_algo()
     except IndexError:
         # RLlib has dropped all runners, and found none to ask for the spaces. It raises their own error only
         # if it may not restart them.
         config.copy(copy_frozen=False).fault_tolerance(restart_failed_env_runners=False).build_algo().stop()
         raise
+    raise_without_env_runners(algorithm)
+    return algorithm
 
 
 # From the project's settings to RLlib's

@@ -1,8 +1,8 @@
 """Learners and env runners for the project's runs, which stop at any error.
 
 RLlib trains on after most errors: it sets gradients that are not finite to zero, waits for ever for a learner
-thread that died, and restarts a remote env runner that raised. A runner whose process was lost is still
-restarted.
+thread that died or for env runners that are all gone, and restarts a remote env runner that raised. A runner
+whose process was lost is still restarted.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import torch
 from ray import cloudpickle
 from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.algorithm_config import AlgorithmConfig
+from ray.rllib.env.env_runner_group import EnvRunnerGroup
 
 from camac_dra.rllib.failures import ReportingEnvRunner, raise_reported_errors
 from camac_dra.rllib.learners import MaskedLoss
@@ -97,6 +98,29 @@ def make_strict(config: AlgorithmConfig) -> None:
 @cache
 def _mixed(mixin: type, base: type) -> type:
     return mixin if issubclass(mixin, base) else type(base.__name__, (mixin, base), {})
+
+
+class EnvRunnersDownError(Exception):
+    """All remote env runners are down; another call of ``train`` tries to restore them again."""
+
+
+def raise_without_env_runners(algorithm: Algorithm) -> None:
+    """Have an iteration raise `EnvRunnersDownError` if all remote env runners are down.
+
+    PPO, DQN and SAC would wait for ever; APPO and IMPALA would sample with a runner that has no environment.
+    """
+    restore = algorithm.restore_env_runners  # RLlib calls it before every training step
+
+    def restore_or_raise(env_runner_group: EnvRunnerGroup) -> list[int]:
+        restored = restore(env_runner_group)
+        if (
+            env_runner_group.num_remote_env_runners()
+            and not env_runner_group.num_healthy_remote_env_runners()
+        ):
+            raise EnvRunnersDownError
+        return restored
+
+    algorithm.restore_env_runners = restore_or_raise  # type: ignore[method-assign]
 
 
 def raise_learner_failure(algorithm: Algorithm) -> None:

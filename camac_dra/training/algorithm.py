@@ -16,13 +16,12 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
 from camac_dra.training.metrics import LAG, Counters
+from camac_dra.training.outage import OutageTimer
 from camac_dra.training.sampling import EnvironmentFactory, EnvRunner
-from camac_dra.utils.errors import ClusterError, TrainingDivergedError
+from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
-
-MOST_SILENT = 120.0  # seconds in which no sampling process answers
 
 
 class ArrayAlgorithm:
@@ -68,7 +67,7 @@ class ArrayAlgorithm:
             self.processes = SamplingProcesses(workers, learner.most_lag, *given)
         self._sampling: Any = self.env_runner or self.processes
         self.send_weights()
-        self._silent_since: float | None = None  # when nobody answered first, None: somebody did
+        self._outage = OutageTimer(config.training)
         self._begun_anew = False  # whether sampling began new episodes when the training was resumed
         # From which state each of the last iterations began that are learned from again.
         self._begun: deque[dict[str, Any]] = deque(maxlen=0 if workers else learner.learned_again)
@@ -145,18 +144,9 @@ class ArrayAlgorithm:
         if self.processes is None:
             return [self._sampling.sample()]
         if fragments := self.processes.sample():
-            self._silent_since = None
+            self._outage.reset()
             return fragments
-        from camac_dra.training.cluster import WAIT_SECONDS, may_grow  # loads Ray
-
-        # An autoscaler needs minutes to replace machines.
-        limit = max(MOST_SILENT, self.learner.config.training.wait_limit or WAIT_SECONDS * may_grow())
-        self._silent_since = self._silent_since or time.monotonic()
-        if time.monotonic() - self._silent_since > limit:
-            raise ClusterError(
-                "sampling: some process must answer, got nothing from any of "
-                f"{len(self.processes.actors)} in {limit:g} s; Ray's logs say what they died of"
-            )
+        self._outage.check()
         time.sleep(1.0)
         return []
 

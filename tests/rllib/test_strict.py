@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import asdict
 from typing import Any
 
 import pytest
+import ray
 import torch
 
 from camac_dra.training.trainers import make_algorithm
 from camac_dra.utils.config_loader import build_config
-from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
+from camac_dra.utils.errors import ClusterError, ConfigurationError, TrainingDivergedError
 from tests.rllib.small import Wide
 
 pytestmark = [
@@ -122,4 +125,28 @@ def test_any_error_of_a_remote_environment_is_raised() -> None:
     with training("DQN", {"training.num_workers": 1}) as trainer:
         trainer.rllib.env_runner_group.foreach_env_runner(break_environment, local_env_runner=False)
         with pytest.raises(ConfigurationError, match="sampling process 1 raised ZeroDivisionError"):
+            trainer.train()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("algorithm", ["PPO", "APPO"])
+def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
+    algorithm: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Meanwhile the training loop has control, so that a signal can end it with a checkpoint."""
+    caplog.set_level(logging.CRITICAL, "ray.rllib.utils.actor_manager")  # its records keep actors alive
+    with training(algorithm, {"training.num_workers": 1}) as trainer:
+        trainer.train()
+        (runner,) = trainer.rllib.env_runner_group._worker_manager.actors().values()
+        ray.kill(runner, no_restart=False)
+        while trainer.counters.iterations < 6:
+            trainer.train()
+        ray.kill(runner, no_restart=True)
+        while trainer.train():  # fragments that were on their way
+            pass
+        counters = asdict(trainer.counters)
+        assert trainer.train() == {}
+        assert trainer.get_training_state()["counters"] == counters
+        monkeypatch.setattr("camac_dra.training.outage.MIN_WAIT_SECONDS", 0.0)
+        with pytest.raises(ClusterError, match="nothing from any of 1"):
             trainer.train()
