@@ -115,7 +115,7 @@ class ExperienceBuffer:
                 f"batch_size must be from 1 to the {len(self)} transitions that there are, got {batch_size}"
             )
         places = self._rng.integers(len(self), size=batch_size)
-        return Transitions(**{name: column[places] for name, column in self._columns.items()})
+        return Transitions(**{name: column.take(places, axis=0) for name, column in self._columns.items()})
 
     # State
 

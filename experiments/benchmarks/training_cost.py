@@ -1,7 +1,7 @@
 """The processor time of training, as a ratio to that of an earlier commit.
 
 Run it with ``python experiments/benchmarks/training_cost.py [--against COMMIT] [--quick] [--json FILE]`` in a
-clone; it takes about 15 minutes. Each version trains the same runs in a process of its own, with validation
+clone; it takes about 25 minutes. Each version trains the same runs in a process of its own, with validation
 and checkpoints at their default intervals. The two take turns after every iteration, so that a slow moment of
 the machine hits both.
 """
@@ -21,7 +21,8 @@ from typing import Any
 import numpy as np
 
 ROOT = Path(__file__).resolve().parents[2]
-MAX_RATIO = 1.03  # of sampling and learning
+MAX_RATIO = 1.03
+REPEATS = 5  # in new processes, whose speeds differ by a few per cent with their memory layout
 PARTS = ("sampling and learning", "with validation and checkpoints")
 # The configuration, changes to it, and iterations that end with a validation
 PROBLEMS: dict[str, tuple[str | None, dict[str, Any], int]] = {
@@ -118,7 +119,7 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="two iterations of the default problem")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to FILE")
     options = parser.parse_args()
-    repeats = 1 if options.quick else 3
+    repeats = 1 if options.quick else REPEATS
     problems = [options.only or "default"] if options.quick or options.only else list(PROBLEMS)
     figures = {}
     with tempfile.TemporaryDirectory() as name:
@@ -133,7 +134,7 @@ def main() -> None:
             )
             figures[problem] = dict(zip(PARTS, ratios.T.tolist(), strict=True))
             cells = [f"{np.median(part):.3f} [{part.min():.3f}, {part.max():.3f}]" for part in ratios.T]
-            missed = not options.quick and np.median(ratios[:, 0]) > MAX_RATIO
+            missed = not options.quick and np.median(ratios, axis=0).max() > MAX_RATIO
             remark = f"  missed {MAX_RATIO}" if missed else ""
             print(f"{problem:15}{cells[0]:24}{cells[1]}{remark}", flush=True)
     if options.json is not None:

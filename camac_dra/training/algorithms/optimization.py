@@ -72,7 +72,7 @@ class Optimizer:
         self._optimizer.zero_grad()
         loss.backward()
         gradients = [[p.grad for p in group if p.grad is not None] for group in self._groups]
-        norms = [nn.utils.get_total_norm(group).item() for group in gradients]
+        norms = [_total_norm(group) for group in gradients]
         norm = math.hypot(*norms)
         if not math.isfinite(norm):
             raise TrainingDivergedError(f"the gradient must be finite, got norm {norm}")
@@ -89,6 +89,13 @@ class Optimizer:
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Go on from what `state_dict` returned."""
         self._optimizer.load_state_dict(plain(state))  # torch would keep its tensors
+
+
+def _total_norm(gradients: list[torch.Tensor]) -> float:
+    """Return torch's ``get_total_norm`` of gradients on one device, without the time of sorting them."""
+    if not gradients:
+        return 0.0
+    return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients))).item()
 
 
 class LearningScheduler:

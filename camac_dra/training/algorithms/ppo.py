@@ -384,7 +384,7 @@ def minibatches(
             dealt[name] = torch.randperm(length, generator=generator).tensor_split(count)
         for k in range(per_epoch):
             yield {
-                name: {key: c[parts[k].to(c.device)] for key, c in batches[name].items()}
+                name: {key: c.index_select(0, parts[k].to(c.device)) for key, c in batches[name].items()}
                 for name, parts in dealt.items()
                 if k < len(parts)
             }

@@ -226,10 +226,10 @@ def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: floa
         masks = np.concatenate([known, at_ends])[after[last]]
     flat = observations.reshape(-1, *shape)
     return Transitions(
-        states=flat[rows],
+        states=flat.take(rows, axis=0),
         actions=fragment.actions[:, :, who].reshape(-1, *fragment.actions.shape[3:])[rows],
         rewards=rewards.astype(np.float32),
-        next_states=np.concatenate([flat, finals])[after[last]],
+        next_states=np.concatenate([flat, finals]).take(after[last], axis=0),
         discounts=np.where(ended, 0.0, discounts).astype(np.float32),
         next_masks=masks,
     )
