@@ -6,7 +6,7 @@ SERVERS ?= $(VENV)/servers
 ARGS ?=
 CONFIG ?=
 TESTS ?= tests
-# The tests wait more than they compute, so all of them run in three processes.
+# Many tests wait for other processes, so all of them run in three.
 BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadfile)
 
 # The first interpreter that is new enough; `make PYTHON=/path/to/python3.12 run` chooses another one.

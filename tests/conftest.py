@@ -25,6 +25,7 @@ from typing import Any  # noqa: E402
 import pytest  # noqa: E402
 from hypothesis import settings  # noqa: E402
 
+from tests.exclusive import pytest_runtest_protocol  # noqa: E402, F401 (a hook)
 from tests.real_kubernetes import kubernetes, kubernetes_session  # noqa: E402, F401 (fixtures)
 
 # Tests assert behaviour, never timings: a busy machine must not fail a property.
@@ -61,6 +62,12 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             item.add_marker(skip)
         if item.get_closest_marker("cluster") and not config.getoption("--cluster"):
             item.add_marker(pytest.mark.skip(reason="on real nodes: make test-cluster"))
+
+
+def pytest_collection_finish() -> None:
+    """Exempt the modules and tests from garbage collection, which runs after every test on Ray."""
+    gc.collect()
+    gc.freeze()
 
 
 @pytest.fixture(scope="session")

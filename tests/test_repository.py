@@ -179,7 +179,7 @@ def test_continuous_integration_checks_everything_and_fails_when_a_part_fails(
     shutil.copy(root / ".ci" / "run", tmp_path / ".ci")
     parts = {"install-dev", "install-servers", "lint", "test", "test-cluster"}
     targets = [f"{name}:\n\t@echo {name}; test {name} != {failing}\n" for name in parts]
-    (tmp_path / "Makefile").write_text("\n".join(["check: lint test", *targets]))
+    (tmp_path / "Makefile").write_text("\n".join(targets))
     command = [str(tmp_path / ".ci" / "run")]
     result = subprocess.run(command, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
     assert (result.returncode == 0) == (failing == "nothing")

@@ -167,6 +167,7 @@ def test_signals_save_a_checkpoint_and_end_cleanly(
 
 
 @pytest.mark.slow
+@pytest.mark.exclusive
 def test_without_arguments_it_runs_the_main_job_and_with_settings_it_trains(
     root: Path, tmp_path: Path
 ) -> None:
