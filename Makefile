@@ -6,7 +6,7 @@ SERVERS ?= $(VENV)/servers
 ARGS ?=
 CONFIG ?=
 TESTS ?= tests
-# Many tests wait for other processes, so all of them run in three.
+# Many tests wait for other processes, so the whole suite runs in three processes.
 BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadfile)
 
 # The first interpreter that is new enough; `make PYTHON=/path/to/python3.12 run` chooses another one.

@@ -121,17 +121,19 @@ class RLlibTraining:
     def train(self) -> dict[str, Any]:
         """Make one of RLlib's iterations; return its result with the project's names of figures.
 
-        An error of an environment or a network is raised here, in whichever process it occurred. Nothing is
-        returned, and the counters stay, if every sampling process is down.
+        An error of an environment or a network is raised here, in whichever process it occurred. If every
+        sampling process is down, the result is ``{}`` and the counters stay.
 
         Raises:
-            ClusterError: that has lasted too long, see `OutageTimer`.
+            ClusterError: all sampling processes stayed down past the deadline of `OutageTimer`.
             TrainingDivergedError: a loss, gradients or weights are not finite.
         """
+        previous = self._latest
         self._latest = None
         try:
             result = self.rllib.train()
         except EnvRunnersDownError:
+            self._latest = previous  # the last iteration's score belongs to these weights
             self._outage.check()
             return {}
         except Exception:

@@ -25,7 +25,7 @@ class OutageTimer:
         """Note that no process answers.
 
         Raises:
-            ClusterError: none has for two minutes; on a cluster that can grow, for ``--wait``.
+            ClusterError: none has answered for ``--wait`` seconds, and for at least two minutes.
         """
         if self._since is None:
             self._since = time.monotonic()

@@ -12,6 +12,7 @@ import pytest
 import ray
 import torch
 
+from camac_dra.rllib.strict import EnvRunnersDownError
 from camac_dra.training.trainers import make_algorithm
 from camac_dra.utils.config_loader import build_config
 from camac_dra.utils.errors import ClusterError, ConfigurationError, TrainingDivergedError
@@ -150,3 +151,19 @@ def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
         monkeypatch.setattr("camac_dra.training.outage.MIN_WAIT_SECONDS", 0.0)
         with pytest.raises(ClusterError, match="nothing from any of 1"):
             trainer.train()
+
+
+def test_an_aborted_iteration_leaves_the_weights_that_were_validated(monkeypatch: pytest.MonkeyPatch) -> None:
+    with training("PPO", {}) as trainer:
+        trainer.train()
+        validated = trainer.get_training_state()["learner"]["weights"]
+        iterate = trainer.rllib.train
+
+        def learn_and_abort() -> None:
+            iterate()
+            raise EnvRunnersDownError
+
+        monkeypatch.setattr(trainer.rllib, "train", learn_and_abort)
+        assert trainer.train() == {}
+        saved = trainer.get_training_state()["learner"]["weights"]
+    torch.testing.assert_close(saved, validated, rtol=0, atol=0)

@@ -92,7 +92,7 @@ class Optimizer:
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:
-    """Return torch's ``get_total_norm`` of gradients on one device, without the time of sorting them."""
+    """Return torch's ``get_total_norm`` of gradients on one device, without grouping them first."""
     if not gradients:
         return 0.0
     return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients))).item()
