@@ -126,6 +126,8 @@ def ray_session() -> Iterator[Any]:
     from camac_dra.utils.ray_settings import start_ray
 
     start_ray(num_cpus=RAY_CPUS, num_gpus=0, object_store_memory=OBJECT_STORE_BYTES)
+    # It polls the logs of every worker that ever ran, though none is printed: up to 5 % of a core.
+    ray._private.worker._global_node.kill_log_monitor()
     yield ray
     try:
         fail_on_new_actors(set(), "The run")
