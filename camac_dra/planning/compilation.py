@@ -1,0 +1,22 @@
+"""Compilation of the simulators' inner loops with Numba."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeVar, cast
+
+import numba
+
+Function = TypeVar("Function", bound=Callable[..., Any])
+
+
+def compiled(function: Function) -> Function:
+    """Compile a function at its first call, and cache the machine code on disk if possible.
+
+    It runs without the interpreter's lock. Ctrl-C takes effect only when it returns, so keep calls short.
+    The cache notices changes to the function's own file only: compiled functions call none in other files.
+    """
+    try:
+        return cast(Function, numba.njit(function, cache=True, nogil=True))
+    except RuntimeError:  # neither the package's folder nor the user's cache is writable
+        return cast(Function, numba.njit(function, nogil=True))
