@@ -14,8 +14,9 @@ from typing import Any
 import numpy as np
 
 from camac_dra.planning.queues import Work
-from camac_dra.tables import Columns, Demand, Kind, Table, read_demand, read_table
-from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of, did_you_mean
+from camac_dra.planning.quotas import Quotas, read_quotas
+from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
 from camac_dra.utils.schema.base import SECONDS, in_steps
 
 _GPU_TEAMS = Path(__file__).parents[1] / "environment" / "data" / "gpu_teams"
@@ -81,6 +82,7 @@ class Known:
     patience: np.ndarray  # (N,) steps
     worth: np.ndarray  # (N,)
     quotas: Mapping[str, np.ndarray]  # (R,) units by team; empty: nobody said
+    notes: Sequence[str]  # the quotas as they were read
 
 
 def columns_of(source: Source) -> Columns:
@@ -99,19 +101,11 @@ def known_of(demand: Demand, source: Source) -> Known:
     parts = [demand.parts.get(name, (name, "")) for name in demand.agents]  # (N,) team and kind
     teams = list(dict.fromkeys(team for team, _ in parts))
     team = np.array([teams.index(one) for one, _ in parts])  # (N,)
-    quotas = dict[str, np.ndarray]()
-    if source.quotas is not None and Path(source.quotas).exists():
-        quotas = _quotas_in(read_table(source.quotas), demand.resources, teams)
-    elif source.quotas is not None:
-        quotas = _quotas_of(demand, teams)
-    for name, units in quotas.items():
-        if not units.min() >= 0.0:
-            got = "none" if np.isnan(units).any() else f"{units.min():g}"
-            raise TraceError(f"--quotas: {name!r} must have 0 units or more, got {got}")
+    quotas = Quotas() if source.quotas is None else read_quotas(source.quotas, demand, teams)
     names = [{name, *part} - {""} for name, part in zip(demand.agents, parts, strict=True)]
     patience = _said("--patience", source.patience, names, partial(_steps, demand))
     worth = _said("--worth", source.worth, names, _positive)
-    return Known(teams, team, patience.astype(int), worth, quotas)
+    return Known(teams, team, patience.astype(int), worth, quotas.units, quotas.notes)
 
 
 def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
@@ -231,54 +225,6 @@ def _steps(demand: Demand, text: str) -> float:
             f"must be no longer than the table ({len(demand.times)} steps), got {text!r}"
         )
     return float(steps)
-
-
-def _quotas_of(demand: Demand, teams: list[str]) -> dict[str, np.ndarray]:
-    """Return what each team has of each resource (R,), where a column of the demand says so."""
-    if missing := [name for name in teams if name not in demand.quotas]:
-        raise TraceError(f"--quotas: must have units of each team that asks, got none for {missing[0]!r}")
-    return {
-        team: np.array([has.get(resource, 0.0) for resource in demand.resources])
-        for team, has in demand.quotas.items()
-    }
-
-
-def _quotas_in(table: Table, resources: list[str], teams: list[str]) -> dict[str, np.ndarray]:
-    """Return the quotas in a table with a row for each team, or for each team and resource."""
-    named = [column for n, column in enumerate(table.columns) if n == 0 or column.kind is Kind.NAME]
-    table = table.only(np.all([column.codes >= 0 for column in named], axis=0))  # without totals and notes
-    first, *others = table.columns
-    numeric = {column.name: column for column in others if column.kind is Kind.NUMBER}
-    texts = [column for column in others if column.name not in numeric]
-    if not numeric:
-        raise TraceError(f"{table.name}: must have a column of teams and one of units, got {first.name}")
-    for column in numeric.values():
-        table.refuse_unclear(column)
-    spelt = {name.casefold(): name for name in teams}
-    names = [spelt.get(name.casefold(), name) for name in first.names()]
-    if missing := [name for name in teams if name not in names]:
-        raise TraceError(
-            f"{table.name}: must have a row for each team that asks, with 0 if it has no units, got none for "
-            f"{missing[0]!r}.{did_you_mean(missing[0], [name for name in names if name not in teams])}"
-        )
-    found = np.zeros((len(names), len(resources)))
-    if len(resources) > 1 and texts:
-        place = [
-            resources.index(check_one_of(f"{table.name}: {texts[0].name}", one, resources, TraceError))
-            for one in texts[0].names()
-        ]
-        amounts = next(iter(numeric.values())).rows()
-        np.add.at(found, (first.codes, np.array(place)[texts[0].codes]), amounts)
-    else:
-        for count, resource in enumerate(resources):
-            name = next(iter(numeric)) if len(numeric) == len(resources) == 1 else resource
-            if name not in numeric:
-                raise TraceError(
-                    f"{table.name}: must have a column {name!r} with the units of each team, got "
-                    f"{', '.join(numeric)}. If {name!r} is a kind of work, name its column with --kind"
-                )
-            np.add.at(found[:, count], first.codes, numeric[name].rows())
-    return dict(zip(names, found, strict=True))
 
 
 def _check_units(resource: str, work: Work) -> None:
