@@ -1,0 +1,207 @@
+"""Replays of jobs that can be neither split nor paused, and the units that such jobs need.
+
+Axes: J jobs, K teams, W weeks, B capacities.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache, cached_property
+
+import numpy as np
+
+from camac_dra.planning.backfilling import Scheduler
+from camac_dra.planning.capacity import Need, Standard
+from camac_dra.planning.queues import TINY, Outcome
+
+# More units can make a backfilled schedule worse, so a figure counts only if these multiples of it pass too.
+_NEIGHBOURS = np.linspace(1.005, 1.05, 10)
+_ROUNDING = 5e-7  # seconds: the scheduler counts whole microseconds
+
+
+@dataclass(frozen=True)
+class Jobs:
+    """At least one job on one resource, in order of submission. Sizes and runtimes are positive.
+
+    Times are in seconds since the first submission. Weeks count from there too, so shifting a log changes
+    nothing. Less than half a week at the end belongs to the week before.
+    """
+
+    submit: np.ndarray  # (J,)
+    runtime: np.ndarray  # (J,)
+    limit: np.ndarray  # (J,) at least the runtime; the scheduler knows only this
+    size: np.ndarray  # (J,) units
+    team: np.ndarray  # (J,) index
+    deadline: np.ndarray  # (J,) the longest wait that is on time
+    quotas: np.ndarray  # (K,) units
+    step: float  # seconds in a step, the unit of time of an `Outcome`
+    week: float  # seconds in a week; infinite if times have no known unit
+
+    @property
+    def peak(self) -> float:
+        """Most units that are held at once if no job waits."""
+        return self._pool.peak
+
+    @cached_property
+    def team_peaks(self) -> np.ndarray:
+        """Most units that each team holds at once if no job waits, (K,)."""
+        return np.array([scheduler.peak for scheduler in self._team_pools])
+
+    @cached_property
+    def busiest_week(self) -> float:
+        """Units that are held on average in the busiest week if no job waits."""
+        edges = np.concatenate([[0.0], self._week_changes(self.length), [self.length]])
+        held = [self.size @ np.clip(edge - self.submit, 0.0, self.runtime) for edge in edges]
+        return min(float((np.diff(held) / np.diff(edges)).max()), self.peak)
+
+    @cached_property
+    def length(self) -> float:
+        """Seconds until the last job ends if no job waits."""
+        return float((self.submit + self.runtime).max())
+
+    @cached_property
+    def work(self) -> np.ndarray:
+        """Each job's size times its runtime in steps, (J,)."""
+        return np.asarray(self.size * (self.runtime / self.step))
+
+    @cached_property
+    def week_index(self) -> np.ndarray:
+        """The week in which each job was submitted, (J,). The weeks end with the last submission."""
+        return np.searchsorted(self._week_changes(float(self.submit[-1])), self.submit, side="right")
+
+    def waits(self, capacity: float, *, fixed: bool = False) -> np.ndarray:
+        """Return each job's wait in seconds (J,); infinite for a job that is larger than its pool.
+
+        With ``fixed``, each team has its own pool: the capacity is split in the proportions of the quotas.
+        """
+        if not fixed:
+            return self._pool.waits(capacity)
+        scale = float(capacity) / max(float(self.quotas.sum()), TINY)
+        waits = np.empty(len(self.submit))
+        for quota, members, scheduler in zip(self.quotas, self._members, self._team_pools, strict=True):
+            waits[members] = scheduler.waits(quota * scale if quota else 0.0)
+        return waits
+
+    def _week_changes(self, end: float) -> np.ndarray:
+        """Return the times before ``end`` at which the second and later weeks begin."""
+        return self.week * np.arange(1, round(end / self.week))
+
+    @cached_property
+    def _members(self) -> list[np.ndarray]:
+        """Indices of each team's jobs."""
+        counts = np.bincount(self.team, minlength=len(self.quotas))
+        return np.split(np.argsort(self.team, kind="stable"), np.cumsum(counts)[:-1])
+
+    @cached_property
+    def _pool(self) -> Scheduler:
+        return Scheduler(self.submit, self.runtime, self.limit, self.size)
+
+    @cached_property
+    def _team_pools(self) -> list[Scheduler]:
+        return [
+            Scheduler(self.submit[own], self.runtime[own], self.limit[own], self.size[own])
+            for own in self._members
+        ]
+
+    @cached_property
+    def _cell(self) -> np.ndarray:
+        """Each job's index in a flattened array by week and team, (J,)."""
+        return np.asarray(self.week_index * len(self.quotas) + self.team)
+
+    def by_week_and_team(self, values: np.ndarray) -> np.ndarray:
+        """Return the sums of the jobs' values (J,) by week of submission and team, (W, K)."""
+        shape = (self.week_index[-1] + 1, len(self.quotas))
+        return np.bincount(self._cell, values, math.prod(shape)).reshape(shape)
+
+
+def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> Outcome:
+    """Schedule all jobs at each capacity (B,), in one pool or, with ``fixed``, in a pool for each team.
+
+    All of a job's work and wait count in the week of its submission. A job that is larger than its pool is
+    overdue and lost. Its wait counts as the length of the log, or as the longest wait of a job that does
+    start if that is longer.
+    """
+    demanded = jobs.by_week_and_team(jobs.work)  # (W, K)
+    overdue, waits = np.zeros((2, len(capacities), *demanded.shape))
+    undone = np.zeros((len(capacities), len(jobs.quotas)))
+    for index, capacity in enumerate(capacities):
+        wait = jobs.waits(capacity, fixed=fixed)
+        never = np.isinf(wait)
+        overdue[index] = jobs.by_week_and_team(jobs.work * (never | (wait > jobs.deadline + _ROUNDING)))
+        if never.any():
+            undone[index] = jobs.by_week_and_team(jobs.work * never).sum(axis=0)
+            wait[never] = wait.max(where=~never, initial=jobs.length)
+        waits[index] = jobs.by_week_and_team(jobs.work * wait) / jobs.step
+    return Outcome(demanded, overdue, waits, undone, undone > 0.0, (demanded - overdue).sum(axis=(1, 2)))
+
+
+def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Need:
+    """Return the units with which whole jobs reach the standard, to three digits; whole if all sizes are.
+
+    Each figure passed in a replay, and so did ten neighbours up to 5 % above it. Fewer units than are held on
+    average in the busiest week are never enough: the queue would grow for ever if all weeks were like it.
+    """
+
+    @cache
+    def verdicts(capacity: float) -> tuple[bool, bool]:
+        outcome = replay(jobs, np.array([capacity]), fixed=fixed)
+        return bool(standard.is_needed(outcome)[0]), bool(standard.is_enough(outcome)[0])
+
+    candidates = _candidates(jobs, standard.in_time, fixed)
+    needed = _least_passing(candidates, lambda capacity: verdicts(capacity)[0])
+    if needed is None:
+        return Need(None, None)
+    least = min(max(needed, (1.0 - TINY) * standard.in_time * jobs.busiest_week), candidates[-1])
+    return Need(
+        needed, _least_passing(candidates[candidates >= least], lambda capacity: verdicts(capacity)[1])
+    )
+
+
+def rounded_enough(jobs: Jobs, standard: Standard, units: float, round_up: Callable[[float], float]) -> float:
+    """Return the first rounded figure from ``units`` upwards that is enough in a replay in one pool."""
+    figure = round_up(units)
+    while figure < jobs.peak and not standard.is_enough(replay(jobs, np.array([figure])))[0]:
+        figure = round_up(max(1.001 * figure, float(jobs.size.min())))
+    return figure
+
+
+def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
+    """Return ascending capacities of three significant digits, until more units change nothing."""
+    high = jobs.peak
+    if fixed:
+        has_quota = jobs.quotas > 0.0
+        scale = (jobs.team_peaks[has_quota] / jobs.quotas[has_quota]).max(initial=0.0)
+        high = max(high, float(f"{scale * jobs.quotas.sum():.14g}"))
+    last_end = (jobs.submit + jobs.deadline + jobs.runtime).max()  # of a job that starts on time
+    low = (1.0 - TINY) * max(in_time * (jobs.size @ jobs.runtime) / last_end, jobs.size.min())
+    exponents = range(math.floor(math.log10(low)) - 2, math.floor(math.log10(high)) - 1)
+    figures = np.array(
+        [float(f"{digits}e{exponent}") for exponent in exponents for digits in range(100, 1000)]
+    )
+    figures = np.append(figures, [jobs.size.max(), jobs.quotas.sum()])  # the results jump at these
+    figures = np.append(figures[(low <= figures) & (figures < high)], high)
+    return np.unique(np.ceil(figures) if (jobs.size == np.rint(jobs.size)).all() else figures)
+
+
+def _least_passing(candidates: np.ndarray, passes: Callable[[float], bool]) -> float | None:
+    """Return a candidate that passes along with its neighbours above, and whose predecessor does not."""
+    last = len(candidates) - 1
+    if not passes(candidates[last]):
+        return None
+    failing = -1
+    passing = last
+    while passing - failing > 1:
+        middle = (failing + passing) // 2
+        if passes(candidates[middle]):
+            passing = middle
+        else:
+            failing = middle
+    while True:
+        neighbours = np.searchsorted(candidates, _NEIGHBOURS * candidates[passing]).clip(max=last)
+        failures = (index for index in (*neighbours[::-1], passing) if not passes(candidates[index]))
+        highest = next(failures, None)
+        if highest is None:
+            return float(candidates[passing])
+        passing = highest + 1
