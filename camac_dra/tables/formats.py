@@ -24,7 +24,9 @@ _MOST_JSON = 2**26  # bytes, which take many times as much in memory
 _SWF = """job submit_time wait_time run_time allocated_processors average_cpu_time used_memory
     requested_processors requested_time requested_memory status user group executable queue partition
     preceding_job think_time"""
-_SWF_USED = ["submit_time", "run_time", "allocated_processors", "requested_processors", "user"]
+_SWF_USED = "submit_time run_time allocated_processors requested_processors user requested_time"
+_SWF_PARTIAL = (2, 3, 4)  # statuses of the parts of a preempted job
+_YEAR_2100 = 4_102_444_800  # seconds since 1970
 # Of Grid Engine's accounting files: the fields that count, by their places.
 _GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_time", 34: "slots"}
 _PBS_RECORD = (
@@ -141,14 +143,46 @@ def from_workload(name: str, text: bytes) -> pa.Table | None:
         rb"^\s*\d+(\s+-?[\d.]+){17}\s*$", text[: 2**20], re.MULTILINE
     ):
         return _from_grid_engine(text)
-    names = _SWF.split()
+    return _from_swf(text)
+
+
+def _from_swf(text: bytes) -> pa.Table:
+    """Return the jobs in a file of the Standard Workload Format, one row each, as texts."""
+    used = _SWF_USED.split()
     frame = pd.read_csv(
-        io.BytesIO(text), sep=r"\s+", comment=";", names=names, usecols=_SWF_USED, quoting=csv.QUOTE_NONE
+        io.BytesIO(text),
+        sep=r"\s+",
+        comment=";",
+        names=_SWF.split(),
+        usecols=["job", "status", *used],
+        quoting=csv.QUOTE_NONE,
     ).apply(pd.to_numeric, errors="coerce")
-    frame = frame.where(frame != -1).fillna({"user": 0})  # -1: unknown
-    if begin := re.search(rb"UnixStartTime:\s*(\d+)", text[: 2**20]):
-        frame["submit_time"] += int(begin[1])
+    frame = _one_row_per_job(frame.where(frame != -1))[used].fillna({"user": 0})  # -1: unknown
+    if frame["requested_processors"].notna().any():
+        frame = frame.fillna({"requested_processors": frame["allocated_processors"]})
+    if begin := re.search(rb"UnixStartTime:\s*([1-9]\d*)", text[: 2**20]):
+        frame["submit_time"] = _utc_dates(frame["submit_time"] + float(begin[1]))
     return _as_texts(pa.Table.from_pandas(frame.convert_dtypes(), preserve_index=False))
+
+
+def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
+    """Drop the partial executions of jobs that have a summary line, and join those of other jobs.
+
+    ``Preemption: Double`` logs have both; ``Preemption: Yes`` logs have only the parts.
+    """
+    partial = lines["status"].isin(_SWF_PARTIAL)
+    summaries = lines[~partial]
+    parts = lines[partial & ~lines["job"].isin(summaries["job"])]
+    joined = parts.drop_duplicates("job")  # only the first part has the submit time
+    run_times = parts.groupby("job")["run_time"].sum(min_count=1)
+    return pd.concat([summaries, joined.assign(run_time=joined["job"].map(run_times))]).sort_index()
+
+
+def _utc_dates(seconds: pd.Series) -> pd.Series:
+    """Return seconds since 1970 in ISO 8601; as plain numbers, those before 2000 would not pass for dates."""
+    known = seconds.between(0, _YEAR_2100)
+    stamps = (seconds.where(known, 0) * 1000).round().to_numpy(np.int64).astype("datetime64[ms]")
+    return pd.Series(np.datetime_as_string(stamps, timezone="UTC"), seconds.index).where(known)
 
 
 def _from_grid_engine(text: bytes) -> pa.Table | None:

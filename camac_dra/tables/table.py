@@ -5,7 +5,6 @@ J rows, D different cells of a column.
 
 from __future__ import annotations
 
-import re
 import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -15,12 +14,11 @@ import numpy as np
 
 from camac_dra.tables.columns import Column, Kind, look_at
 from camac_dra.tables.files import Cells, read_cells
+from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.moments import in_both_orders
 from camac_dra.tables.slurm import memory_of_jobs
-from camac_dra.tables.texts import share
 from camac_dra.utils.errors import TraceError, check_one_of
 
-_PART = r"^\d[\w+\[\]-]*\.(batch|extern|interactive|\d+)$"
 _LEFT_OUT = 0.2  # of all rows, that may be of no use
 
 
@@ -48,7 +46,7 @@ class Table:
         columns = [memory_of_jobs(column, columns, notes) for column in columns]
         table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names)
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
-        if (parts := _parts_of_others(table.columns)).any():
+        if (parts := find_job_steps(name, table.columns)).any():
             table.notes.append(f"{parts.sum():,} of {len(parts):,} rows are parts of other jobs: left out.")
             table = table.only(~parts)
         times = [column for column in table.columns if column.kind is Kind.TIME]
@@ -120,18 +118,6 @@ class Table:
             hint = f". If that is the wrong column, say {option}" * bool(option)
             raise TraceError(f"{self.name}: must have fewer rows that cannot be used: {said}{hint}")
         self.notes.append(f"{said}: left out.")
-
-
-def _parts_of_others(columns: Sequence[Column]) -> np.ndarray:
-    """Return which rows (J,) are parts of others, as job 4000.batch is of job 4000."""
-    parts = np.zeros(len(columns[0].codes), bool)
-    for column in columns:
-        if column.says("code") and column.distinct > 0.5 * len(parts) and share(column.texts, _PART) > 0.0:
-            texts = column.texts.to_pylist()
-            known = set(texts)
-            is_part = [bool(re.search(_PART, text)) and text.rpartition(".")[0] in known for text in texts]
-            parts |= np.append(is_part, False)[column.codes]
-    return parts
 
 
 def read_table(path: str | Path, decimal: str | None = None, sheet: str | None = None) -> Table:

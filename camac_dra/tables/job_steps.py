@@ -1,0 +1,130 @@
+"""Find Slurm's job steps, such as 4000.batch, which run on the units of their job and add no demand.
+
+``sacct`` lists them right below their job, and ends an id that is too wide for its column with "+".
+J rows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from camac_dra.tables.columns import Column, Kind
+from camac_dra.utils.errors import TraceError
+
+_JOB = r"^\d[\w+\[\]%,-]*"  # 4000, array task 4000_7, component 4000+1 of a heterogeneous job
+_NAMES = "(batch|extern|interactive)"
+_STEP = rf"{_JOB}\.({_NAMES}|\d+(\+\d+)?|[\w+]*\+)$"
+_NAMED_STEP = rf"{_JOB}\.{_NAMES}$"
+_CUT_BEFORE_DOT = rf"{_JOB}\+$"
+_BLANK_IN_STEPS = ("user", "uid", "group", "partition", "timelimit")
+_MANY_COPIES = 0.4  # of the cut ids; if each job has a batch step, half of the rows are copies
+_ADVICE = "run sacct with --allocations, or with --parsable2"
+
+
+def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
+    """Return which rows (J,) are job steps.
+
+    Raises:
+        TraceError: the jobs themselves are missing, or ids are too short to tell jobs from steps.
+    """
+    steps = np.zeros(len(columns[0].codes), bool)
+    ids = [column for column in columns if _holds_slurm_ids(column)]
+    for column in columns:
+        if column in ids:
+            steps |= _matches(column, _STEP)
+        elif column.says("code") and column.distinct > 0.5 * len(steps):
+            steps |= _steps_of_listed_jobs(column)
+    if not ids:
+        return steps
+    if steps[ids[0].codes >= 0].all():
+        _check_one_row_per_job(name, ids[0])
+        return np.zeros_like(steps)
+    cut = np.all([_matches(column, _CUT_BEFORE_DOT) for column in ids], axis=0)
+    return _with_cut_steps(name, columns, ids[0], steps, cut) if cut.any() else steps
+
+
+def _matches(column: Column, pattern: str) -> np.ndarray:
+    """Return which rows (J,) have a cell that matches a pattern."""
+    found = pc.match_substring_regex(column.texts.cast(pa.string()), pattern)
+    return np.append(found.to_numpy(zero_copy_only=False), False)[column.codes]
+
+
+def _holds_slurm_ids(column: Column) -> bool:
+    named = re.fullmatch(r"(?i)JobID(Raw)?", column.name) is not None
+    return named or (column.says("code") and bool(_matches(column, _NAMED_STEP).any()))
+
+
+def _steps_of_listed_jobs(column: Column) -> np.ndarray:
+    """Return the steps (J,) whose job is listed too; under other headings, 4000.1 alone may be a job."""
+    jobs = pc.replace_substring_regex(column.texts, r"\.[^.]*$", "")
+    listed = pc.is_in(jobs, column.texts).to_numpy(zero_copy_only=False)
+    return _matches(column, _STEP) & np.append(listed, False)[column.codes]
+
+
+def _check_one_row_per_job(name: str, ids: Column) -> None:
+    """Refuse a log of steps alone, unless its rows can stand for jobs, as HTCondor's 4000.1 does."""
+    jobs = {text.partition(".")[0] for text in ids.texts.to_pylist()}
+    if _matches(ids, _NAMED_STEP).any() and len(jobs) < ids.distinct:
+        got = f"got only job steps, such as {str(ids.texts[0])!r}"
+        raise TraceError(f"{name}: must have a row for each job, {got}: {_ADVICE}")
+
+
+def _with_cut_steps(
+    name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
+) -> np.ndarray:
+    """Add to the known ``steps`` (J,) those among the rows (J,) whose id is ``cut`` before any dot."""
+    fields = {column.name.casefold(): column for column in columns if column.kind is not Kind.NOTHING}
+    if "jobname" in fields:
+        steps = steps | (cut & _matches(fields["jobname"], f"^{_NAMES}$"))
+    for column in (fields[field] for field in _BLANK_IN_STEPS if field in fields):
+        if (column.codes[steps] < 0).all():
+            return steps | (cut & (column.codes < 0))
+    steps, copies, unclear = _classify_by_times(fields, ids, steps, cut)
+    if not steps.any() and copies.sum() < _MANY_COPIES * cut.sum():
+        return steps  # a log of allocations only
+    if unclear.any() or not steps.any():
+        got = str(ids.texts[int(ids.codes[(unclear | copies).argmax()])])
+        rule = "must be wide enough to tell jobs from their steps"
+        raise TraceError(f"{name}: {ids.name} {rule}, got {got!r}: {_ADVICE}")
+    return steps | copies
+
+
+def _classify_by_times(
+    fields: dict[str, Column], ids: Column, steps: np.ndarray, cut: np.ndarray
+) -> tuple[np.ndarray, np.ndarray, np.ndarray]:
+    """Return the certain steps, the rows with the same times as their job, and the unclear rows, (J,) each.
+
+    A step runs within the time of the job above it, and is submitted at the moment it starts.
+    """
+    submit, start, end = (_seconds(fields.get(field), len(cut)) for field in ("submit", "start", "end"))
+    if "end" not in fields:
+        end = np.nan_to_num(start) + _seconds(fields.get("elapsed"), len(cut))
+    never_ran = np.isnan(start) & ("start" in fields)
+    texts = np.array([*ids.texts.to_pylist(), ""], object)[ids.codes]
+    steps = steps.copy()
+    copies = np.zeros_like(steps)
+    unclear = np.zeros_like(steps)
+    job = 0
+    for row in np.flatnonzero(~steps):
+        same_id = row > job and cut[row] and texts[job].startswith(texts[row][:-1])
+        outside = never_ran[row] or start[row] < start[job] or start[row] > end[job]
+        if not same_id or outside or submit[row] < start[row]:
+            job = int(row)
+        elif not cut[job] or (submit[row] > submit[job] and ("_" in texts[row] or start[row] == start[job])):
+            steps[row] = True  # the tasks of an array would have been submitted together
+        elif np.array_equal([start[row], end[row]], [start[job], end[job]], equal_nan=True):
+            copies[row] = True
+        else:
+            unclear[row] = True
+            job = int(row)
+    return steps, copies, unclear
+
+
+def _seconds(column: Column | None, rows: int) -> np.ndarray:
+    """Return the times or durations of a column (J,), or NaN if it is missing or has none."""
+    return column.rows() if column is not None and len(column.values) else np.full(rows, np.nan)
