@@ -6,11 +6,14 @@ T steps, N agents, R resources.
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
 import pandas as pd
+
+from camac_dra.tables.jobs import JobLog
+from camac_dra.tables.units import Unit
 
 # Things that cannot be divided.
 _COUNTED = re.compile(r"gpu|machine|server|node|vehicle|truck|licen[cs]e|seat|room|dock|slot", re.IGNORECASE)
@@ -37,6 +40,9 @@ class Demand:
     quotas: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # by who asks, and resource
     first_month: np.datetime64 | None = None  # where times are months since this one
     utc_offset: float | None = None  # seconds by which dates are ahead of UTC; None: the table does not say
+    units: Sequence[Unit] = ()  # (R,)
+    jobs: JobLog | None = None  # None: the rows are no jobs
+    sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
 
     def trace(self) -> pd.DataFrame:
         """Return the rows of a demand trace; of each step at least one, so that there are no gaps."""

@@ -18,7 +18,7 @@ _RATE = re.compile(
 # Something held for a time is an amount, not a duration: slot_ms, cpu-seconds, GPU hours.
 _HELD = re.compile(
     r"(?i)((?:[cgt]pu|core|slot|node|machine|processor|gb)s?)"
-    r"(?:[ _-]s|[ _-]?(?:ms|secs?|seconds?|h|hours?|minutes?))(?![a-z])"
+    r"([ _-]s|[ _-]?(?:ms|secs?|seconds?|h|hrs?|hours?|minutes?))(?![a-z])"
 )
 _CAPITAL = r"(?<=[a-z])(?=[A-Z](?!_|\W|$))|(?<=[A-Z]{2})(?=[A-Z][a-z]{2})"  # begins a word: CPUCoreUsage
 _SECONDS = {
@@ -119,6 +119,18 @@ def unit_of_time(name: str, default: float = 1.0) -> float:
     return next(
         (unit for word in own for form, unit in _SECONDS.items() if re.fullmatch(form, word)), default
     )
+
+
+def is_rate(name: str) -> bool:
+    """Whether a heading names its own period, as "requests per second" does."""
+    return _RATE.search(name) is not None
+
+
+def unit_time(name: str) -> tuple[str, float] | None:
+    """Return the things and the seconds in a heading such as gpu_hours: gpus and 3,600; None for others."""
+    if (found := _HELD.search(name)) is None:
+        return None
+    return f"{found[1].removesuffix('s')}s", unit_of_time(found[2].lower())
 
 
 def are_measures(names: Sequence[str]) -> bool:

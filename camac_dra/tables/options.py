@@ -42,6 +42,7 @@ class Columns:
     decimal: str | None = None  # the sign before decimals
     sheet: str | None = None  # of a workbook
     quota: str | None = None  # what each agent has, which is no demand
+    step: str | None = None  # such as 15min, or "auto": short enough for sessions and the patience
 
 
 @dataclass(frozen=True)

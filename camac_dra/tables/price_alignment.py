@@ -14,8 +14,8 @@ from camac_dra.tables.demand import Demand
 from camac_dra.tables.moments import DAY, HOUR
 from camac_dra.tables.prices import PriceSeries, PriceTable
 from camac_dra.tables.steps import spoken
-from camac_dra.tables.summary import few
 from camac_dra.tables.tariffs import WEEK, WEEKDAYS
+from camac_dra.tables.texts import few
 from camac_dra.tables.zones import dates_of, offset_name, seconds_of, wall_clock
 from camac_dra.utils.errors import TraceError
 

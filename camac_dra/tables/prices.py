@@ -20,9 +20,9 @@ from camac_dra.tables.files import Cells, read_cells, sheets_of
 from camac_dra.tables.headings import is_calendar, is_code, words
 from camac_dra.tables.moments import DAY, HOUR
 from camac_dra.tables.options import Columns, Told, day_first
-from camac_dra.tables.summary import few
 from camac_dra.tables.table import Table
 from camac_dra.tables.tariffs import WEEK, find_cycle, with_weekdays_in_rows
+from camac_dra.tables.texts import few
 from camac_dra.tables.when import find_time
 from camac_dra.utils.errors import TraceError
 

@@ -6,7 +6,6 @@ J rows, T steps, N agents, R resources, A columns of amounts.
 from __future__ import annotations
 
 import math
-import shlex
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -19,58 +18,66 @@ import pyarrow as pa
 
 from camac_dra.tables.across import with_times_in_rows
 from camac_dra.tables.askers import names_agents
-from camac_dra.tables.clock_changes import as_if_clocks_had_not_changed, even_out_clock_changes
+from camac_dra.tables.clock_changes import even_out_clock_changes
 from camac_dra.tables.columns import Column, Kind, joined, measure_different_things
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.evidence import combined
 from camac_dra.tables.files import read_cells, sheets_of
-from camac_dra.tables.headings import is_sum, named_by, says, unit_of_time
+from camac_dra.tables.headings import is_sum, named_by, says
+from camac_dra.tables.jobs import job_log
 from camac_dra.tables.missing import fill_missing
 from camac_dra.tables.options import ROWS, Columns, Told, day_first
 from camac_dra.tables.roles import Roles, give_out
-from camac_dra.tables.rows import Rows, are_held, held_until_changed, largest, usable_rows
-from camac_dra.tables.steps import FEWEST, Form, Grid, find_grid, numbered_months
-from camac_dra.tables.summary import few, summary
+from camac_dra.tables.row_forms import steps_of
+from camac_dra.tables.rows import Rows, largest, usable_rows
+from camac_dra.tables.step_length import StepChoice, with_step
+from camac_dra.tables.steps import FEWEST, LASTING, Form, Grid
+from camac_dra.tables.summary import summary
 from camac_dra.tables.sums import sums_among
 from camac_dra.tables.table import Table
+from camac_dra.tables.texts import few
+from camac_dra.tables.units import is_energy, units_of
 from camac_dra.utils.errors import TraceError
 
 _MOST_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
+_MAX_STEPS = 2_000_000  # that --step may lead to
 _MOST_AGENTS = 100_000
 _SHEETS = 5  # of a workbook that are tried
-_HELD = 0.1  # of a step that units must be held to count as held
-_PARTS = 12  # of a step, at most, where units are held for a part of it
 _TAIL = 0.1  # of the steps, that may come after the last row
 _ROUNDED = 1e-3  # relative tolerance of a total
 _SEVERAL, _NEAR = 5, 0.15  # agents among which one may be a rough total, and its tolerance
-_INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
-_LASTING = (Form.JOBS, Form.SPREAD)
-_OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
-_STRAYS = 5  # overdue rows that may still be exceptions
 _CARRIED = 5  # most steps between two readings that are filled with the first
 
 
-def read_demand(path: str | Path, columns: Columns | None = None) -> Demand:
+def read_demand(
+    path: str | Path, columns: Columns | None = None, *, deadlines: Sequence[float] = ()
+) -> Demand:
     """Return the demand in a table of any common form.
+
+    Args:
+        path: of the table.
+        columns: their roles, and the length of a step, where these are not to be detected.
+        deadlines: seconds that work can wait; the step ``auto`` divides them if it can.
 
     Raises:
         TraceError: the file is no table, or it is unclear what a cell or a column means; the message names
             file, line, value, and what would be right.
     """
     columns = columns or Columns()
+    choice = StepChoice.of(columns.step, deadlines)
     try:
-        return _read(path, columns)
+        return _read(path, columns, choice)
     except TraceError as error:
         sheets = [] if columns.sheet else sheets_of(Path(path))
         for sheet in sheets[1:_SHEETS]:  # the first may be a cover or a summary
             with suppress(TraceError):
-                return _read(path, replace(columns, sheet=sheet))
+                return _read(path, replace(columns, sheet=sheet), choice)
         if len(sheets) > 1:
             raise TraceError(f"{error}. --sheet NAME takes one of {', '.join(sheets)}") from None
         raise
 
 
-def _read(path: str | Path, columns: Columns) -> Demand:
+def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     cells, order = read_cells(Path(path), columns.sheet), day_first(columns)
     table = with_times_in_rows(Table.of(str(path), cells, columns.decimal, day_first=order), day_first=order)
     del cells
@@ -82,12 +89,14 @@ def _read(path: str | Path, columns: Columns) -> Demand:
         )
     roles = give_out(table, told)
     quotas, parts = _apply_kind_and_quota(roles, table, told)
+    roles.sessions = choice.made and _are_sessions(roles, told)
     rows = usable_rows(roles, table)
-    grid = _steps_of(rows, roles, table.notes)
+    grid = steps_of(rows, roles, choice, table.notes)
     agents, resources, places = _cells_of(roles, rows)
     shape = _count(grid, rows), len(agents), len(resources)
-    _check_shape(table.name, shape, roles)
+    _check_shape(table.name, shape, roles, stepped=choice.seconds is not None and grid.form is not Form.STEPS)
     amounts, number = _added_up(grid, rows, places, shape)
+    all_names = agents, resources
     wide = roles.who is None and len(roles.amounts) > 1 and not (rows.counted or rows.written_on_change)
     if wide and roles.what is None and roles.how != "sum" and grid.form in (Form.STEPS, Form.LEVELS):
         table.notes += fill_missing(grid, amounts, number)
@@ -110,11 +119,34 @@ def _read(path: str | Path, columns: Columns) -> Demand:
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
     demand.first_month = grid.first_month
     demand.utc_offset = roles.when.utc_offset if grid.dates and not roles.when.local else None
+    demand.units = units_of(resources, roles, grid.form, metered=rows.counted)
+    demand.sessions = grid.form is Form.SPREAD and rows.sessions
+    if grid.form is Form.JOBS and rows.end:
+        demand.jobs = job_log(rows, _renumbered(places, all_names, demand), roles.when.unit, grid.step)
+        roles.unused.pop(rows.limit_column or "", None)
+    if choice.seconds is not None:
+        demand = with_step(demand, choice.seconds, table.notes)
     demand.notes = [
-        *summary(demand, roles, grid.form, rows.end if grid.form in _LASTING else ()),
+        *summary(demand, roles, grid.form, rows.end if grid.form in LASTING else ()),
         *table.notes,
     ]
     return demand
+
+
+def _are_sessions(roles: Roles, told: Told) -> bool:
+    """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
+    energy = all(is_energy(one.name) for one in roles.amounts)
+    ends = roles.ends or any(says(name, "end") for name in roles.when.end)
+    return energy and (not told.how or roles.ends) and (ends or not roles.readings)
+
+
+def _renumbered(
+    cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
+) -> list[tuple[np.ndarray, np.ndarray]]:
+    """Return indices in all ``names`` as indices in the demand's; -1 for totals that were left out."""
+    agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
+    resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
+    return [(agents[who], resources[what]) for who, what in cells]
 
 
 def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
@@ -150,117 +182,24 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
         )
 
 
-def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles) -> None:
-    """Raise `TraceError` if there are too few steps, or too many steps x agents x resources."""
+def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, stepped: bool) -> None:
+    """Raise `TraceError` if there are too few steps or too many cells; ``stepped``: --step made the steps."""
     if shape[0] < FEWEST:
         got = f"got {shape[0]} in {few(map(repr, roles.when.names), ' and ')}"
-        raise TraceError(
-            f"{name}: must have at least {FEWEST} steps of time, {got}: is there another --time COLUMN?"
-        )
+        advice = "is there another --time COLUMN? If each row is a step, add a column that numbers the rows"
+        advice = "try a shorter --step" if stepped else advice
+        raise TraceError(f"{name}: must have at least {FEWEST} steps of time, {got}: {advice}")
     if math.prod(shape) > _MOST_CELLS:
         size = " x ".join(f"{one:,}" for one in shape)
+        advice = "name a column with fewer agents with --agent COLUMN, or say --agent none"
         raise TraceError(
-            f"{name}: must have at most {_MOST_CELLS:,} steps x agents x resources, got {size}: name a "
-            "column with fewer agents with --agent COLUMN, or say --agent none"
+            f"{name}: must have at most {_MOST_CELLS:,} steps x agents x resources, got {size}: "
+            f"{'try a longer --step' if stepped else advice}"
         )
-
-
-def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
-    """Return the steps of a table; the rows' times are adjusted for clock changes and lengths of months."""
-    dates, months = roles.when.dates, None
-    if dates and (months := numbered_months(rows.times, rows.series())) is not None:
-        notes.append("There is a step for each month; they are numbered.")
-        rows.times, rows.lasts, dates = months - months.min(), None, False
-    elif dates and (steady := as_if_clocks_had_not_changed(rows.times)) is not None:
-        notes.append("Clocks changed: all steps begin as if they had not.")
-        rows.times = steady
-    readings = roles.how == "mean" or (roles.readings and roles.how != "held")
-    grid = find_grid(rows.times, rows.series(), dates=dates, unit=roles.when.unit, readings=readings)
-    if months is not None:
-        if grid.form is not Form.STEPS:  # few have rows, but they are not seconds
-            grid = Grid(Form.STEPS, 0.0, 1.0, dates=False, seconds=None)
-        grid.first_month = np.datetime64(int(months.min()), "M")
-    if grid.seconds and not (dates or roles.when.note or unit_of_time(roles.when.names[0], 0.0)):
-        name = roles.when.names[0]
-        other = shlex.quote(",".join([f"hours:{name}", *(roles.when.end if roles.ends else ())]))
-        notes.append(f"{name!r} names no unit of time: seconds are assumed. For hours, say --time {other}")
-    if roles.when.unit_is_named:
-        grid.seconds = grid.seconds or grid.step * roles.when.unit
-    return grid
-
-
-def _steps_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
-    """Return the steps of a table, with the form that its rows have."""
-    grid = _grid_of(rows, roles, notes)
-    used_up = rows.counted or any(
-        column.says("consumed") and not column.says("gauge") for column in roles.amounts
-    )
-    if roles.how == "mean":
-        grid.form = Form.LEVELS
-    elif grid.form is Form.LEVELS and (used_up or roles.how):
-        grid.form = Form.EVENTS
-    if rows.lasts is None and not roles.how and (lasts := held_until_changed(rows)) is not None:
-        notes.append("Rows come when amounts change: each holds until the next one.")
-        grid.form, rows.lasts = Form.JOBS, np.minimum(lasts, rows.times.max() + grid.step - rows.times)
-    elif rows.lasts is not None and grid.form is not Form.LEVELS:
-        (_hold if are_held(roles) else _spread)(grid, rows, roles, notes)
-        for name in (*rows.end, *roles.when.began) if grid.form in _LASTING else ():
-            roles.unused.pop(name, None)
-    if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
-        lie = "lies between steps, and counts" if between == 1 else "lie between steps, and count"
-        notes.append(f"{between:,} of {len(rows.times):,} rows {lie} in the one before.")
-    return grid
-
-
-def _hold(grid: Grid, rows: Rows, roles: Roles, notes: list[str]) -> None:
-    """Treat rows as jobs, unless they are over in a small part of a step or each lasts just one step."""
-    lasts = np.zeros(0) if rows.lasts is None else rows.lasts
-    steps = lasts[np.isfinite(lasts)] / grid.step
-    if not len(steps) or not steps.any():
-        return
-    one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
-    counted = roles.amounts[0].distinct == 1 and not roles.amounts[0].says("held")
-    if roles.how == "held" or (not one_step and (np.median(steps) > _HELD or not counted)):
-        if grid.form is Form.STEPS and np.median(steps) > 0:
-            grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _PARTS)))
-        grid.form, rows.lasts = Form.JOBS, _all_ended(rows, grid.step, notes)
-
-
-def _spread(grid: Grid, rows: Rows, roles: Roles, notes: list[str]) -> None:
-    """Spread what each row uses up evenly from its start to its end, unless each is one step anyway."""
-    steps = np.zeros(0) if rows.lasts is None else rows.lasts / grid.step
-    if rows.counted or (grid.form is Form.STEPS and not (steps > 1.05).any()):
-        return
-    if unknown := int((~np.isfinite(steps)).sum()):
-        end = few(map(repr, roles.when.end), " and ")
-        notes.append(f"Rows without a usable end in {end} count at their start: {unknown:,}.")
-    steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
-    grid.form, rows.lasts, rows.amounts = Form.SPREAD, steps * grid.step, rows.amounts / steps[:, None]
-
-
-def _all_ended(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
-    """Return how long units are held (J,), those that are still running until the last step of the table.
-
-    Running jobs began lately. If most rows without an end are long overdue, such rows were cancelled.
-    """
-    lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
-    unknown, running = np.isnan(lasts), np.isinf(lasts)
-    left = rows.times.max() + step - rows.times
-    overdue = running & (left > _OVERDUE * lasts[np.isfinite(lasts)].max())
-    cancelled = running & (overdue.sum() > max(_STRAYS, running.sum() / 2))
-    running &= ~cancelled
-    for wrong, said in (
-        (running, "no end yet: their units are held until the table ends"),
-        (
-            cancelled,
-            "no end, most of them long overdue: they are taken as cancelled and hold no units. "
-            f"--amount {ROWS} counts every request instead",
-        ),
-        (unknown, "a missing or negative duration: no units are held"),
-    ):
-        if number := int(wrong.sum()):
-            notes.append(f"{number:,} of {len(wrong):,} rows {'has' if number == 1 else 'have'} {said}.")
-    return np.where(running, left, np.nan_to_num(lasts, posinf=0.0))
+    if stepped and shape[0] > _MAX_STEPS:
+        raise TraceError(
+            f"--step: must lead to at most {_MAX_STEPS:,} steps, got {shape[0]:,}: try a longer one"
+        )
 
 
 def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
@@ -292,7 +231,7 @@ def _count(grid: Grid, rows: Rows) -> int:
     """Return how many steps there are, with those in which the last units are held, if these are few."""
     places = grid.places(rows.times)
     count = int(places.max()) + 1
-    if grid.form in _LASTING and rows.lasts is not None:
+    if grid.form in LASTING and rows.lasts is not None:
         held = int(np.ceil((places + rows.lasts / grid.step).max() - 1e-3))
         return max(count, held) if held <= count * (1 + _TAIL) else count
     return count
@@ -312,7 +251,7 @@ def _added_up(
             here = np.isfinite(rows.amounts[:, column]) & (at < shape[0])
             np.add.at(total.reshape(-1), cell[here], worth[here, column].astype(total.dtype))
 
-    if rows.lasts is None or grid.form not in _LASTING:
+    if rows.lasts is None or grid.form not in LASTING:
         add(amounts, place, rows.amounts)
         counts = np.ones_like(rows.amounts)
         if grid.form is Form.LEVELS:  # parts of an agent that are read at the same time add up
@@ -374,7 +313,7 @@ def _about_near_sum(names: list[str], amounts: np.ndarray) -> list[str]:
 
 def _about_cut(grid: Grid, rows: Rows, count: int) -> list[str]:
     """Return a note about rows that last beyond the last of ``count`` steps."""
-    if grid.form not in _LASTING or rows.lasts is None:
+    if grid.form not in LASTING or rows.lasts is None:
         return []
     ends = rows.times + rows.lasts
     beyond = (grid.places(ends) - count).clip(0.0) * grid.step

@@ -56,6 +56,8 @@ class Roles:
     readings: bool = False  # whether rows are readings rather than events
     how: str = ""  # what the user wants made of the amounts: sum, mean, increase or held
     ends: bool = False  # whether the user named the column in which rows end
+    counts_rows: bool = False  # whether each row counts as 1, since no column has amounts
+    sessions: bool = False  # whether rows use up energy from their start to their end
     unused: dict[str, str] = field(default_factory=dict)  # by column: why
     close: dict[str, tuple[str, str]] = field(default_factory=dict)  # by option: the best value and the next
 
@@ -103,6 +105,7 @@ def _in_table(roles: Roles, table: Table, told: Told, names: Sequence[str], amou
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
     roles.who, roles.what = (one and table.column(one.name) for one in (roles.who, roles.what))
     roles.amounts = [table.column(name) for name in names] or [_counted(table, rest, told, amounts)]
+    roles.counts_rows = not names and roles.amounts[0].distinct == 1
     roles.readings &= bool(names)
     roles.unused = {one.name: _why_not(one) for one in rest} | {
         one.name: rank.why for one, rank in amounts.ranks.items()

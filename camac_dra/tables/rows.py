@@ -6,26 +6,24 @@ J rows, A columns of amounts.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pandas as pd
 
 from camac_dra.tables.columns import Column, Kind, measure_different_things
 from camac_dra.tables.counters import increases, is_counter
+from camac_dra.tables.durations import durations, limits_in, time_limit
 from camac_dra.tables.evidence import LOOKED_AT, MOST, hardly_repeat
-from camac_dra.tables.headings import unit_of_time
 from camac_dra.tables.moments import DAY
-from camac_dra.tables.ranks import DURATION
 from camac_dra.tables.roles import Roles
 from camac_dra.tables.steps import FEWEST
-from camac_dra.tables.summary import few
 from camac_dra.tables.table import Table
+from camac_dra.tables.texts import few
 from camac_dra.tables.when import When
 from camac_dra.utils.errors import TraceError
 
-_FEW_SIZES, _SIZES = 20, 0.1  # different amounts of what is held, such as 8 GPUs; or their share of all rows
-_KNOWN = 0.8  # of all rows, that say how long they last, if this counts
+_FEW_SIZES = 20  # different amounts, or columns, that are few
 _ALIKE = 0.1  # by which lengths may differ
 _MISTAKEN = 0.01  # largest share of rows that may have a wrong time
 _CHANGED = 0.2  # of the cells, that are empty at least where only changes are written
@@ -47,6 +45,9 @@ class Rows:
     lasts: np.ndarray | None
     end: Sequence[str]  # the columns that say so
     counted: bool = False  # whether amounts are the increases of counters
+    sessions: bool = False  # whether amounts are energy that is used up while the rows last
+    limits: np.ndarray | None = None  # (J,) requested times, as times are; None: no column has them
+    limit_column: str | None = None
 
     def series(self) -> np.ndarray:
         """Return a number for each agent and what it asks for (J,)."""
@@ -59,9 +60,15 @@ class Rows:
 
     def only(self, these: np.ndarray) -> Rows:
         """Return some of the rows."""
-        lasts = None if self.lasts is None else self.lasts[these]
-        times, who, what, amounts = self.times[these], self.who[these], self.what[these], self.amounts[these]
-        return Rows(times, who, what, amounts, lasts, self.end, self.counted)
+        return replace(
+            self,
+            times=self.times[these],
+            who=self.who[these],
+            what=self.what[these],
+            amounts=self.amounts[these],
+            lasts=None if self.lasts is None else self.lasts[these],
+            limits=None if self.limits is None else self.limits[these],
+        )
 
 
 def usable_rows(roles: Roles, table: Table) -> Rows:
@@ -95,7 +102,11 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     table.leave_out(
         summed := good & _sum_up(when, good), "a time that covers many others, as a sum has, in", times
     )
-    rows = Rows(when.times, who, what, amounts, *_lengths(roles, table.columns)).only(good & ~summed)
+    rows = Rows(when.times, who, what, amounts, *durations(roles, table.columns), sessions=roles.sessions)
+    if rows.lasts is not None and (limit := time_limit(roles, table.columns, rows.lasts, rows.end)):
+        rows.limits = limits_in(limit, roles)
+        rows.limit_column = limit.name
+    rows = rows.only(good & ~summed)
     if roles.how == "held" and rows.lasts is None:
         raise TraceError(
             f"{table.name}: --amount held: needs an end or a duration, got none: say --time START,END"
@@ -217,54 +228,6 @@ def _sum_up(when: When, good: np.ndarray) -> np.ndarray:
         & (alike.mean() > 1 - _MISTAKEN)
         & (usual < span / 4)
     )
-
-
-def _lengths(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
-    """Return how long each row holds its units (J,), in the unit of the times, and the columns that say so.
-
-    None if units are used up rather than held, unless the user named an end.
-    """
-    when = roles.when
-    if not are_held(roles):
-        return (when.lasts, when.end) if roles.ends else (None, ())
-    lengths = [one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _KNOWN]
-    lengths = [
-        one
-        for one in lengths
-        if not any(map(one.says, ("limit", "asked", "held", "start", "end", "waiting")))
-        and not (len(when.names) > 1 and _is_time_of_day(one))
-    ]
-    run = [column for column in lengths if column.says("run")]
-    if when.lasts is not None:  # two times of day do not say how many days lie between them
-        lengths = run if when.end[:1] == when.names[:1] else []
-    elif roles.readings:
-        lengths = [one for one in run if not one.says("statistic")]  # not the average length of stay
-    if not lengths:
-        return when.lasts, when.end
-    column, in_days = [*run, *lengths][0], when.dates and not np.nansum(when.times % DAY)
-    unit = unit_of_time(column.name, DAY if in_days else when.unit) if column.kind is Kind.NUMBER else 1.0
-    return column.rows() * unit / when.unit, [column.name]
-
-
-def _is_time_of_day(column: Column) -> bool:
-    """Whether cells such as 09:30 are times of day rather than durations, which are mostly short."""
-    if column.kind is not Kind.CLOCK or column.says("run"):
-        return False
-    return bool(np.nanmedian(column.values) > DAY / 5 and np.nanmax(column.values) <= DAY)
-
-
-def are_held(roles: Roles) -> bool:
-    """Whether the amounts of a row are held for as long as it lasts, rather than used up."""
-    return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
-
-
-def _is_held(column: Column) -> bool:
-    """Whether amounts can be held for a time, like CPUs, by their heading or because they have few sizes."""
-    if any(map(column.says, ("consumed", "money", "unit of time"))) or column.says("value") > column.says(
-        "held"
-    ):
-        return column.distinct == 1 and column.values[0] == 1
-    return column.says("held") or column.distinct <= max(_FEW_SIZES, _SIZES * len(column.codes))
 
 
 def largest(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, float]]:

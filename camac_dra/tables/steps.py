@@ -15,7 +15,7 @@ from camac_dra.tables.evidence import gaps_within, usual_gap
 from camac_dra.tables.moments import DAY, HOUR
 
 LENGTHS = {"day": DAY, "hour": HOUR, "minute": 60.0, "second": 1.0}
-_USUAL = (DAY, HOUR, 900.0, 300.0, 60.0, 10.0, 1.0)  # seconds of the steps in which events are added up
+USUAL = (DAY, HOUR, 900.0, 300.0, 60.0, 10.0, 1.0)  # seconds of the steps in which events are added up
 _READ_EVERY = (
     1.0,
     5.0,
@@ -48,6 +48,9 @@ class Form(Enum):
     EVENTS = "{mean} on average, sums of each {step}"
     JOBS = "{mean} on average, held from start to end"
     SPREAD = "{mean} each {step} on average, spread from start to end"
+
+
+LASTING = (Form.JOBS, Form.SPREAD)  # forms whose rows have a duration
 
 
 def spoken(seconds: float | None) -> str:
@@ -148,7 +151,7 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
         )
     else:
         least, finest = min(_MANY, max(FEWEST, len(times))), DAY if dates and not (seen % DAY).any() else 1.0
-        able = [one for one in _USUAL if one >= finest]
+        able = [one for one in USUAL if one >= finest]
         enough = [one for one in able if span * unit / one >= (least if one > 60 else FEWEST)]
         form, seconds = Form.EVENTS, [*enough, able[-1]][0]
     step = seconds / unit

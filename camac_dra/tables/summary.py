@@ -2,54 +2,78 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
+
+import numpy as np
 
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.roles import Roles
 from camac_dra.tables.steps import Form, spoken
+from camac_dra.tables.texts import few
 
 _WIDEST = 30  # characters of columns' names beside which others are lined up
+_LISTED = 12  # names that are all shown; of more, half as many are
+_OTHER_COLUMN = "Not your teams? --agent COLUMN takes another column; --agent none makes all rows one team."
+_FEWER_COLUMNS = "Not all teams? They are added up; --amount COLUMN,COLUMN takes only those columns."
 
 
 def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> list[str]:
     """Return a line for each role: its columns, and what they say; ``end`` says how long rows last."""
-    length, means = spoken(demand.step_seconds), demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
-    midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
-    first, last = (time.removesuffix(midnight).replace("T", " ") for time in demand.period)
-    every = f", one every {length}" * (demand.step_seconds is not None)
-    note = roles.when.note and f" ({roles.when.note})"
-    if end:
-        note += f"; rows {'end at' if end == roles.when.end else 'last for'} {few(end, ' and ')}"
     lines = [
-        (
-            "when",
-            few(roles.when.names, " and "),
-            f"{first} to {last}, {len(demand.times):,} steps{every}{note}",
-        ),
-        ("who", roles.who.name if roles.who else "each column", _names(demand.agents)),
+        ("when", few(roles.when.names, " and "), _when(demand, roles, end)),
+        ("who", roles.who.name if roles.who else "each column", _agents(demand)),
     ]
+    if len(demand.agents) > 1:
+        lines.append(("", "", _OTHER_COLUMN if roles.who else _FEWER_COLUMNS))
     if len(demand.resources) > 1:
-        lines.append(("what", roles.what.name if roles.what else "each column", _names(demand.resources)))
+        lines.append(
+            ("what", roles.what.name if roles.what else "each column", few(demand.resources, most=_LISTED))
+        )
+    means = demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
     mean = few(map(_rounded, means), "; ")  # commas separate thousands
-    lines.append(
-        ("how much", few([one.name for one in roles.amounts]), form.value.format(mean=mean, step=length))
-    )
+    how_much = form.value.format(mean=mean, step=spoken(demand.step_seconds))
+    lines.append(("how much", few([one.name for one in roles.amounts]), how_much))
     width = min(_WIDEST, max(len(columns) for _, columns, _ in lines))
     found = [f"{role:10}{columns:{width}}  {says}" for role, columns, says in lines]
     unused = [f"{name} ({why})" for name, why in roles.unused.items()]
     return found + [f"{'not used':10}{few(unused, most=12)}"] * bool(unused)
 
 
+def _when(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
+    """Return the period, the steps, and the columns that end the rows."""
+    length = spoken(demand.step_seconds)
+    midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
+    first, last = (time.removesuffix(midnight).replace("T", " ") for time in demand.period)
+    every = f", one every {length}" * (demand.step_seconds is not None)
+    note = roles.when.note and f" ({roles.when.note})"
+    if end == roles.when.end and end:
+        note += f"; rows end at {few(end, ' and ')}"
+    elif end:
+        note += f"; rows last for {' / '.join(end)}"
+    if demand.jobs is not None and demand.jobs.limit_column is not None:
+        note += f", with a time limit in {demand.jobs.limit_column}"
+    return f"{first} to {last}, {len(demand.times):,} steps{every}{note}"
+
+
+def _agents(demand: Demand) -> str:
+    """Return the agents with their shares of the demand, largest first; all resources count equally."""
+    if len(demand.agents) == 1:
+        return demand.agents[0]
+    totals = demand.amounts.sum(axis=0)  # (N, R)
+    totals = totals[:, totals.any(axis=0)]
+    shares = (totals / totals.sum(axis=0)).mean(axis=1)
+    order = np.argsort(-shares, kind="stable")
+    listed = len(order) if len(order) <= _LISTED else _LISTED // 2
+    said = ", ".join(f"{demand.agents[agent]} {_percent(shares[agent])}" for agent in order[:listed])
+    rest = order[listed:]
+    return f"{said}, and {len(rest):,} more with {_percent(shares[rest].sum())}" if len(rest) else said
+
+
+def _percent(share: float) -> str:
+    if 0.0 < share < 0.001:
+        return "<0.1 %"
+    return f"{100.0 * share:.1f} %" if 0.0 < share < 0.01 or 0.99 < share < 1.0 else f"{100.0 * share:.0f} %"
+
+
 def _rounded(value: float) -> str:
     return f"{value:,.0f}" if value >= 999.5 else f"{value:.3g}"
-
-
-def _names(names: list[str]) -> str:
-    return few(names) if len(names) <= 5 else f"{len(names):,} names, e.g. {few(names[:3])}"
-
-
-def few(names: Iterable[str], between: str = ", ", most: int = 4) -> str:
-    """Return the first names of a list, and how many there are more."""
-    listed = list(names)
-    more = f" and {len(listed) - most} more" * (len(listed) > most + 1)
-    return between.join(listed[: most if more else most + 1]) + more

@@ -6,6 +6,7 @@ Patterns are read by Python and by RE2 (PyArrow), where classes of Unicode's let
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 import numpy as np
 import pandas as pd
@@ -39,3 +40,10 @@ def parts(texts: pa.Array, form: str) -> pd.DataFrame:
 def floats(texts: pd.Series) -> np.ndarray:
     """Return numbers with a decimal point or comma (D,), NaN where there is none."""
     return pd.to_numeric(texts.str.replace(",", ".", regex=False), errors="coerce").to_numpy(float, copy=True)
+
+
+def few(names: Iterable[str], between: str = ", ", most: int = 4) -> str:
+    """Return the first names of a list, and how many there are more."""
+    listed = list(names)
+    more = f" and {len(listed) - most} more" * (len(listed) > most + 1)
+    return between.join(listed[: most if more else most + 1]) + more

@@ -307,6 +307,10 @@ _DEMAND = {
     },
     "--decimal": option("SIGN", "before decimals, , or ., if that is not clear", choices=[",", "."]),
     "--sheet": option("NAME", "of a workbook; by default, the first of five that can be read"),
+    "--step": option(
+        "TIME",
+        "length of a step, such as 15min; or auto, as in plan: short enough for sessions and the patience",
+    ),
 }
 _SAID = {
     "--quotas": place("FILE", "what each team has today: team,units; or a column of the table"),
@@ -328,8 +332,10 @@ PLAN = {
     **_DEMAND,
     **_SAID,
     "--in_time": option("PERCENT", "of the work that must be done in time (99)", type=float, default=99.0),
-    "--cost": option("MONEY", "of a unit for an hour, used or not", type=float),
-    "--late_cost": option("MONEY", "of a unit-hour of late work", type=float),
+    "--cost": option(
+        "MONEY", "of a held unit for an hour, or of one unit that is used up (kWh, GPU-hours)", type=float
+    ),
+    "--late_cost": option("MONEY", "of late work, in the same unit as --cost", type=float),
     "--growth": option("PERCENT", "by which work grows in a year", type=float),
     "--output": place("DIR", "of the report; without it, runs/plan_DEMAND"),
 }

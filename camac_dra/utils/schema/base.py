@@ -31,6 +31,7 @@ BUILTIN = "builtin:"  # prefix of data sets that come with the package
 UNIMPORTABLE = "unimportable:"  # prefix of a function that a saved configuration could not name
 SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
 SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # by the unit of a length of time
+_LENGTH = rf"(\d+\.?\d*) ?({'|'.join(SECONDS)})?"  # without a unit, in steps
 DOTTED = r"[^\W\d]\w*(\.[^\W\d]\w*)+"  # a dotted path such as package.module.name
 
 
@@ -72,13 +73,19 @@ def not_importable(path: str) -> str:
     )
 
 
+def in_seconds(length: str) -> float | None:
+    """Return the seconds in a time such as ``30min``, ``12h`` or ``2d``; None for any other text."""
+    lasting = re.fullmatch(_LENGTH, length)
+    return float(lasting[1]) * SECONDS[lasting[2]] if lasting and lasting[2] else None
+
+
 def in_steps(length: float | str, step_seconds: float | None) -> int:
     """Return how many whole steps a time lasts, given in steps or as ``30min``, ``12h`` or ``2d``.
 
     Raises:
         ValueError: it is no such time, less than a step, or nobody knows how long a step is (None).
     """
-    lasting = re.fullmatch(rf"(\d+\.?\d*) ?({'|'.join(SECONDS)})?", str(length))
+    lasting = re.fullmatch(_LENGTH, str(length))
     if lasting is None:
         raise ValueError(f"must be a time such as 30min, 12h or 2d, or steps, got {length!r}")
     steps = float(lasting[1])

@@ -1,0 +1,174 @@
+"""The form of a table's rows (steps, readings, events, jobs or sessions), and the steps that suit it.
+
+J rows.
+"""
+
+from __future__ import annotations
+
+import math
+import shlex
+
+import numpy as np
+
+from camac_dra.tables.clock_changes import as_if_clocks_had_not_changed
+from camac_dra.tables.durations import are_held
+from camac_dra.tables.headings import unit_of_time, unit_time
+from camac_dra.tables.options import ROWS
+from camac_dra.tables.roles import Roles
+from camac_dra.tables.rows import Rows, held_until_changed
+from camac_dra.tables.step_length import StepChoice, set_step
+from camac_dra.tables.steps import LASTING, Form, Grid, find_grid, numbered_months
+from camac_dra.tables.texts import few
+
+_HELD = 0.1  # of a step that units must be held to count as held
+_PARTS = 12  # of a step, at most, where units are held for a part of it
+_INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
+_OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
+_STRAYS = 5  # overdue rows that may still be exceptions
+_ONE_STEP = 0.1  # by which a period may differ from a step, as one that ends at 00:14 does
+
+
+def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> Grid:
+    """Return the steps of a table, with the form that its rows have.
+
+    Raises:
+        TraceError: the chosen step does not suit the rows.
+    """
+    grid = _grid_of(rows, roles, notes)
+    _set_form(grid, rows, roles, choice, notes)
+    named = [column.distinct for column in (roles.who, roles.what) if column is not None]
+    set_step(grid, rows, choice, roles.when.unit, math.prod(named) * len(roles.amounts))
+    if grid.form is Form.SPREAD:
+        _spread(grid, rows, notes)
+    if grid.form in LASTING:
+        for name in (*rows.end, *roles.when.began):
+            roles.unused.pop(name, None)
+    if grid.form is Form.STEPS and (between := int((grid.places(rows.times) % 1.0 > 2e-3).sum())):
+        lie = "lies between steps, and counts" if between == 1 else "lie between steps, and count"
+        notes.append(f"{between:,} of {len(rows.times):,} rows {lie} in the one before.")
+    if grid.form is Form.EVENTS and are_held(roles) and _names_held_units(roles):
+        notes.append(
+            "No end or duration was found, so each row counts only in the step in which it begins. Jobs that "
+            "run longer need more: add a column with their end or runtime."
+        )
+    return grid
+
+
+def _names_held_units(roles: Roles) -> bool:
+    return any(one.says("held") and unit_time(one.name) is None for one in roles.amounts)
+
+
+def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
+    """Correct the form that the times alone suggest, by the amounts and durations."""
+    used_up = rows.counted or any(
+        column.says("consumed") and not column.says("gauge") for column in roles.amounts
+    )
+    if roles.how == "mean":
+        grid.form = Form.LEVELS
+    elif grid.form is Form.LEVELS and (used_up or roles.how):
+        grid.form = Form.EVENTS
+    if rows.lasts is None and not roles.how and (lasts := held_until_changed(rows)) is not None:
+        notes.append("Rows come when amounts change: each holds until the next one.")
+        grid.form = Form.JOBS
+        rows.lasts = np.minimum(lasts, rows.times.max() + grid.step - rows.times)
+    elif rows.lasts is not None and grid.form is not Form.LEVELS:
+        if are_held(roles) and not rows.sessions:
+            _hold(grid, rows, roles, notes, however_short=choice.made)
+        elif _are_spread(grid, rows):
+            grid.form = Form.SPREAD
+
+
+def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
+    """Return the steps of a table; the rows' times are adjusted for clock changes and lengths of months."""
+    dates, months = roles.when.dates, None
+    if dates and (months := numbered_months(rows.times, rows.series())) is not None:
+        notes.append("There is a step for each month; they are numbered.")
+        rows.times, rows.lasts, dates = months - months.min(), None, False
+    elif dates and (steady := as_if_clocks_had_not_changed(rows.times)) is not None:
+        notes.append("Clocks changed: all steps begin as if they had not.")
+        rows.times = steady
+    readings = roles.how == "mean" or (roles.readings and roles.how != "held")
+    grid = find_grid(rows.times, rows.series(), dates=dates, unit=roles.when.unit, readings=readings)
+    if months is not None:
+        if grid.form is not Form.STEPS:  # few have rows, but they are not seconds
+            grid = Grid(Form.STEPS, 0.0, 1.0, dates=False, seconds=None)
+        grid.first_month = np.datetime64(int(months.min()), "M")
+    if grid.seconds and not (dates or roles.when.note or unit_of_time(roles.when.names[0], 0.0)):
+        name = roles.when.names[0]
+        other = shlex.quote(",".join([f"hours:{name}", *(roles.when.end if roles.ends else ())]))
+        notes.append(f"{name!r} names no unit of time: seconds are assumed. For hours, say --time {other}")
+    if roles.when.unit_is_named:
+        grid.seconds = grid.seconds or grid.step * roles.when.unit
+    return grid
+
+
+def _hold(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
+    """Treat rows as jobs, unless each lasts just one step, or they have no size and are over at once."""
+    lasts = np.zeros(0) if rows.lasts is None else rows.lasts
+    steps = lasts[np.isfinite(lasts)] / grid.step
+    if not len(steps) or not steps.any():
+        return
+    one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
+    counted = roles.amounts[0].distinct == 1 and not roles.amounts[0].says("held")
+    short = counted and np.median(steps) <= (0.0 if however_short else _HELD)
+    if roles.how == "held" or not (one_step or short):
+        if grid.form is Form.STEPS and np.median(steps) > 0:
+            grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _PARTS)))
+        grid.form = Form.JOBS
+        rows.lasts = _all_ended(rows, grid.step, notes)
+        _to_sizes(rows, roles, rows.lasts * roles.when.unit, notes)
+
+
+def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
+    """Turn the GPU-hours and the like of jobs that ran for so many ``seconds`` (J,) into units held."""
+    for place, column in enumerate(roles.amounts):
+        if (held := unit_time(column.name)) is not None:
+            rows.amounts[:, place] *= held[1] / np.where(seconds > 0.0, seconds, np.inf)
+            notes.append(f"{column.name!r} is divided by each job's runtime, which gives its {held[0]}.")
+
+
+def _are_spread(grid: Grid, rows: Rows) -> bool:
+    """Whether amounts are used up from each row's start to its end, which is not just one step."""
+    steps = np.zeros(0) if rows.lasts is None else rows.lasts / grid.step
+    known = steps[np.isfinite(steps)]
+    if rows.counted or (rows.sessions and not (len(known) and np.median(known) > 0.0)):
+        return False
+    if grid.form is not Form.STEPS:
+        return True
+    return bool((steps > 1.05).any() or (rows.sessions and np.median(known) < 1.0 - _ONE_STEP))
+
+
+def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
+    """Spread what each row uses up evenly from its start to its end."""
+    steps = np.zeros(0) if rows.lasts is None else rows.lasts / grid.step
+    if unknown := int((~np.isfinite(steps)).sum()):
+        end = few(map(repr, rows.end), " and ")
+        notes.append(f"Rows without a usable end in {end} count at their start: {unknown:,}.")
+    steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
+    rows.lasts = steps * grid.step
+    rows.amounts = rows.amounts / steps[:, None]
+
+
+def _all_ended(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
+    """Return how long units are held (J,), those that are still running until the last step of the table.
+
+    Running jobs began lately. If most rows without an end are long overdue, such rows were cancelled.
+    """
+    lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
+    unknown, running = np.isnan(lasts), np.isinf(lasts)
+    left = rows.times.max() + step - rows.times
+    overdue = running & (left > _OVERDUE * lasts[np.isfinite(lasts)].max())
+    cancelled = running & (overdue.sum() > max(_STRAYS, running.sum() / 2))
+    running &= ~cancelled
+    for wrong, said in (
+        (running, "no end yet: their units are held until the table ends"),
+        (
+            cancelled,
+            "no end, most of them long overdue: they are taken as cancelled and hold no units. "
+            f"--amount {ROWS} counts every request instead",
+        ),
+        (unknown, "a missing or negative duration: no units are held"),
+    ):
+        if number := int(wrong.sum()):
+            notes.append(f"{number:,} of {len(wrong):,} rows {'has' if number == 1 else 'have'} {said}.")
+    return np.where(running, left, np.nan_to_num(lasts, posinf=0.0))

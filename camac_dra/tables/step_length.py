@@ -1,0 +1,133 @@
+"""The length of a step: as ``--step`` gives it, or chosen to suit sessions and deadlines.
+
+J rows, T steps, N agents, R resources.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from camac_dra.tables.demand import Demand
+from camac_dra.tables.moments import DAY
+from camac_dra.tables.rows import Rows
+from camac_dra.tables.steps import FEWEST, LASTING, USUAL, Form, Grid, spoken
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.schema.base import in_seconds
+
+AUTO = "auto"  # for --step
+_MAX_STEPS, _MAX_CELLS = 200_000, 12_000_000  # that an automatic step may lead to
+_SHORT = 0.1  # quantile of the sessions' lengths that spans two steps, so that it fills one
+
+
+@dataclass(frozen=True)
+class StepChoice:
+    """The request for the length of a step; by default, it is the one that suits the rows alone."""
+
+    seconds: float | None = None  # as the user gave it
+    automatic: bool = False
+    deadlines: Sequence[float] = ()  # seconds, which an automatic step divides
+
+    @classmethod
+    def of(cls, step: str | None, deadlines: Sequence[float] = ()) -> StepChoice:
+        """Return the choice that ``--step`` stands for.
+
+        Raises:
+            TraceError: it is no length of time.
+        """
+        if step is None or step == AUTO:
+            return cls(None, step == AUTO, deadlines)
+        if not (seconds := in_seconds(step)):
+            raise TraceError(
+                f"--step: must be {AUTO}, or a time above 0 such as 30s, 15min, 1h or 1d, got {step!r}"
+            )
+        return cls(seconds)
+
+    @property
+    def made(self) -> bool:
+        """Whether a step is asked for; rows with a duration then last, however short they are."""
+        return self.automatic or self.seconds is not None
+
+
+def set_step(grid: Grid, rows: Rows, choice: StepChoice, unit: float, series: int) -> None:
+    """Give the chosen step to a grid whose rows come at any time; `with_step` handles tables of steps.
+
+    Args:
+        grid: with the form of its rows.
+        rows: of the table.
+        choice: what the user asks for.
+        unit: seconds in one unit of the rows' times.
+        series: number of agents times resources.
+
+    Raises:
+        TraceError: the step is shorter than a day, and the table has only dates.
+    """
+    if grid.form is Form.STEPS or grid.seconds is None:
+        return
+    only_dates = grid.dates and grid.form not in LASTING and not (rows.times % DAY).any()
+    seconds = choice.seconds
+    if seconds is not None and only_dates and seconds % DAY:
+        raise TraceError(
+            f"--step: must be whole days, since the table has no times of day, got {_said(seconds)}"
+        )
+    if choice.automatic and grid.form is not Form.LEVELS and not only_dates:
+        seconds = _automatic(grid, rows, choice.deadlines, unit, series)
+    if seconds is not None and seconds != grid.seconds:
+        grid.seconds = seconds
+        grid.step = seconds / unit
+        grid.start = np.floor(rows.times.min() / grid.step) * grid.step
+
+
+def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], unit: float, series: int) -> float:
+    """Return the longest step that divides the deadlines and resolves the sessions, within the limits."""
+    current = longest = grid.step * unit
+    if grid.form is Form.SPREAD and rows.sessions and rows.lasts is not None:
+        lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
+        longest = max(unit * float(np.quantile(lasts, _SHORT)) / 2.0, 60.0)
+    finest = unit * np.ptp(rows.times) / min(_MAX_STEPS, _MAX_CELLS / series)
+    steps = [current, *(one for one in USUAL if finest <= one < current)]
+    resolving = [one for one in steps if one <= longest] or steps[-1:]
+    dividing = (one for one in resolving if all(_is_multiple(deadline, one) for deadline in deadlines))
+    within = (one for one in resolving if one <= min(deadlines, default=one))
+    return next(dividing, None) or next(within, resolving[-1])
+
+
+def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
+    """Return demand in steps of this length: steps are merged, or get it if their length is unknown.
+
+    Raises:
+        TraceError: the table's own steps do not add up to it, or too few are left.
+    """
+    if demand.first_month is not None:
+        raise TraceError(
+            f"--step: must be left out, since the table has a step for each month, got {_said(seconds)}"
+        )
+    if demand.step_seconds is None or demand.step_seconds == seconds:
+        return replace(demand, step_seconds=seconds)
+    if not _is_multiple(seconds, demand.step_seconds):
+        own = _said(demand.step_seconds)
+        raise TraceError(f"--step: must be a multiple of the table's own step, {own}, got {_said(seconds)}")
+    parts = round(seconds / demand.step_seconds)
+    steps, rest = divmod(len(demand.times), parts)
+    if steps < FEWEST:
+        raise TraceError(f"--step: must leave at least {FEWEST} steps, got {steps} of {_said(seconds)}")
+    if rest:
+        notes.append(f"The last {rest:,} of the table's own steps do not fill {_said(seconds)}: left out.")
+    known = (~demand.gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)
+    totals = demand.amounts[: steps * parts].reshape(steps, parts, *demand.amounts.shape[1:]).sum(axis=1)
+    means = totals / np.maximum(known, 1)[:, None, None]
+    amounts = means * np.array([parts if unit.adds_up else 1 for unit in demand.units])
+    times = demand.times[: steps * parts : parts]
+    return replace(demand, times=times, amounts=amounts, step_seconds=seconds, gaps=known == 0)
+
+
+def _is_multiple(length: float, step: float) -> bool:
+    return length >= step and bool(np.isclose(length / step, round(length / step), rtol=1e-9))
+
+
+def _said(seconds: float) -> str:
+    """Return a length of time with its number: 1 hour, 15 minutes."""
+    length = spoken(seconds)
+    return length if length[0].isdigit() else f"1 {length}"
