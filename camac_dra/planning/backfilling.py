@@ -28,8 +28,27 @@ from camac_dra.planning.compilation import compiled
 _MICROSECONDS = 1e6  # in a second
 _GRAIN_BITS = 52  # a pool has about 2 ** 52 grains
 _TOLERANCE = 1e-12  # share of a pool: ten jobs of 0.1 fit into 1.0, although 0.1 is rounded up in binary
-_NONE = 2**62  # the job and the size of a node below which no job waits
+_NONE = np.int64(2**62)  # the job and the size of a node below which no job waits
 
+_JOB = np.dtype(
+    [
+        ("submit", np.float64),
+        ("runtime", np.float64),
+        ("limit", np.float64),
+        ("start", np.float64),
+        ("size", np.int64),
+        ("leaf", np.int64),  # the node of its shape in the queue
+        ("successor", np.int64),  # the next job of its shape
+    ]
+)
+_STATE = np.dtype(
+    [
+        ("free", np.int64),
+        ("reservation", np.float64),
+        ("released", np.int64),  # grains that come back by the reservation
+        ("changes_left", np.int64),  # 0: the profile is out of date
+    ]
+)
 _QUEUE_NODE = np.dtype([("oldest", np.int64), ("size", np.int64), ("limit", np.float64)])
 _HEAP_ENTRY = np.dtype([("key", np.float64), ("value", np.int64)])
 
@@ -71,31 +90,31 @@ class Scheduler:
             return np.full(len(self._size), np.inf)
         grain = 2.0 ** (math.frexp(capacity)[1] - _GRAIN_BITS)
         pool = int(capacity * (1.0 + _TOLERANCE) / grain)
-        size = np.clip(self._size / grain, 1.0, pool + 1.0).astype(np.int64)
-        leaf, successor = self._shapes
-        queue = np.empty(2 ** int(leaf[0]).bit_length(), _QUEUE_NODE)
-        queue[:] = (_NONE, _NONE, np.inf)
-        heaps = np.empty((3, (1 + _CHANGES_PER_JOB) * len(size) + _MIN_CHANGES + 2), _HEAP_ENTRY)
+        state = np.zeros(1, _STATE)[0]
+        state["free"] = pool
+        jobs = self._records.copy()
+        jobs["size"] = np.clip(self._size / grain, 1.0, pool + 1.0)
+        queue = np.full(2 ** int(jobs["leaf"][0]).bit_length(), np.array((_NONE, _NONE, np.inf), _QUEUE_NODE))
+        heaps = np.empty((3, (1 + _CHANGES_PER_JOB) * len(jobs) + _MIN_CHANGES + 2), _HEAP_ENTRY)
         heaps[:, 0] = (0.0, 0)
-        start = np.full(len(size), np.inf)
-        path = np.empty(64, np.int64)
-        _schedule(
-            self._submit, self._runtime, self._limit, size, leaf, successor, pool, queue, *heaps, path, start
-        )
-        return (start - self._submit) / _MICROSECONDS
+        _schedule(jobs, state, queue, *heaps)
+        return (jobs["start"] - self._submit) / _MICROSECONDS
 
     @cached_property
-    def _shapes(self) -> tuple[np.ndarray, np.ndarray]:
-        """Each job's leaf in the queue (J,), and the next job of its shape (J,)."""
+    def _records(self) -> np.ndarray:
+        """The jobs before they are scheduled, without their sizes, whose grains depend on the pool."""
         order = np.lexsort((self._limit, self._size))
         size = self._size[order]
         limit = self._limit[order]
         is_first = np.append(True, (size[1:] != size[:-1]) | (limit[1:] != limit[:-1]))
-        successor = np.full(len(order), _NONE)
-        successor[order[:-1]] = np.where(is_first[1:], _NONE, order[1:])
-        leaf = np.empty(len(order), np.int64)
-        leaf[order] = _leaves(size[is_first], limit[is_first])[np.cumsum(is_first) - 1]
-        return leaf, successor
+        jobs = np.zeros(len(order), _JOB)
+        jobs["submit"] = self._submit
+        jobs["runtime"] = self._runtime
+        jobs["limit"] = self._limit
+        jobs["start"] = np.inf
+        jobs["leaf"][order] = _leaves(size[is_first], limit[is_first])[np.cumsum(is_first) - 1]
+        jobs["successor"][order] = np.append(np.where(is_first[1:], _NONE, order[1:]), _NONE)
+        return jobs
 
 
 def _leaves(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
@@ -113,174 +132,151 @@ def _leaves(size: np.ndarray, limit: np.ndarray) -> np.ndarray:
 
 
 @compiled
-def _schedule(  # noqa: C901
-    submit: np.ndarray,
-    runtime: np.ndarray,
-    limit: np.ndarray,
-    size: np.ndarray,
-    leaf: np.ndarray,
-    successor: np.ndarray,
-    pool: int,
+def _schedule(
+    jobs: np.ndarray,
+    state: np.void,
     queue: np.ndarray,
     running: np.ndarray,
     before: np.ndarray,
     after: np.ndarray,
-    path: np.ndarray,
-    start: np.ndarray,
 ) -> None:
-    """Fill in ``start`` (J,). Each turn of the loop ends, admits or starts one job, or advances the clock.
+    """Fill in the jobs' starts. Each turn of the loop ends, admits or starts a job, or advances the clock.
 
     ``running`` is a heap of jobs by their true ends; ``before`` and ``after`` are the profile.
     """
+    pool = state["free"]
     now = 0.0
-    free = pool
     arrived = 0
-    reservation = -np.inf
-    released = 0  # grains that come back by the reservation
-    changes_left = -1  # negative: the profile is out of date
-    while True:
+    while arrived < len(jobs) or queue[1]["oldest"] != _NONE:
         head = queue[1]["oldest"]
         next_end = running[1]["key"] if running[0]["value"] else np.inf
-        next_submit = submit[arrived] if arrived < len(submit) else np.inf
-        job = _NONE
+        next_submit = jobs[arrived]["submit"] if arrived < len(jobs) else np.inf
+        index = _NONE  # of the job that starts
         if next_end <= now:
-            job = running[1]["value"]
+            job = jobs[running[1]["value"]]
             _pop(running)
-        elif head != _NONE and size[head] <= free:
-            job = head
+            _hold(state, before, after, job["start"] + job["limit"], -job["size"])
+        elif head != _NONE and jobs[head]["size"] <= state["free"]:
+            index = head
         elif next_submit <= now:
-            if head == _NONE and size[arrived] <= free:
-                job = arrived
-            elif size[arrived] <= pool and queue[leaf[arrived]]["oldest"] == _NONE:
-                _set_leaf(queue, leaf[arrived], arrived, size[arrived], limit[arrived])
+            job = jobs[arrived]
+            if head == _NONE and job["size"] <= state["free"]:
+                index = arrived
+            elif job["size"] <= pool:
+                _set_oldest(queue, job, min(arrived, queue[job["leaf"]]["oldest"]))
             arrived += 1
         else:
-            if queue[1]["size"] <= free:
-                if changes_left < 0:
-                    _reset_profile(before, after, running, start, limit, size)
-                    released = 0
-                    changes_left = _CHANGES_PER_JOB * running[0]["value"] + _MIN_CHANGES
-                released = _reserve(before, after, released, size[head] - free)
-                reservation = -before[1]["key"]
-                job = _backfill(
-                    queue, path, size, limit, free, free + released - size[head], reservation - now
-                )
-            if job == _NONE:
-                if head == _NONE and arrived == len(submit):
-                    return
-                now = min(next_end, next_submit)
-        if job == _NONE:
-            continue
-
-        taken = -size[job]
-        if start[job] == np.inf:
-            taken = size[job]
-            start[job] = now
-            _push(running, now + runtime[job], job)
-            if head != _NONE:
-                following = successor[job] if successor[job] < arrived else _NONE
-                _set_leaf(queue, leaf[job], following, size[job], limit[job])
-        free -= taken
-        changes_left -= 1
-        if changes_left >= 0:
-            # An entry cannot be removed from a heap, so a job that ends adds one that cancels its first.
-            latest_end = start[job] + limit[job]
-            if latest_end <= reservation:
-                released += taken
-                _push(before, -latest_end, taken)
-            else:
-                _push(after, latest_end, taken)
+            if queue[1]["size"] <= state["free"]:
+                spare = _reserve(jobs, state, running, before, after, jobs[head]["size"])
+                index = _backfill(jobs, queue, state["free"], spare, state["reservation"] - now)
+            now = min(next_end, next_submit) if index == _NONE else now
+        if index != _NONE:
+            job = jobs[index]
+            job["start"] = now
+            _set_oldest(queue, job, job["successor"] if job["successor"] < arrived else _NONE)
+            _push(running, now + job["runtime"], index)
+            _hold(state, before, after, now + job["limit"], job["size"])
 
 
 @compiled
-def _set_leaf(queue: np.ndarray, node: int, job: int, size: int, limit: float) -> None:
-    """Make ``job`` the oldest waiting job of a shape, and update the nodes above its leaf."""
-    if job == _NONE:
-        size = _NONE
-        limit = np.inf
+def _set_oldest(queue: np.ndarray, job: np.void, oldest: int) -> None:
+    """Record the oldest waiting job of ``job``'s shape, in its leaf and in the nodes above."""
+    node = job["leaf"]
+    size = _NONE if oldest == _NONE else job["size"]
+    limit = np.inf if oldest == _NONE else job["limit"]
     while node:
         entry = queue[node]
-        if entry["oldest"] == job and entry["size"] == size and entry["limit"] == limit:
+        if entry["oldest"] == oldest and entry["size"] == size and entry["limit"] == limit:
             break
-        entry["oldest"] = job
+        entry["oldest"] = oldest
         entry["size"] = size
         entry["limit"] = limit
         sibling = queue[node ^ 1]
-        job = min(job, sibling["oldest"])
+        oldest = min(oldest, sibling["oldest"])
         size = min(size, sibling["size"])
         limit = min(limit, sibling["limit"])
         node //= 2
 
 
 @compiled
-def _backfill(
-    queue: np.ndarray,
-    path: np.ndarray,
-    size: np.ndarray,
-    limit: np.ndarray,
-    free: int,
-    spare: int,
-    window: float,
-) -> int:
+def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window: float) -> int:
     """Return the oldest job that fits, and either ends within ``window`` or needs only ``spare`` grains."""
     found = _NONE
-    path[0] = 1  # a stack of the nodes that are still to be searched
-    depth = 1
-    while depth:
-        depth -= 1
-        node = path[depth]
+    node = 1
+    pending = 0  # a bit for each level down to the node: whether the sibling there is still to be searched
+    while True:
         entry = queue[node]
-        job = entry["oldest"]
-        if job >= found or entry["size"] > free or (entry["size"] > spare and entry["limit"] > window):
-            continue
-        if size[job] <= free and (size[job] <= spare or limit[job] <= window):
-            found = job
-            continue
-        older = 2 * node + (queue[2 * node]["oldest"] != job)
-        path[depth] = older ^ 1
-        path[depth + 1] = older
-        depth += 2
+        oldest = entry["oldest"]
+        if oldest < found and entry["size"] <= free and (entry["size"] <= spare or entry["limit"] <= window):
+            job = jobs[oldest]
+            if job["size"] > free or (job["size"] > spare and job["limit"] > window):
+                node = 2 * node + (queue[2 * node]["oldest"] != oldest)
+                pending = 2 * pending + 1
+                continue
+            found = oldest
+        if not pending:
+            break
+        while pending % 2 == 0:
+            node //= 2
+            pending //= 2
+        node ^= 1
+        pending -= 1
     return found
 
 
 @compiled
-def _reset_profile(
-    before: np.ndarray,
-    after: np.ndarray,
-    running: np.ndarray,
-    start: np.ndarray,
-    limit: np.ndarray,
-    size: np.ndarray,
-) -> None:
-    """Put all running jobs after the reservation."""
-    before[0]["value"] = 0
-    after[0]["value"] = 0
-    for index in range(1, running[0]["value"] + 1):
-        job = running[index]["value"]
-        _push(after, start[job] + limit[job], size[job])
+def _hold(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
+    """Take grains from the pool until a time at the latest; a negative number gives them back.
+
+    An entry cannot be removed from a heap, so a job that ends adds one that cancels its first.
+    """
+    state["free"] -= grains
+    if not state["changes_left"]:
+        return
+    state["changes_left"] -= 1
+    if until <= state["reservation"]:
+        state["released"] += grains
+        _push(before, -until, grains)
+    else:
+        _push(after, until, grains)
 
 
 @compiled
-def _reserve(before: np.ndarray, after: np.ndarray, released: int, missing: int) -> int:
-    """Move the reservation to the first time by which ``missing`` grains come back; return how many do.
+def _reserve(
+    jobs: np.ndarray, state: np.void, running: np.ndarray, before: np.ndarray, after: np.ndarray, size: int
+) -> int:
+    """Move the reservation to the first time at which ``size`` grains are free; return those spare then.
 
-    The keys of ``before`` are negated times, so the reservation is on its top.
+    The keys of ``before`` are negated times, so both heaps have the times nearest the reservation on top.
     """
-    while released < missing:
-        time = after[1]["key"]
-        grains = _pop_equal(after)
-        released += grains
-        if grains:
-            _push(before, -time, grains)
-    while True:
-        time = -before[1]["key"]
-        grains = _pop_equal(before)
-        if released - grains < missing:
-            _push(before, -time, grains)
-            return released
-        released -= grains
-        if grains:
-            _push(after, time, grains)
+    if not state["changes_left"]:
+        state["changes_left"] = _CHANGES_PER_JOB * running[0]["value"] + _MIN_CHANGES
+        state["released"] = 0
+        before[0]["value"] = 0
+        after[0]["value"] = 0
+        for position in range(1, running[0]["value"] + 1):
+            job = jobs[running[position]["value"]]
+            _push(after, job["start"] + job["limit"], job["size"])
+    missing = size - state["free"]
+    while state["released"] >= missing:
+        state["released"] -= _move_top(before, after)
+    while state["released"] < missing:
+        state["released"] += _move_top(after, before)
+    state["reservation"] = -before[1]["key"]
+    return state["released"] - missing
+
+
+@compiled
+def _move_top(source: np.ndarray, target: np.ndarray) -> int:
+    """Move the entries of one time to the profile's other heap, merged into one; return their grains."""
+    key = source[1]["key"]
+    grains = 0
+    while source[0]["value"] and source[1]["key"] == key:
+        grains += source[1]["value"]
+        _pop(source)
+    if grains:
+        _push(target, -key, grains)
+    return grains
 
 
 @compiled
@@ -308,14 +304,3 @@ def _pop(heap: np.ndarray) -> None:
         heap[index] = heap[child]
         index = child
     heap[index] = heap[last]
-
-
-@compiled
-def _pop_equal(heap: np.ndarray) -> int:
-    """Remove all entries that have the top's key, and return the sum of their values."""
-    key = heap[1]["key"]
-    total = 0
-    while heap[0]["value"] and heap[1]["key"] == key:
-        total += heap[1]["value"]
-        _pop(heap)
-    return total

@@ -1,0 +1,121 @@
+"""Outcomes and needs of whole jobs."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import replace
+
+import numpy as np
+import pytest
+
+from camac_dra.planning.capacity import Need, Standard
+from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
+
+ANY_WAIT = Standard(0.99, np.full((1, 1), math.inf))
+
+
+def jobs_of(*rows, deadline=0.0, quotas=(1.0,), week=math.inf) -> Jobs:
+    """Each row is (submit, runtime, size, team); limits are exact, and a step lasts 10 seconds."""
+    submit, runtime, size, team = np.array(rows, float).T
+    deadlines = np.full(len(rows), deadline)
+    return Jobs(submit, runtime, runtime, size, team.astype(int), deadlines, np.array(quotas), 10.0, week)
+
+
+def random_jobs(seed: int) -> Jobs:
+    rng = np.random.default_rng(seed)
+    submit = np.append(0, np.sort(rng.integers(0, 3_000, 299)))
+    columns = (submit, rng.integers(1, 100, 300), 2 ** rng.integers(0, 6, 300), rng.integers(0, 2, 300))
+    jobs = jobs_of(*zip(*columns, strict=True), deadline=60.0, quotas=(40.0, 50.0), week=1_000.0)
+    return replace(jobs, limit=jobs.runtime * rng.integers(1, 5, 300))
+
+
+def test_work_and_waits_count_in_steps_and_in_the_week_of_submission():
+    jobs = jobs_of((0, 120, 2, 0), (90, 20, 1, 1), (190, 10, 2, 1), quotas=(1.0, 1.0), week=100.0)
+    outcome = replay(jobs, np.array([2.0, 3.0]))
+    assert outcome.demanded.tolist() == [[24, 2], [0, 2]]
+    assert outcome.overdue.tolist() == [[[0, 2], [0, 0]], [[0, 0], [0, 0]]]
+    assert outcome.mean_waits[0].tolist() == [[0, 3], [0, 0]]
+    assert outcome.worth.tolist() == [26, 28]
+
+
+@pytest.mark.parametrize(("deadline", "on_time"), [(0.0, 0.5), (0.29, 0.5), (0.7 - 0.4, 1.0)])
+def test_a_wait_of_exactly_the_deadline_is_on_time(deadline, on_time):
+    jobs = jobs_of((0, 0.3, 1, 0), (0, 0.3, 1, 0), deadline=deadline)
+    assert replay(jobs, np.array([1.0])).total_in_time.tolist() == [on_time]
+
+
+def test_a_job_that_never_starts_is_lost_and_waits_at_least_as_long_as_any_other():
+    jobs = jobs_of((0, 10, 5, 0), *[(0, 10, 1, 1)] * 3, deadline=math.inf, quotas=(1.0, 1.0))
+    outcome = replay(jobs, np.array([1.0, 3.0]))
+    assert outcome.shares()["lost"].tolist() == [5 / 8, 5 / 8]
+    assert outcome.shares()["served"].tolist() == [3 / 8, 3 / 8]
+    assert outcome.total_waits[:, 0].tolist() == [2, 1]
+
+
+def test_fixed_pools_are_exactly_the_quotas():
+    quotas = np.arange(1.0, 50.0)
+    rows = [(0, 10, quota, team) for team, quota in enumerate(quotas)] * 2
+    jobs = jobs_of(*rows, quotas=(*quotas, 0.0))
+    assert jobs.team_peaks.tolist() == [*(2 * quotas), 0]
+    assert jobs.waits(quotas.sum(), fixed=True).tolist() == [0] * 49 + [10] * 49
+    assert replay(jobs, np.array([2 * quotas.sum()]), fixed=True).total_in_time.tolist() == [1]
+
+
+@pytest.mark.parametrize(("last", "weeks"), [(140, [0, 0, 0]), (160, [0, 1, 1])])
+def test_less_than_half_a_week_belongs_to_the_week_before(last, weeks):
+    assert jobs_of((0, 1, 1, 0), (100, 1, 1, 0), (last, 1, 1, 0), week=100.0).week_index.tolist() == weeks
+
+
+def test_a_long_job_counts_in_each_week_in_which_it_runs():
+    jobs = jobs_of((0, 300, 2, 0), (150, 100, 4, 0), week=100.0)
+    assert (jobs.peak, jobs.busiest_week) == (6, 4)
+    assert replace(jobs, week=math.inf).busiest_week == pytest.approx(10 / 3)
+
+
+@pytest.mark.parametrize("size", [1.0, 8.0, 0.25, 1e9])
+def test_jobs_that_cannot_be_split_need_whole_multiples_of_their_size(size):
+    jobs = jobs_of(*[(0, 10, size, 0)] * 5, (1_000, 10, size, 0), deadline=10.0)
+    assert whole_job_need(jobs, ANY_WAIT) == Need(3 * size, 3 * size)
+    assert whole_job_need(jobs, Standard(0.99, np.zeros((1, 1)))) == Need(3 * size, 5 * size)
+
+
+def test_enough_covers_the_busiest_week_however_long_jobs_can_wait():
+    jobs = jobs_of(*[(0, 100, 1, 0)] * 10, (900, 100, 1, 0), deadline=1e6, week=100.0)
+    assert whole_job_need(jobs, ANY_WAIT) == Need(1, 10)
+
+
+def test_fixed_quotas_grow_until_the_tightest_team_fits():
+    jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=(1.0, 2.0))
+    assert whole_job_need(jobs, ANY_WAIT) == Need(4, 4)
+    assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(12, 12)
+
+
+@pytest.mark.parametrize("quotas", [(0.0, 2.0), (0.0, 0.0)])
+def test_no_capacity_helps_a_team_without_a_quota(quotas):
+    jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=quotas)
+    assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(None, None)
+
+
+@pytest.mark.parametrize("fixed", [False, True])
+@pytest.mark.parametrize("seed", range(10))
+def test_a_few_per_cent_more_than_a_need_pass_too(seed, fixed):
+    jobs = random_jobs(seed)
+    standard = Standard(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
+    need = whole_job_need(jobs, standard, fixed=fixed)
+    assert need.enough >= need.needed
+    for units, passes in ((need.needed, standard.is_needed), (need.enough, standard.is_enough)):
+        assert passes(replay(jobs, np.arange(units, 1.05 * units), fixed=fixed)).all()
+    assert not standard.is_needed(replay(jobs, np.array([need.needed - 1]), fixed=fixed))[0]
+
+
+def test_rounding_skips_a_figure_that_fails_although_fewer_units_pass():
+    # With 30 units the second job starts at once, and keeps the urgent third one waiting.
+    jobs = jobs_of((0, 10, 15, 0), (0, 100, 15, 0), (1, 5, 10, 0), (999, 1, 1, 0))
+    jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
+
+    def to_tens(units: float) -> float:
+        return 10.0 * math.ceil(units / 10.0)
+
+    assert ANY_WAIT.is_enough(replay(jobs, np.array([25.0, 30.0]))).tolist() == [True, False]
+    assert rounded_enough(jobs, ANY_WAIT, 25.0, to_tens) == 40
+    assert rounded_enough(jobs, ANY_WAIT, 25.0, math.ceil) == 25
