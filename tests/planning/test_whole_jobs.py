@@ -119,3 +119,12 @@ def test_rounding_skips_a_figure_that_fails_although_fewer_units_pass():
     assert ANY_WAIT.is_enough(replay(jobs, np.array([25.0, 30.0]))).tolist() == [True, False]
     assert rounded_enough(jobs, ANY_WAIT, 25.0, to_tens) == 40
     assert rounded_enough(jobs, ANY_WAIT, 25.0, math.ceil) == 25
+
+
+def test_a_lucky_capacity_just_below_failing_ones_is_no_need():
+    jobs = jobs_of((0, 10, 100, 0), (0, 100, 4, 0), (1, 5, 2, 0), (999, 1, 1, 0))
+    jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
+    standard = replace(ANY_WAIT, in_time=1.0)
+    passed = standard.is_needed(replay(jobs, np.arange(101.0, 107.0)))
+    assert passed.tolist() == [False, True, True, False, False, True]
+    assert whole_job_need(jobs, standard) == Need(106, 106)
