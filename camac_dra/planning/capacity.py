@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections.abc import Callable
 from dataclasses import dataclass
+from functools import cache
 
 import numpy as np
 
-from camac_dra.planning.queues import Outcome, Rule, Work, play
+from camac_dra.planning.queues import TINY, Outcome, Rule, Work, play, share_in_time
 
-_TRIED, _FINER = 70, 16  # capacities at a time, first and between two of them
+_TRIED, _FINER = 70, 16  # capacities in the first grid, and between two of them
 _FURTHER = 4.0  # times as many, where none of these is enough
 _MOST = 1e4  # times the highest demand: what that does not do, no number of units does
 
@@ -28,14 +31,18 @@ class Standard:
     in_time: float  # share of the work
     waits: np.ndarray  # (W, K) steps that a unit of each team's work may wait on average
 
+    def is_reached(self, in_time: np.ndarray) -> np.ndarray:
+        """Return whether shares of work on time are high enough; rounding errors do not decide a tie."""
+        return in_time >= self.in_time - TINY
+
     def is_needed(self, outcome: Outcome) -> np.ndarray:
         """Return whether so much is done on time, all weeks taken together, (B,)."""
-        return np.asarray(outcome.total_in_time >= self.in_time)
+        return self.is_reached(outcome.total_in_time)
 
     def is_enough(self, outcome: Outcome) -> np.ndarray:
         """Return whether in each single week so much is on time and no team waits too long, (B,)."""
         bearable = (outcome.mean_waits <= self.waits).all(axis=(1, 2))
-        return np.asarray((outcome.in_time >= self.in_time).all(axis=1) & bearable)
+        return np.asarray(self.is_reached(outcome.in_time).all(axis=1) & bearable)
 
 
 def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
@@ -44,30 +51,39 @@ def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
     Fewer than are wanted on average in the busiest week are never enough, however long work can wait: the
     queue would grow for ever if all weeks were like that one.
     """
+
+    @cache
+    def is_needed(units: float) -> bool:
+        return bool(standard.is_reached(share_in_time(work, rule, np.array([units])))[0])
+
+    @cache
+    def is_enough(units: float) -> bool:
+        # A share that is missed overall is missed in some week, and that is quicker to find out.
+        return is_needed(units) and bool(standard.is_enough(play(work, rule, np.array([units])))[0])
+
     steps = len(work.amounts) + int(work.patience.max()) - 1  # in which work can be done on time
     low = standard.in_time * work.amounts.sum() / steps  # no rule does it with fewer
-    tried = np.union1d(
+    grid = np.union1d(
         np.geomspace(low, max(work.peak, 2.0 * low), _TRIED - 2), [work.busiest_week, work.peak]
     )
-    outcome, goals = play(work, rule, tried), (standard.is_needed, standard.is_enough)
-    while tried[-1] < _MOST * work.peak and not all(good(outcome)[-1] for good in goals):
-        tried = np.append(tried[:-1], np.geomspace(tried[-1], _FURTHER * tried[-1], _FINER))
-        outcome = play(work, rule, tried)
-    places = [_first(good(outcome)) for good in goals]
-    between = [
-        np.geomspace(tried[max(place - 1, 0)], tried[min(place, len(tried) - 1)], _FINER) for place in places
-    ]
-    finer = play(work, rule, np.concatenate(between))
-    found = []
-    for number, (good, place) in enumerate(zip(goals, places, strict=True)):
-        mine = slice(number * _FINER, (number + 1) * _FINER)
-        least = min(_first(good(finer)[mine]), _FINER - 1)
-        found.append(None if place == len(tried) else float(between[number][least]))
-    needed, enough = found
+    while grid[-1] < _MOST * work.peak and not is_enough(grid[-1]):
+        grid = np.append(grid[:-1], np.geomspace(grid[-1], _FURTHER * grid[-1], _FINER))
+    needed = _least(grid, is_needed, rule.static)
+    enough = _least(grid, is_enough, rule.static)
     return Need(needed, None if enough is None else max(enough, standard.in_time * work.busiest_week))
 
 
-def _first(good: np.ndarray) -> int:
-    """Return the place from which on all are good (B,); behind the last one, if that is not."""
-    bad = np.flatnonzero(~good)
-    return int(bad[-1]) + 1 if len(bad) else 0
+def _least(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> float | None:
+    """Return the capacity from which on all are good, refined between grid points; None: there is none."""
+    index = _first(grid, good, monotone)
+    if index == len(grid):
+        return None
+    finer = np.geomspace(grid[max(index - 1, 0)], grid[index], _FINER)
+    return float(finer[min(_first(finer, good, monotone), _FINER - 1)])
+
+
+def _first(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> int:
+    """Return the index from which on all capacities are good; behind the last one, if that is not."""
+    if monotone:
+        return bisect_left(grid, True, key=good)
+    return next((index + 1 for index in reversed(range(len(grid))) if not good(grid[index])), 0)

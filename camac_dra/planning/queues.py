@@ -5,20 +5,38 @@ old follows from how much waits and from what came in the last steps: nothing is
 leaves the queue. It is done with units that would stand idle, and takes none from work that can still be in
 time.
 
-Axes: T steps, N agents, K teams, W weeks, B capacities, X loads, L places in an order.
+Axes: T steps, N agents, K teams, C classes of agents, W weeks, B capacities.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from functools import cached_property
+import os
+import sys
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
+from typing import TypeVar
 
 import numpy as np
 
-from camac_dra.environment.groups import Groups
-from camac_dra.environment.patience import Order, Pools
+from camac_dra.environment.patience import Order
+from camac_dra.planning.queue_loop import QUEUE, Arrivals, Policy, play_steps
 
 TINY = 1e-12
+THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
+_THREADED = 100_000  # steps times agents from which threads pay
+
+Result = TypeVar("Result")
+
+
+@dataclass(frozen=True)
+class Classes:
+    """Agents grouped by patience and worth, which is all that an order knows of them."""
+
+    patience: np.ndarray  # (C,)
+    worth: np.ndarray  # (C,)
+    of_agent: np.ndarray  # (N,)
 
 
 @dataclass(frozen=True)
@@ -42,7 +60,18 @@ class Work:
     @cached_property
     def members(self) -> np.ndarray:
         """Which agents are of which team, (N, K)."""
-        return np.eye(len(self.quotas))[self.team]
+        return np.equal.outer(self.team, np.arange(len(self.quotas))).astype(float)
+
+    @cached_property
+    def classes(self) -> Classes:
+        """The classes of the agents."""
+        pairs, of_agent = np.unique(np.stack([self.patience, self.worth]), axis=1, return_inverse=True)
+        return Classes(pairs[0].astype(int), pairs[1], of_agent.ravel())
+
+    @cached_property
+    def totals(self) -> np.ndarray:
+        """Units that all agents together ask for, (T,)."""
+        return np.asarray(self.amounts.sum(axis=1))
 
     @property
     def today(self) -> float:
@@ -52,32 +81,105 @@ class Work:
     @property
     def wanted(self) -> float:
         """Units that are wanted on average."""
-        return float(self.amounts.sum(axis=1).mean())
+        return float(self.totals.mean())
 
     @property
     def busiest_week(self) -> float:
         """Units that are wanted on average in the week in which most are."""
-        by_week = np.bincount(self.week, self.amounts.sum(axis=1)) / np.bincount(self.week)
+        by_week = np.bincount(self.week, self.totals) / np.bincount(self.week)
         return float(by_week.max())
 
     @property
     def peak(self) -> float:
         """Units that are wanted when most are."""
-        return float(self.amounts.sum(axis=1).max())
+        return float(self.totals.max())
+
+    @cached_property
+    def _arrivals(self) -> Arrivals:
+        steps = np.flatnonzero(self.totals)
+        amounts = np.require(
+            self.amounts if len(steps) == len(self.totals) else self.amounts[steps], float, "CW"
+        )
+        cumulative = np.zeros((len(steps) + 1, len(self.team)))
+        np.cumsum(amounts, axis=0, out=cumulative[1:])
+        longest = int(self.patience.max())
+        horizon = len(self.totals) + longest - 1
+        rows_until = np.searchsorted(steps, np.arange(horizon - 1, -longest - 1, -1), "right")
+        return Arrivals(
+            np.append(steps, horizon),
+            amounts,
+            self.totals[steps].astype(float),
+            cumulative,
+            np.append(0, self.week[steps]).astype(np.uint32),
+            rows_until.astype(np.uint32),
+            int(self.steps_in_week),
+        )
+
+    @cached_property
+    def _demanded(self) -> np.ndarray:
+        """Units that each team asks for in each week, (W, K)."""
+        by_agent = np.add.reduceat(self.amounts, self.steps_in_week * np.arange(self.week[-1] + 1), axis=0)
+        demanded = np.zeros((len(by_agent), len(self.quotas)))
+        np.add.at(demanded.T, self.team, by_agent.T)
+        return demanded
+
+    @cached_property
+    def _total_worth(self) -> float:
+        return float(self._arrivals.cumulative[-1] @ self.worth)
+
+    @cached_property
+    def _queues(self) -> np.ndarray:
+        """Empty queues, sorted by team, (N,)."""
+        agents = np.argsort(self.team, kind="stable")
+        queues = np.zeros(len(agents), QUEUE)
+        queues["agent"] = agents
+        queues["team"] = self.team[agents]
+        queues["column"] = self.classes.of_agent[agents]
+        queues["slack"] = self.patience[agents] - 1
+        return queues
+
+    @cached_property
+    def _by_class(self) -> Work:
+        """The same work as that of one team, with one agent for each class."""
+        classes = self.classes
+        return replace(
+            self,
+            amounts=self.amounts @ np.equal.outer(classes.of_agent, np.arange(len(classes.worth))),
+            patience=classes.patience,
+            worth=classes.worth,
+            team=np.zeros(len(classes.worth), int),
+            quotas=np.array([self.today]),
+        )
 
 
 @dataclass(frozen=True)
 class Rule:
     """A way of sharing: an order in which work is done, and whose units do it."""
 
-    order: Order
+    order: Order  # of the work's classes
     fixed: bool = False  # each team has its own units, and nobody else uses them
     lent: bool = False  # each team has its own units first; what it leaves idle is for all
+    hold: int = 1  # steps for which an order that is not static is kept while no work arrives, ends or is due
+
+    @property
+    def static(self) -> bool:
+        """Whether waiting work keeps its order, as time passes and at any load. Learned bids do not.
+
+        More units then leave no work waiting longer.
+        """
+        return len(self.order.loads) == 0
 
     @property
     def identity(self) -> tuple[bool, bool, bytes]:
         """What two rules have in common that always do the same."""
         return self.fixed, self.lent, self.order.newest.tobytes()
+
+    @cached_property
+    def _policy(self) -> Policy:
+        newest = np.ascontiguousarray(self.order.newest, np.uint32)
+        return Policy(
+            newest, self.order.loads, self.fixed, self.lent, sys.maxsize if self.static else self.hold
+        )
 
 
 @dataclass(frozen=True)
@@ -135,79 +237,60 @@ def play(
     ``seen`` gets the number of each step's load (B,), and the first place in the order whose work was not all
     done then (B,).
     """
-    steps, agents = work.amounts.shape
-    longest, numbers = int(work.patience.max()), np.arange(agents)
-    own = _Pool(work, rule.order, work.members)
-    pool = own if rule.fixed else _Pool(work, rule.order, np.ones((agents, 1)))
-    quotas = capacities[:, None] * work.quotas / max(work.today, TINY)  # (B, K)
-    units = quotas if rule.fixed else capacities[:, None]  # (B, K) or (B, 1)
-    waiting, undone = np.zeros((2, len(capacities), agents))
-    overdue = np.zeros((work.week[-1] + 1, agents, len(capacities)))  # as it is written fastest
-    waits = np.zeros((work.week[-1] + 1, len(capacities), len(work.quotas)))
-    for step in range(steps + longest - 1):
-        if step < steps:
-            waiting = waiting + work.amounts[step]
-        load = waiting.sum(axis=1) / np.maximum(capacities, TINY)
-        if rule.lent:
-            first = own.done(step, waiting, quotas, load)
-            done = first + pool.done(step, waiting - first, units - first @ pool.members, load)
-        else:
-            done = pool.done(step, waiting, units, load)
-        if seen is not None:
-            seen.append((pool.load, pool.reached[:, 0]))
-        waiting = waiting - done
-        idle = units - done @ pool.members  # (B, K) or (B, 1)
-        left = 1.0 - np.minimum(idle / np.maximum(undone @ pool.members, TINY), 1.0)
-        undone = undone * left[:, pool.group]
-        due = np.maximum(waiting - pool.came_in_last(step, work.patience - 1), 0.0)
-        waiting, undone = waiting - due, undone + due
-        came = np.clip(step + 1 - work.patience, 0, steps - 1)  # (N,) when what is due now came
-        overdue[work.week[came], numbers] += due.T
-        waits[work.week[min(step, steps - 1)]] += (waiting + undone) @ work.members
-    overdue, waits = np.ascontiguousarray(np.moveaxis(overdue, 2, 0)), np.moveaxis(waits, 1, 0)
-    demanded = np.zeros((work.week[-1] + 1, agents))
-    np.add.at(demanded, work.week, work.amounts)
-    hopeless = np.broadcast_to(units <= 0.0, quotas.shape)
-    return Outcome(
-        demanded @ work.members,
-        overdue @ work.members,
-        waits,
-        undone @ work.members,
-        hopeless,
-        worth=(demanded - overdue).sum(axis=1) @ work.worth,
-    )
+    played = _map(partial(_play_at, work, rule, record=seen is not None), work, capacities)
+    if seen is not None:
+        loads, places = np.array([margins for _, margins in played]).T  # (steps, B) each
+        seen.extend(zip(loads, places, strict=True))
+    by_capacity = {
+        name: np.concatenate([getattr(outcome, name) for outcome, _ in played])
+        for name in ("overdue", "waits", "undone", "hopeless", "worth")
+    }
+    return Outcome(work._demanded, **by_capacity)
 
 
-class _Pool(Pools):
-    """Pools in which work is done in an order.
+def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
+    """Return ``play(work, rule, capacities).total_in_time`` (B,), in less time and memory.
 
-    Attributes:
-        load: number of the load in the last step, (B,).
-        reached: the first place in the order whose work was not all done then, (B, K).
+    One pool with a static order treats all agents of a class alike, so they are played as one.
     """
+    if rule.static and not (rule.fixed or rule.lent):
+        work = work._by_class
+    return np.array(_map(lambda units: _play_at(work, rule, units)[0].total_in_time[0], work, capacities))
 
-    def __init__(self, work: Work, order: Order, members: np.ndarray) -> None:
-        super().__init__(Groups.from_membership(members.T))
-        self.load = self.reached = np.zeros(0, int)
-        self._order, self._agents = order, np.arange(len(members))
-        longest = int(work.patience.max())
-        padded = np.pad(work.amounts, ((longest + 1, longest), (0, 0)))
-        self._now, self._came = longest + 1, np.cumsum(padded, axis=0)  # until the end of each step
 
-    def came_in_last(self, step: int, steps: np.ndarray) -> np.ndarray:
-        """Return what came in so many steps until now, agent by agent (..., N)."""
-        now = self._now + step
-        return self._came[now] - self._came.take((now - steps) * len(self._agents) + self._agents)
+def _map(function: Callable[[float], Result], work: Work, capacities: np.ndarray) -> list[Result]:
+    """Return the function's result at each capacity, from several threads if the work is large."""
+    if len(capacities) <= 2 or work.amounts.size < _THREADED:
+        return [function(units) for units in capacities]
+    first = function(capacities[0])  # compiles and fills the caches, in the thread that Ctrl-C interrupts
+    with ThreadPoolExecutor(THREADS) as threads:
+        return [first, *threads.map(function, capacities[1:])]
 
-    def done(self, step: int, waiting: np.ndarray, units: np.ndarray, load: np.ndarray) -> np.ndarray:
-        """Return how much of each queue (B, N) the groups' units (B, K) do."""
-        self.load = np.searchsorted(self._order.loads, load)
-        behind = self.came_in_last(step, self._order.newest)  # (X, L + 1, N) what each place leaves for later
-        places, agents = behind.shape[1:]
-        row = self.load[:, None] * places * agents + self._agents  # (B, N)
 
-        def first(place: np.ndarray) -> np.ndarray:
-            return np.maximum(waiting - behind.take(row + place * agents), 0.0)
+def _play_at(work: Work, rule: Rule, capacity: float, record: bool = False) -> tuple[Outcome, np.ndarray]:
+    """Return the outcome at one capacity and, if recorded, each step's load and marginal place (steps, 2)."""
+    quotas = work.quotas * (capacity / max(work.today, TINY))  # (K,)
+    queues = work._queues.copy()
+    queues["quota"] = quotas[queues["team"]]
+    active = np.zeros(len(queues), np.uint32)
+    overdue, waits = np.zeros((2, *work._demanded.shape))
+    margins = _margins_if_all_fits(work, rule.order, capacity) if record else np.zeros((0, 2), int)
+    policy = rule._policy._replace(max_span=1) if record else rule._policy
+    play_steps(work._arrivals, policy, float(capacity), queues, active, overdue, waits, margins)
+    outcome = Outcome(
+        work._demanded,
+        overdue[None],
+        waits[None],
+        undone=np.bincount(queues["team"], queues["undone"], len(quotas))[None],
+        hopeless=np.broadcast_to((quotas if rule.fixed else capacity) <= 0.0, (1, len(quotas))),
+        worth=np.array([work._total_worth - (queues["missed"] * work.worth[queues["agent"]]).sum()]),
+    )
+    return outcome, margins
 
-        done, self.reached = self.served(first, places - 1, units)
-        return done
+
+def _margins_if_all_fits(work: Work, order: Order, capacity: float) -> np.ndarray:
+    """Return the load and marginal place (steps, 2) that hold for the steps which the loop skips."""
+    margins = np.zeros((work._arrivals.steps[-1], 2), int)
+    margins[: len(work.totals), 0] = np.searchsorted(order.loads, work.totals / max(capacity, TINY))
+    margins[:, 1] = order.newest.shape[1] - 1
+    return margins

@@ -22,7 +22,8 @@ class Way:
 
 def _by(keys: Keys, work: Work) -> Order:
     """Return the order that ``keys`` give for some work."""
-    return Order.of(work.patience, [keys(work.patience, work.worth)])
+    classes = work.classes
+    return Order.of(classes.patience, [keys(classes.patience, classes.worth)])
 
 
 def _bids(work: Work) -> Order:

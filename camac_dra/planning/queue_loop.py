@@ -1,0 +1,319 @@
+"""The compiled step loop behind `queues.play`, for one rule at one capacity.
+
+Only agents with a backlog are visited, steps in which nothing waits and all arrivals fit are skipped, and a
+span of steps with constant service rates is played at once. Indices are unsigned where possible, which spares
+Numba its check for negative ones.
+
+Axes: N agents, K teams, W weeks, C classes of agents, E steps with arrivals, H steps until all work is
+done or overdue, P steps of the longest patience, X loads, L places in an order.
+"""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from camac_dra.planning.compilation import compiled, inlined
+
+_ROUNDING = 1e-13  # share of the units by which work may exceed them and still fit
+
+QUEUE = np.dtype(
+    [
+        ("agent", np.uint32),
+        ("team", np.uint32),
+        ("column", np.uint32),  # of the agent's class in the order
+        ("slack", np.uint32),  # steps that new work can wait
+        ("place", np.int64),  # the last marginal place within the agent's team
+        ("quota", np.float64),  # units of the agent's team
+        ("arrived", np.float64),  # all work so far
+        ("missed", np.float64),  # all work that became overdue so far
+        ("waiting", np.float64),  # work that can still be on time
+        ("undone", np.float64),  # overdue work
+        ("served", np.float64),  # of the waiting work, in the present step
+        ("caught_up", np.float64),  # of the overdue work, in the present step
+        ("first", np.float64, (3,)),  # of the waiting work, in the first places; room for three trials
+    ]
+)
+Queue = Any  # one record of a `QUEUE` array
+
+
+class Arrivals(NamedTuple):
+    """The work of all agents, with a row for each step in which any arrives."""
+
+    steps: np.ndarray  # (E + 1,) of the rows, and H
+    amounts: np.ndarray  # (E, N)
+    totals: np.ndarray  # (E,)
+    cumulative: np.ndarray  # (E + 1, N) of the first 0, 1, ... rows
+    weeks: np.ndarray  # (E + 1,) of the last of these rows
+    rows_until: np.ndarray  # (H + P,) number of rows up to each step, backwards from step H - 1
+    steps_in_week: int
+
+
+class Policy(NamedTuple):
+    """A rule, in the form that compiled code can read."""
+
+    newest: np.ndarray  # (X, L + 1, C), see `Order`
+    loads: np.ndarray  # (X - 1,)
+    fixed: bool
+    lent: bool
+    max_span: int  # steps for which waiting work keeps its order
+
+
+@compiled
+def play_steps(
+    arrivals: Arrivals,
+    policy: Policy,
+    units: float,
+    queues: np.ndarray,
+    active: np.ndarray,
+    overdue: np.ndarray,
+    waits: np.ndarray,
+    margins: np.ndarray,
+) -> None:
+    """Play all steps, and add the results to the last three arrays.
+
+    Args:
+        arrivals: the work.
+        policy: the rule.
+        units: the capacity.
+        queues: (N,) empty, sorted by team.
+        active: (N,) room for the indices of the queues with a backlog.
+        overdue: (W, K) by the week of arrival.
+        waits: (W, K).
+        margins: (H, 2) gets the load and the marginal place of each played step; may have no rows.
+    """
+    rows = len(arrivals.totals)
+    horizon = arrivals.steps[rows]
+    row = step = count = place = 0
+    while step < horizon:
+        if count == 0:
+            while row < rows and not policy.fixed and _fits(arrivals.totals[row], units):
+                row += 1
+            if row == rows:
+                break
+            step = arrivals.steps[row]
+        if step == arrivals.steps[row]:
+            count = _admit(queues, active, arrivals.amounts[row], arrivals.cumulative[row + 1])
+            row += 1
+        busy = active[:count]
+        ago = arrivals.rows_until[horizon - 1 - step :]
+        spare = units
+        load = _load(queues, busy, policy.loads, units)
+        newest = policy.newest[load]
+        if policy.fixed or policy.lent:
+            spare -= _serve_teams(queues, busy, newest, ago, arrivals.cumulative)
+        borrowers = 0
+        if not policy.fixed:
+            spare = spare if spare > _ROUNDING * units else 0.0
+            place, borrowers = _serve(queues, busy, newest, ago, arrivals.cumulative, spare, place)
+        if step < len(margins):
+            margins[step, 0] = load
+            margins[step, 1] = place
+        week = step // arrivals.steps_in_week
+        span = min(arrivals.steps[row] - step, (week + 1) * arrivals.steps_in_week - step, policy.max_span)
+        if span > 1:
+            drifts = policy.lent and borrowers > 1  # their shares change as their quotas do unequal parts
+            span = 1 if drifts else _steady_span(queues, busy, ago, arrivals.cumulative, span)
+        step += span
+        ago = arrivals.rows_until[horizon - step :]
+        this_week = waits[min(week, len(waits) - 1)]
+        count = _advance(queues, busy, span, ago, arrivals.cumulative, arrivals.weeks, overdue, this_week)
+
+
+@inlined
+def _fits(work: float, units: float) -> bool:
+    return work <= units * (1.0 + _ROUNDING)
+
+
+@inlined
+def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived: np.ndarray) -> int:
+    """Add a step's arrivals to the queues, list those with a backlog in ``active``, and count them."""
+    count = 0
+    for index in range(len(queues)):
+        queue = queues[index]
+        queue.waiting += amounts[queue.agent]
+        queue.arrived = arrived[queue.agent]
+        active[count] = index
+        count += queue.waiting + queue.undone > 0.0
+    return count
+
+
+@inlined
+def _load(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
+    """Return the index of the present load."""
+    load = 0
+    if len(loads):
+        waiting = 0.0
+        for at in range(len(busy)):
+            waiting += queues[busy[at]].waiting
+        while load < len(loads) and loads[load] < waiting / units:
+            load += 1
+    return load
+
+
+@inlined
+def _serve_teams(
+    queues: np.ndarray,
+    busy: np.ndarray,
+    newest: np.ndarray,
+    ago: np.ndarray,
+    cumulative: np.ndarray,
+) -> float:
+    """Serve each team from its own quota, and return the units that waiting work gets."""
+    used = 0.0
+    start = 0
+    while start < len(busy):
+        queue = queues[busy[start]]
+        stop = start + 1
+        while stop < len(busy) and queues[busy[stop]].team == queue.team:
+            stop += 1
+        if stop == start + 1:  # one queue needs no order
+            queue.served = min(queue.waiting, queue.quota)
+            queue.caught_up = min(queue.undone, queue.quota - queue.served)
+            used += queue.served
+        else:
+            team = busy[start:stop]
+            queue.place, _ = _serve(queues, team, newest, ago, cumulative, queue.quota, queue.place)
+            for at in range(len(team)):
+                used += queues[team[at]].served
+        start = stop
+    return used
+
+
+@inlined
+def _serve(
+    queues: np.ndarray,
+    busy: np.ndarray,
+    newest: np.ndarray,
+    ago: np.ndarray,
+    cumulative: np.ndarray,
+    units: float,
+    guess: int,
+) -> tuple[int, int]:
+    """Give units to unserved work in order, then to overdue work; return the marginal place and its queues.
+
+    All work in the marginal place is cut by the same share. That place seldom moves far in a step, so it is
+    found by exponential search from ``guess``. ``ago[n]`` is the row of ``cumulative`` ``n`` steps ago.
+    """
+    low = 0  # so many places fit
+    high = len(newest) - 1  # so many do not
+    at_low, at_high, at_trial = np.uint32(0), np.uint32(1), np.uint32(2)  # in `first`
+    work_low = work_high = undone = 0.0
+    for at in range(len(busy)):
+        queue = queues[busy[at]]
+        queue.first[at_low] = 0.0
+        queue.first[at_high] = queue.waiting - queue.served
+        work_high += queue.waiting - queue.served
+        undone += queue.undone
+    if _fits(work_high, units):
+        share = min((units - work_high) / undone, 1.0) if units > work_high and undone > 0.0 else 0.0
+        for at in range(len(busy)):
+            queue = queues[busy[at]]
+            queue.served = queue.waiting
+            queue.caught_up = share * queue.undone
+        return high, 0
+    trial = min(max(guess, 1), high - 1)
+    stride = 1
+    while high - low > 1:
+        work = 0.0
+        steps = newest[trial]
+        for at in range(len(busy)):
+            queue = queues[busy[at]]
+            behind = queue.arrived - cumulative[ago[steps[queue.column]], queue.agent]
+            first = max(queue.waiting - queue.served - behind, 0.0)
+            queue.first[at_trial] = first
+            work += first
+        if work <= units:
+            low = trial
+            work_low = work
+            at_low, at_trial = at_trial, at_low
+            trial = min(low + stride, (low + high) // 2)
+        else:
+            high = trial
+            work_high = work
+            at_high, at_trial = at_trial, at_high
+            trial = max(high - stride, (low + high) // 2)
+        stride *= 2
+    share = (units - work_low) / (work_high - work_low)
+    cut = 0
+    for at in range(len(busy)):
+        queue = queues[busy[at]]
+        part = share * (queue.first[at_high] - queue.first[at_low])
+        queue.served += queue.first[at_low] + part
+        queue.caught_up = 0.0
+        cut += part > 0.0
+    return low, cut
+
+
+@inlined
+def _steady_span(
+    queues: np.ndarray, busy: np.ndarray, ago: np.ndarray, cumulative: np.ndarray, limit: int
+) -> int:
+    """Return for how many steps without arrivals, ``limit`` at most, the present allocation repeats itself.
+
+    That ends when the oldest waiting work of any queue is done or due, or when its overdue work runs out.
+    """
+    span = float(limit)
+    for at in range(len(busy)):
+        queue = queues[busy[at]]
+        if queue.caught_up > 0.0:
+            span = min(span, queue.undone / queue.caught_up)
+        if queue.waiting > 0.0:
+            age, oldest = _oldest(queue, ago, cumulative)
+            span = min(span, queue.slack + 1.0 - age)
+            if queue.served > 0.0:
+                span = min(span, oldest / queue.served)
+        if span < 2.0:
+            return 1
+    return int(span)
+
+
+@inlined
+def _oldest(queue: Queue, ago: np.ndarray, cumulative: np.ndarray) -> tuple[int, float]:
+    """Return the age in steps and the amount of the oldest waiting work of a queue."""
+    low = 0
+    high = queue.slack + 1
+    oldest = queue.waiting
+    while high - low > 1:
+        age = (low + high) // 2
+        older = queue.waiting - (queue.arrived - cumulative[ago[age], queue.agent])
+        if older > 0.0:
+            low = age
+            oldest = older
+        else:
+            high = age
+    return low, oldest
+
+
+@inlined
+def _advance(
+    queues: np.ndarray,
+    busy: np.ndarray,
+    span: int,
+    ago: np.ndarray,
+    cumulative: np.ndarray,
+    weeks: np.ndarray,
+    overdue: np.ndarray,
+    waits: np.ndarray,
+) -> int:
+    """Apply the allocation for ``span`` steps; keep queues with a backlog in ``busy``, and count them.
+
+    ``ago`` counts from the last of these steps.
+    """
+    count = 0
+    for at in range(len(busy)):
+        queue = queues[busy[at]]
+        waiting = max(queue.waiting - span * queue.served, 0.0)
+        undone = max(queue.undone - span * queue.caught_up, 0.0)
+        waits[queue.team] += span * (waiting + undone + 0.5 * (span - 1) * (queue.served + queue.caught_up))
+        row = ago[queue.slack]
+        due = max(waiting - (queue.arrived - cumulative[row, queue.agent]), 0.0)
+        overdue[weeks[row], queue.team] += due
+        queue.missed += due
+        queue.waiting = waiting - due
+        queue.undone = undone + due
+        queue.served = 0.0
+        busy[count] = busy[at]
+        count += waiting + undone > 0.0
+    return count
