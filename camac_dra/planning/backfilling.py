@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import math
 from functools import cached_property
+from typing import cast
 
 import numpy as np
 
@@ -28,7 +29,9 @@ from camac_dra.planning.compilation import compiled
 _MICROSECONDS = 1e6  # in a second
 _GRAIN_BITS = 52  # a pool has about 2 ** 52 grains
 _TOLERANCE = 1e-12  # share of a pool: ten jobs of 0.1 fit into 1.0, although 0.1 is rounded up in binary
-_NONE = np.int64(2**62)  # the job and the size of a node below which no job waits
+
+# The job and the size of a node below which no job waits. For a Python literal, Numba would compile twice.
+_NONE = cast(int, np.int64(2**62))
 
 _JOB = np.dtype(
     [
