@@ -49,7 +49,7 @@ from camac_dra.utils.command_line import (
     run_one_of,
 )
 from camac_dra.utils.config_loader import as_yaml, build_config, scenarios
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
 from camac_dra.utils.ray_settings import job_address, lasting
 from camac_dra.utils.stores import is_url, refuse_password, working_copy
@@ -130,11 +130,22 @@ def _init(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _plan(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     refuse_settings(known, overrides)
+    from camac_dra.planning.progress import Screen
     from camac_dra.planning.report import Plan
 
-    plan = Plan.of_options(vars(known))
-    print(plan.text())
-    print(f"Report:      {plan.write(known.output, known.json, _python_command())}")
+    screen = Screen(sys.stdout, sys.stderr)
+    try:
+        plan = Plan.of_options(vars(known), screen)
+        screen.show([plan.text(reading=False)])
+        with screen.working() as progress:
+            progress.begin("drawing the report")
+            page = plan.write(known.output, known.json, _python_command())
+    except MemoryError:
+        raise TraceError(
+            f"{known.file}: there is not enough memory to plan this table: take fewer teams (--agent), fewer "
+            "columns (--amount) or longer steps (--step), or export a shorter period"
+        ) from None
+    print(f"Report:      {page}")
     return 0
 
 

@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, replace
 
 import numpy as np
 
-from camac_dra.planning.capacity import Need, Standard, need_of
+from camac_dra.planning.capacity import Need
 from camac_dra.planning.inputs import Case
 from camac_dra.planning.learning import PAST
-from camac_dra.planning.queues import TINY, Outcome, Rule, Work, play
-from camac_dra.planning.rules import POOL, TODAY, WAYS
+from camac_dra.planning.progress import Progress
+from camac_dra.planning.queues import TINY, Outcome, Work, play
+from camac_dra.planning.rules import WAYS
+from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
+from camac_dra.tables.moments import DAY, HOUR
+from camac_dra.tables.units import Measure
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.time_limit import duration
-from camac_dra.utils.validation import say_once
 
 _HOURS_A_YEAR = 8_760
 _MORE = 10.0  # per cent more work that is tried too, unless it is known how it grows
-LONGER = 0.1  # hours, or steps where these are longer, that a team may wait longer than today on average
-_HOUR = 3_600.0  # seconds
-_PLAYED, _LONG = 2.5e-4, 10.0  # seconds for a step of all work on one core, and from which on it is said
 _HARDLY = 0.99  # of the units that are enough
 _TRIED = 100  # numbers of units, to find the cheapest
 # Seconds that all work can wait, tried where nobody said how long it can.
-_WAITS = {"if it cannot wait": 0.0, "if it can wait an hour": _HOUR, "if it can wait a day": 24 * _HOUR}
+_WAITS = {"if it cannot wait": 0.0, "if it can wait an hour": HOUR, "if it can wait a day": DAY}
 
 
 @dataclass(frozen=True)
@@ -33,9 +32,11 @@ class Question:
     """What is asked of a plan."""
 
     in_time: float = 99.0  # per cent of the work
-    cost: float | None = None  # of a unit for an hour, used or not
+    cost: float | None = (
+        None  # of a held unit for an hour, or of a unit that is used up; whether it is used or not
+    )
     growth: float | None = None  # per cent a year
-    late_cost: float | None = None  # of a unit's work of an hour that is late
+    late_cost: float | None = None  # of late work, in the same unit
 
     def __post_init__(self) -> None:
         """Refuse what makes no sense."""
@@ -72,7 +73,8 @@ class Answer:
     """What is known of one resource."""
 
     resource: str
-    work: Work
+    work: Work  # in steps, even if the rows are jobs
+    simulator: Simulator  # of the headline and of the outcomes below
     needs: Mapping[str, Need]  # by rule
     enough: float  # units in one pool, rounded up
     more: float  # per cent more work
@@ -87,89 +89,150 @@ class Answer:
     cheapest: Cheapest | None  # None: it is not known what units and late work cost
 
     @property
+    def today(self) -> float:
+        """Units that all teams have together."""
+        return self.simulator.today
+
+    @property
+    def peak(self) -> float:
+        """Most units that are wanted at once."""
+        return self.simulator.peak
+
+    @property
     def never_used(self) -> float:
         """Units of today that would stand idle at all times, if teams helped each other out."""
-        return max(self.work.today - self.work.peak, 0.0)
+        return max(self.today - self.peak, 0.0)
 
     @property
     def hardly_enough(self) -> float:
         """Units in one pool, a little fewer than are enough."""
-        return _HARDLY * (self.needs[POOL].enough or math.inf)
+        return _hardly(self.simulator, self.needs[self.simulator.pool])
 
     @property
     def grew(self) -> float:
         """Share by which work grew from the first week that has any to the last."""
-        weeks = self.now.demanded.sum(axis=1) / np.bincount(self.work.week)
+        weeks = np.bincount(self.work.week, self.work.amounts.sum(axis=1)) / np.bincount(self.work.week)
         return float(weeks[-1] / weeks[np.flatnonzero(weeks)[0]] - 1.0)
 
 
-def answer(case: Case, resource: str, question: Question, patient: bool) -> Answer:
-    """Return what is enough of a resource; ``patient``: somebody said how long work can wait."""
-    work, seconds = case.work[resource], case.step_seconds or _HOUR
-    whole = bool((work.quotas == np.rint(work.quotas)).all())
-    rules = {name: way.rule(work) for name, way in WAYS.items()}
-    different = {rule.identity: rule for rule in rules.values()}
+def stages(case: Case, patient: bool) -> int:
+    """Return the number of stages that the answers for all resources go through."""
+    return len(case.work) * (len(WAYS) + 2 * bool(case.jobs) + len(_WAITS) * (not patient) + 1)
 
-    plays = 3 * len(different) + (4 if patient else 13)
-    if (needed := plays * (len(work.amounts) + work.patience.max()) * _PLAYED) > _LONG:
-        say_once(
-            f"{resource}: to play {len(work.amounts):,} steps {plays} times takes about {duration(needed)}"
-        )
-    now, standard = today(work, question.in_time, seconds)
-    needs = {identity: need_of(work, rule, standard) for identity, rule in different.items()}
-    last = replace(work, amounts=work.amounts[round(PAST * len(work.amounts)) :])
-    short, worth = np.array([last.wanted]), max(float((last.amounts @ work.worth).sum()), TINY)
-    if_short = {key: float(play(last, rule, short).worth[0]) / worth for key, rule in different.items()}
-    pool = needs[rules[POOL].identity].enough or math.inf
-    enough, more = rounded_up(pool, whole), _MORE if question.growth is None else question.growth
-    if_patient = {}
-    for name, wait in _WAITS.items():
-        steps = max(1, int(wait / seconds))
-        if not patient and (steps > 1 or wait == 0.0):
-            other = replace(work, patience=np.full(len(work.patience), steps))
-            found = need_of(other, WAYS[POOL].rule(other), today(other, question.in_time, seconds)[1])
-            if_patient[name] = rounded_up(found.enough, whole)
+
+def answer(case: Case, resource: str, question: Question, patient: bool, progress: Progress) -> Answer:
+    """Return what is enough of a resource; ``patient``: somebody said how long work can wait.
+
+    Raises:
+        ConfigurationError: a cost is given that does not apply to the resource.
+    """
+    yearly = _priced_periods(case, resource, question)
+    pausable = PausableWork(case.work[resource], case.step_seconds)
+    simulator = WholeJobs(case.jobs[resource], case.guessed) if case.jobs else pausable
+    needs, if_short = _pausable_needs(pausable, question, progress)
+    standard = simulator.standard(question.in_time)
+    for rule in (JOBS_POOL, JOBS_FIXED) if case.jobs else ():
+        progress.begin("replaying whole jobs")
+        needs[rule] = simulator.need(rule, standard)
+    need = needs[simulator.pool]
+    enough = simulator.recommended(need, standard)
+    if_patient = {} if patient else _by_patience(simulator, enough, question, progress)
+    progress.begin("simulating the recommended pool")
+    more = _MORE if question.growth is None else question.growth
     return Answer(
         resource,
-        work,
-        {name: needs[rule.identity] for name, rule in rules.items()},
+        pausable.work,
+        simulator,
+        needs,
         enough,
         more,
-        rounded_up(pool * (1.0 + more / 100.0), whole),  # queues and units grow alike
+        simulator.rounded((need.enough or math.inf) * (1.0 + more / 100.0)),  # queues and units grow alike
         if_patient,
-        short=last.wanted,
-        if_short={name: if_short[rule.identity] for name, rule in rules.items()},
-        now=now,
-        then=play(work, rules[POOL], np.array([enough])),
-        fewer=play(work, rules[POOL], np.array([_HARDLY * pool])),
-        saved=None if question.cost is None else (work.today - enough) * question.cost * _HOURS_A_YEAR,
-        cheapest=_cheapest(work, rules[POOL], now, question),
+        short=_recent(pausable.work).wanted,
+        if_short=if_short,
+        now=simulator.now,
+        then=simulator.outcome(simulator.pool, np.array([enough])),
+        fewer=simulator.outcome(simulator.pool, np.array([_hardly(simulator, need)])),
+        saved=None if question.cost is None else (simulator.today - enough) * question.cost * yearly,
+        cheapest=_cheapest(simulator, pausable.work.wanted, question, yearly),
     )
 
 
-def today(work: Work, in_time: float, seconds: float) -> tuple[Outcome, Standard]:
-    """Return what becomes of work with today's quotas, and what has to be reached instead: so many per cent
-    ``in_time``, and nobody waits noticeably longer. A step has so many ``seconds``.
-    """
-    now = play(work, WAYS[TODAY].rule(work), np.array([work.today]))
-    return now, Standard(in_time / 100.0, now.mean_waits[0] + LONGER * max(1.0, _HOUR / seconds))
+def _priced_periods(case: Case, resource: str, question: Question) -> float:
+    """Return how often a year a unit is paid for: each hour if it is held, each step if it is used up."""
+    unit = case.units[resource]
+    if question.cost is None or not unit.adds_up:
+        return _HOURS_A_YEAR
+    if unit.measure is Measure.MONEY:
+        raise ConfigurationError(
+            f"--cost: must be left out, since {unit.name!r} is money already; --amount COLUMN plans "
+            "another column"
+        )
+    if case.steps_a_year is None:
+        raise ConfigurationError(
+            f"--cost: needs the length of a step, since {unit.name!r} is used up: give it with --step, "
+            "as in --step 1h"
+        )
+    return case.steps_a_year
 
 
-def _cheapest(work: Work, rule: Rule, now: Outcome, question: Question) -> Cheapest | None:
+def _pausable_needs(
+    pausable: PausableWork, question: Question, progress: Progress
+) -> tuple[dict[str, Need], dict[str, float]]:
+    """Return each rule's need, and the share of the recent work's value that it does with too few units."""
+    recent = _recent(pausable.work)
+    worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
+    by_identity = dict[Hashable, tuple[Need, float]]()
+    needs = dict[str, Need]()
+    if_short = dict[str, float]()
+    for name, way in WAYS.items():
+        progress.begin(f"simulating {way.title}")
+        rule = pausable.rule(name)
+        if rule.identity not in by_identity:
+            need = pausable.need(name, pausable.standard(question.in_time))
+            done = play(recent, rule, np.array([recent.wanted])).worth[0]
+            by_identity[rule.identity] = need, float(done) / worth
+        needs[name], if_short[name] = by_identity[rule.identity]
+    return needs, if_short
+
+
+def _recent(work: Work) -> Work:
+    """Return the part of the work that agents do not learn from."""
+    return replace(work, amounts=work.amounts[round(PAST * len(work.amounts)) :])
+
+
+def _by_patience(
+    simulator: Simulator, enough: float, question: Question, progress: Progress
+) -> dict[str, float]:
+    """Return the units that are enough with each of a few patiences."""
+    found = {}
+    for name, seconds in _WAITS.items():
+        progress.begin(f"simulating the work {name}")
+        other = simulator.with_patience(seconds)
+        if other is simulator:
+            found[name] = enough
+        elif other is not None:
+            standard = other.standard(question.in_time)
+            found[name] = other.recommended(other.need(other.pool, standard), standard)
+    return found
+
+
+def _hardly(simulator: Simulator, need: Need) -> float:
+    """Return a little fewer units than are enough; jobs of whole sizes cannot use a fraction."""
+    units = _HARDLY * (need.enough or math.inf)
+    return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
+
+
+def _cheapest(simulator: Simulator, wanted: float, question: Question, yearly: float) -> Cheapest | None:
     """Return the units that cost least, if it is known what they and late work cost."""
     if question.cost is None or question.late_cost is None:
         return None
-    units = np.linspace(0.5 * work.wanted, max(work.peak, work.today), _TRIED)
-    late = 1.0 - play(work, rule, units).total_in_time  # (B,)
-    costs = question.cost * units + question.late_cost * work.wanted * late  # for an hour
-    today = question.cost * work.today + question.late_cost * work.wanted * float(1.0 - now.total_in_time[0])
+    units = np.linspace(0.5 * wanted, max(simulator.peak, simulator.today), _TRIED)
+    if isinstance(simulator, WholeJobs) and simulator.whole:
+        units = np.unique(np.ceil(units))
+    late = 1.0 - simulator.outcome(simulator.pool, units).total_in_time  # (B,)
+    costs = question.cost * units + question.late_cost * wanted * late
+    late_today = float(1.0 - simulator.now.total_in_time[0])
+    today = question.cost * simulator.today + question.late_cost * wanted * late_today
     least = int(costs.argmin())
-    return Cheapest(float(units[least]), float(late[least]), (today - float(costs[least])) * _HOURS_A_YEAR)
-
-
-def rounded_up(units: float | None, whole: bool) -> float:
-    """Return units with as many digits as such a figure deserves, never less than they are."""
-    if not units:
-        return math.inf if units is None else 0.0
-    step = max(10.0 ** math.floor(math.log10(units / 50.0)), float(whole))
-    return float(f"{math.ceil(units / step - 1e-9) * step:.6g}")
+    return Cheapest(float(units[least]), float(late[least]), (today - float(costs[least])) * yearly)

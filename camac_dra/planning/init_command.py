@@ -12,6 +12,7 @@ from camac_dra.planning.inputs import (
     EXAMPLE_ZONES,
     Source,
     columns_of,
+    deadlines_of,
     example_or_file,
     known_of,
     settings_of,
@@ -49,7 +50,10 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     _check_options(options, source)
     new = NewFiles.of(Path(given.file), options["output"], priced=options["price"] is not None)
     path = Path(source.file)
-    demand = read_and_ask(path, columns_of(source), ask) if ask else read_demand(path, columns_of(source))
+    if ask is None:
+        demand = read_demand(path, columns_of(source), deadlines=deadlines_of(source))
+    else:
+        demand = read_and_ask(path, columns_of(source), ask, deadlines_of(source))
     zone = options["timezone"]
     if zone is None and source is not given:
         zone = EXAMPLE_ZONES[given.file]
@@ -62,7 +66,8 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
     words = source.said()
     for name in (*_PRICE_OPTIONS, "timezone"):
         words += [] if options[name] is None else [f"--{name}", options[name]]
-    lines = [*demand.notes, *close_calls(demand, path, source.columns, words), CORRECTIONS]
+    lines = [*demand.notes, *known_of(demand, source).notes]
+    lines += [*close_calls(demand, path, source.columns, words), CORRECTIONS]
     if derived.prices is not None:
         lines += derived.prices.notes
     if "resource_limits" not in settings:

@@ -5,7 +5,7 @@ T steps, N agents, R resources, K teams. An agent is a team, or its work of one 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -15,12 +15,18 @@ import numpy as np
 
 from camac_dra.planning.queues import Work
 from camac_dra.planning.quotas import Quotas, read_quotas
+from camac_dra.planning.whole_jobs import Jobs
 from camac_dra.tables import Columns, Demand, read_demand
+from camac_dra.tables.jobs import JobLog
+from camac_dra.tables.step_length import AUTO
+from camac_dra.tables.units import POWER, Measure, Unit
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
-from camac_dra.utils.schema.base import SECONDS, in_steps
+from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 
 _GPU_TEAMS = Path(__file__).parents[1] / "environment" / "data" / "gpu_teams"
+_YEAR = 365 * SECONDS["d"]
 _GAPS = 0.1  # largest share of steps without any demand that are taken for gaps in the table
+_DIGITS = 6  # decimals of a kW
 _OTHER_UNITS = 30.0  # times more, or fewer, than can be meant
 
 
@@ -60,7 +66,20 @@ class Case:
     step_seconds: float | None  # None: steps are no times
     period: str  # from when to when
     guessed: bool  # whether quotas are: each team's highest demand
-    notes: Sequence[str]  # what was understood, in sentences
+    notes: Sequence[str]  # the reading of the table and the quotas, in lines
+    units: Mapping[str, Unit]  # by resource: that of its work and quotas
+    jobs: Mapping[str, Jobs]  # by resource; empty: the rows are no jobs
+    has_limits: bool  # whether the jobs' time limits are known
+    monthly: bool  # whether steps are months, which have no fixed length
+    scale: Mapping[str, float]  # by resource: units of its work in an amount of the table's steps
+    stepped: bool  # whether the rows can fall into steps of any length, so that `init` needs to be told
+
+    @property
+    def steps_a_year(self) -> float | None:
+        """Number of steps in a year; None if their length is unknown."""
+        if self.step_seconds is None:
+            return 12.0 if self.monthly else None
+        return _YEAR / self.step_seconds
 
 
 def example_or_file(source: Source) -> Source:
@@ -80,8 +99,9 @@ class Known:
     teams: Sequence[str]
     team: np.ndarray  # (N,) number of each agent's
     patience: np.ndarray  # (N,) steps
+    deadline: np.ndarray  # (N,) steps that a job may wait, with their fraction
     worth: np.ndarray  # (N,)
-    quotas: Mapping[str, np.ndarray]  # (R,) units by team; empty: nobody said
+    quotas: Mapping[str, np.ndarray]  # (R,) units by team, in kW for sessions; empty: nobody said
     notes: Sequence[str]  # the quotas as they were read
 
 
@@ -89,6 +109,12 @@ def columns_of(source: Source) -> Columns:
     """Return the columns that are named, that of quotas included where these are in no file of their own."""
     in_column = source.quotas is not None and not Path(source.quotas).exists()
     return replace(source.columns, quota=source.quotas if in_column else None)
+
+
+def deadlines_of(source: Source) -> list[float]:
+    """Return the patiences that are given as times, in seconds."""
+    times = (in_seconds(part.rpartition("=")[2].strip()) for part in (source.patience or "").split(","))
+    return [seconds for seconds in times if seconds]
 
 
 def known_of(demand: Demand, source: Source) -> Known:
@@ -100,12 +126,15 @@ def known_of(demand: Demand, source: Source) -> Known:
     """
     parts = [demand.parts.get(name, (name, "")) for name in demand.agents]  # (N,) team and kind
     teams = list(dict.fromkeys(team for team, _ in parts))
-    team = np.array([teams.index(one) for one, _ in parts])  # (N,)
+    index = {name: place for place, name in enumerate(teams)}
+    team = np.array([index[one] for one, _ in parts])  # (N,)
     quotas = Quotas() if source.quotas is None else read_quotas(source.quotas, demand, teams)
     names = [{name, *part} - {""} for name, part in zip(demand.agents, parts, strict=True)]
     patience = _said("--patience", source.patience, names, partial(_steps, demand))
     worth = _said("--worth", source.worth, names, _positive)
-    return Known(teams, team, patience.astype(int), worth, quotas.units, quotas.notes)
+    steps = np.maximum(patience + 1e-9, 1.0).astype(int)
+    deadline = patience * (source.patience is not None)
+    return Known(teams, team, steps, deadline, worth, quotas.units, quotas.notes)
 
 
 def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
@@ -119,7 +148,7 @@ def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
         found["weights"] = known.worth.tolist()
     if known.quotas:
         has = {
-            team: dict(zip(demand.resources, units.tolist(), strict=True))
+            team: dict(zip(demand.resources, (units / _scales(demand)).tolist(), strict=True))
             for team, units in known.quotas.items()
         }
         found["resource_limits"] = {name: sum(one[name] for one in has.values()) for name in demand.resources}
@@ -136,40 +165,122 @@ def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
 
 
 def read_case(source: Source) -> Case:
-    """Return what a table and the words about it say.
+    """Return the work in a table; see `demand_of` and `case_of`."""
+    return case_of(demand_of(source), source)
+
+
+def demand_of(source: Source) -> Demand:
+    """Return the demand in a table, in steps that suit its sessions and the patience.
 
     Raises:
-        TraceError: a table cannot be read, or the quotas do not fit the demand.
+        TraceError: the table cannot be read.
+    """
+    columns = replace(columns_of(source), step=source.columns.step or AUTO)
+    demand = read_demand(source.file, columns, deadlines=deadlines_of(source))
+    demand.notes += _reading_notes(demand)
+    return demand
+
+
+def case_of(demand: Demand, source: Source) -> Case:
+    """Return the work and the jobs of each resource.
+
+    Raises:
+        TraceError: the quotas cannot be read, or do not fit the demand.
         ConfigurationError: what is said of patience or worth makes no sense.
     """
-    demand = read_demand(source.file, columns_of(source))
-    known, notes, amounts = known_of(demand, source), list(demand.notes), demand.amounts
-    for role, columns in demand.close.items():
-        notes.append(f"A close call: {role} may be {' or '.join(map(repr, columns))}. Say it with --{role}.")
-    if 0.0 < np.mean(demand.gaps) <= _GAPS:
-        notes.append("Steps without rows are left out: in a table where nearly all have some, they are gaps.")
-        amounts = amounts[~demand.gaps]
-    if idle := [name for name in known.quotas if name not in known.teams]:
-        notes.append(f"These have units and ask for nothing: {', '.join(idle[:4])}.")
-    teams, work = [*known.teams, *idle], {}
-    for number, resource in enumerate(demand.resources):
-        wanted = amounts[:, :, number]
-        asks = wanted.any(axis=0)  # (N,)
-        if asks.any():
-            most = (wanted @ np.eye(len(teams))[known.team]).max(axis=0)  # (K,)
-            units = np.array([known.quotas[name][number] for name in teams]) if known.quotas else most
-            own = Work(
-                wanted[:, asks],
-                known.patience[asks],
-                known.worth[asks],
-                known.team[asks],
-                units,
-                _week(demand),
+    known = known_of(demand, source)
+    teams = list(dict.fromkeys([*known.teams, *known.quotas]))
+    amounts = demand.amounts[~demand.gaps] if _has_gaps(demand) else demand.amounts
+    scales = _scales(demand)
+    work = dict[str, Work]()
+    jobs = dict[str, Jobs]()
+    for index, resource in enumerate(demand.resources):
+        wanted = amounts[:, :, index]
+        if not wanted.any():
+            continue
+        quotas = np.array([known.quotas[name][index] for name in teams]) if known.quotas else None
+        scaled = (scales[index] * wanted).round(_DIGITS) if demand.sessions else wanted
+        work[resource] = _work_of(scaled, known, quotas, _week(demand))
+        if demand.jobs is not None:
+            jobs[resource] = _jobs_of(
+                demand.jobs, index, known, quotas, timed=demand.step_seconds is not None
             )
-            _check_units(resource, own)
-            work[resource] = own
-    period = " to ".join(time.partition("T")[0] for time in demand.period)
-    return Case(work, teams, demand.step_seconds, period, not known.quotas, notes)
+        if quotas is not None:
+            _check_units(resource, quotas.sum(), (jobs.get(resource) or work[resource]).peak)
+    units = [Unit(POWER, Measure.HELD) if demand.sessions else unit for unit in demand.units]
+    return Case(
+        work,
+        teams,
+        demand.step_seconds,
+        period=" to ".join(time.partition("T")[0] for time in demand.period),
+        guessed=not known.quotas,
+        notes=[*demand.notes, *known.notes],
+        units=dict(zip(demand.resources, units, strict=True)),
+        jobs=jobs,
+        has_limits=demand.jobs is not None and demand.jobs.limit_column is not None,
+        monthly=demand.first_month is not None,
+        scale=dict(zip(demand.resources, scales.tolist(), strict=True)),
+        stepped=demand.irregular,
+    )
+
+
+def _reading_notes(demand: Demand) -> Iterator[str]:
+    """Yield the remarks on a reading that only concern a plan."""
+    if demand.jobs is not None:
+        yield (
+            "Jobs are replayed at their own times; the steps only serve the figures for pausable work."
+        )
+    if demand.sessions:
+        yield f"Each session's energy is spread evenly over its time, and planned as power in {POWER}."
+    if demand.step_seconds is None and demand.first_month is None:
+        yield (
+            "The length of a step is unknown. To plan in hours and weeks, give it with --step, "
+            "as in --step 1h."
+        )
+    for role, columns in demand.close.items():
+        yield f"A close call: {role} may be {' or '.join(map(repr, columns))}. Say it with --{role}."
+    if _has_gaps(demand):
+        yield "Steps without rows are left out: in a table where nearly all have some, they are gaps."
+
+
+def _has_gaps(demand: Demand) -> bool:
+    return bool(0.0 < np.mean(demand.gaps) <= _GAPS)
+
+
+def _scales(demand: Demand) -> np.ndarray:
+    """Return the kW in an amount per step of each resource (R,) if rows are sessions; otherwise 1."""
+    if not demand.sessions or demand.step_seconds is None:
+        return np.ones(len(demand.resources))
+    return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
+
+
+def _work_of(wanted: np.ndarray, known: Known, quotas: np.ndarray | None, week: int) -> Work:
+    """Return the work of the agents that want a resource (T, N); without quotas, each team has its peak."""
+    if quotas is None:
+        quotas = np.array(
+            [wanted[:, known.team == team].sum(axis=1).max() for team in range(len(known.teams))]
+        )
+    asks = wanted.any(axis=0)  # (N,)
+    amounts = wanted if asks.all() else wanted[:, asks]
+    return Work(amounts, known.patience[asks], known.worth[asks], known.team[asks], quotas, week)
+
+
+def _jobs_of(log: JobLog, resource: int, known: Known, quotas: np.ndarray | None, *, timed: bool) -> Jobs:
+    """Return the jobs of a resource; without quotas, each team has its peak. ``timed``: times are seconds."""
+    own = np.flatnonzero(log.resource == resource)
+    own = own[np.argsort(log.submit[own], kind="stable")]
+    jobs = Jobs(
+        submit=log.submit[own] - log.submit[own[0]],
+        runtime=log.runtime[own],
+        limit=log.limit[own],
+        size=log.size[own],
+        team=known.team[log.agent[own]],
+        deadline=log.step * known.deadline[log.agent[own]],
+        quotas=np.zeros(len(known.teams)) if quotas is None else quotas,
+        step=log.step,
+        week=SECONDS["w"] if timed else np.inf,
+    )
+    return replace(jobs, quotas=jobs.team_peaks) if quotas is None else jobs
 
 
 def _week(demand: Demand) -> int:
@@ -215,11 +326,16 @@ def _positive(text: str) -> float:
 
 
 def _steps(demand: Demand, text: str) -> float:
-    """Return how many whole steps a time lasts."""
-    try:
-        steps = in_steps(text, demand.step_seconds)
-    except ValueError as error:
-        raise ConfigurationError(str(error)) from None
+    """Return how many steps a time lasts: whole ones, except for jobs, which keep their own times."""
+    seconds = in_seconds(text)
+    if demand.jobs is not None and demand.step_seconds is not None and seconds is not None:
+        steps = seconds / demand.step_seconds
+    else:
+        try:
+            steps = in_steps(text, demand.step_seconds)
+        except ValueError as error:
+            settable = seconds and (demand.irregular or (demand.step_seconds or demand.first_month) is None)
+            raise ConfigurationError(f"{error}{'. --step sets its length' * bool(settable)}") from None
     if steps > len(demand.times):
         raise ConfigurationError(
             f"must be no longer than the table ({len(demand.times)} steps), got {text!r}"
@@ -227,10 +343,10 @@ def _steps(demand: Demand, text: str) -> float:
     return float(steps)
 
 
-def _check_units(resource: str, work: Work) -> None:
-    """Refuse quotas that can hardly be in the units of the demand."""
-    if not work.peak / _OTHER_UNITS <= work.today <= work.peak * _OTHER_UNITS:
+def _check_units(resource: str, quota: float, peak: float) -> None:
+    """Refuse a total quota that can hardly be in the units of the demand."""
+    if not peak / _OTHER_UNITS <= quota <= peak * _OTHER_UNITS:
         raise TraceError(
-            f"--quotas: must be in the units of the demand, got {work.today:g} {resource} for all teams "
-            f"together, which ask for up to {work.peak:g} at a time"
+            f"--quotas: must be in the units of the demand, got {quota:g} {resource} for all teams "
+            f"together, which ask for up to {peak:g} at a time"
         )

@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields, replace
 from itertools import chain, count
 from pathlib import Path
 from textwrap import fill
 from typing import Any
 
-from camac_dra.planning.answer import Answer, Question, answer
-from camac_dra.planning.inputs import EXAMPLES, Case, Source, example_or_file, read_case
+from camac_dra.planning.answer import Answer, Question, answer, stages
+from camac_dra.planning.assumptions import assumptions
+from camac_dra.planning.budget import is_money
+from camac_dra.planning.inputs import EXAMPLES, Case, Source, case_of, demand_of, example_or_file
 from camac_dra.planning.page import finding
-from camac_dra.planning.rules import POOL
-from camac_dra.planning.words import cautions, headline, rows_of
+from camac_dra.planning.phrases import unit_name
+from camac_dra.planning.progress import Screen
+from camac_dra.planning.rules import POOL, WAYS
+from camac_dra.planning.simulators import WholeJobs
+from camac_dra.planning.words import cautions, headings_of, headline, proviso, rows_of
 from camac_dra.tables import Columns
 from camac_dra.tables.configuration import CORRECTIONS, as_options
+from camac_dra.tables.step_length import AUTO
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.config_file import inline_yaml
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
@@ -37,92 +43,95 @@ class Plan:
     answers: Sequence[Answer]
 
     @classmethod
-    def of(cls, source: Source, question: Question) -> Plan:
-        """Return the plan for a table, or for an example that is named; see `make_plan`."""
+    def of(cls, source: Source, question: Question, screen: Screen | None = None) -> Plan:
+        """Return the plan for a table, or for an example that is named; see `make_plan`.
+
+        A ``screen`` gets the reading before anything is simulated, and then the progress.
+        """
+        screen = screen or Screen()
         known = example_or_file(source)
-        case, patient = read_case(known), known.patience is not None
-        answers = [answer(case, resource, question, patient) for resource in case.work]
+        patient = known.patience is not None
+        with screen.working() as progress:
+            progress.begin(f"reading {Path(source.file).name}")
+            demand = demand_of(known)
+        screen.show(demand.notes)
+        case = case_of(demand, known)
+        screen.show([*case.notes[len(demand.notes) :], *_corrections(known), ""])
+        with screen.working(stages(case, patient)) as progress:
+            answers = [answer(case, resource, question, patient, progress) for resource in case.work]
         return cls(Path(source.file).stem, known, question, case, answers)
 
     @classmethod
-    def of_options(cls, options: Mapping[str, Any]) -> Plan:
+    def of_options(cls, options: Mapping[str, Any], screen: Screen | None = None) -> Plan:
         """Return the plan for what the command line says, by name."""
         columns, source, question = (
             {one.name: options[one.name] for one in fields(kind) if one.name in options}
             for kind in (Columns, Source, Question)
         )
-        return cls.of(Source(columns=Columns(**columns), **source), Question(**question))
+        return cls.of(Source(columns=Columns(**columns), **source), Question(**question), screen)
 
     def headline(self) -> str:
         """Return the answer alone, for the screen."""
-        headlines = (headline(self.case, found, self.question) for found in self.answers)
-        return "\n".join(fill(" ".join([*title, rest]), _WIDTH) for title, rest in headlines)
+        lines = [
+            line for found in self.answers for line in (self._headline(found), *proviso(self.case, found))
+        ]
+        return "\n".join(fill(line, _WIDTH) for line in lines)
 
-    def text(self) -> str:
-        """Return the answer for the screen: sentences, a table, what was assumed, and what to do next."""
+    def _headline(self, found: Answer) -> str:
+        title, goes_on = headline(self.case, found, self.question)
+        return " ".join([*title, goes_on])
+
+    def text(self, *, reading: bool = True) -> str:
+        """Return the answer for the screen: sentences, a table, what was assumed, and what to do next.
+
+        Args:
+            reading: whether to include the reading of the table, which a screen has shown already.
+        """
         lines = []
         for found in self.answers:
-            title, goes_on = headline(self.case, found, self.question)
-            lines += [" ".join([*title, goes_on]), *cautions(self.case, found, self.question), ""]
-            share = f"{self.question.in_time:g} % on time overall"
-            table = [
-                [f"{found.resource} needed for", share, "in each week, and no team waits longer"],
-                *rows_of(found),
-            ]
-            widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-            for first, *others in table:
-                cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
-                lines.append("   ".join([f"  {first.ljust(widths[0])}", *cells]))
-            lines.append("")
-        lines += ["Assumed:", *(f"- {line}" for line in self.assumptions()), ""]
-        wrapped = [
-            line
-            if line.startswith("  ")
-            else fill(line, _WIDTH, subsequent_indent="  " * line.startswith("-"))
-            for line in lines
-        ]
-        if self.source not in EXAMPLES.values():
-            wrapped += [CORRECTIONS, ""]
-        wrapped += [_NEXT, *self.next_commands()]
+            sentences = [self._headline(found), *cautions(self.case, found, self.question)]
+            lines += [*(fill(sentence, _WIDTH) for sentence in sentences), ""]
+            if not is_money(self.case, found.resource):
+                lines += [*self._table(found), ""]
+        if reading:
+            lines += [*self.case.notes, *_corrections(self.source), ""]
+        assumed = assumptions(self.case, self.source, self.question)
+        lines += ["Assumed:", *(fill(f"- {line}", _WIDTH, subsequent_indent="  ") for line in assumed), ""]
+        lines += [_NEXT, *self.next_commands()]
         if self.source in EXAMPLES.values():
             own = module_command("camac_dra.run", "plan", "demand.csv")
             train = module_command("camac_dra.run", "--config", "market")
-            wrapped += ["", f"With a table of your own:   {own}", f"To train agents that trade: {train}", ""]
-        return "\n".join(wrapped)
+            lines += ["", f"With a table of your own:   {own}", f"To train agents that trade: {train}", ""]
+        return "\n".join(lines)
+
+    def _table(self, found: Answer) -> Iterator[str]:
+        """Yield the lines of the table of rules."""
+        name = f"{unit_name(self.case, found.resource)} needed for"
+        table = [[name, *headings_of(self.case, found, self.question)], *rows_of(found)]
+        widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+        for first, *others in table:
+            cells = [cell.rjust(width) for cell, width in zip(others, widths[1:], strict=True)]
+            yield "   ".join([f"  {first.ljust(widths[0])}", *cells]).rstrip()
 
     def assumptions(self) -> list[str]:
         """Return what was understood and taken for granted."""
-        source, question, found = self.source, self.question, list(self.case.notes)
-        if source.patience is None:
-            found.append("Work must be done in the step in which it arrives, unless you give --patience.")
-        else:
-            found.append(f"How long work can wait: {source.patience}.")
-        if self.case.guessed:
-            found.append(
-                "Each team's current quota is taken to be its peak demand, unless you give --quotas."
-            )
-        if question.cost is not None:
-            found.append(f"A unit costs {question.cost:g} an hour, used or not.")
-        if question.late_cost is not None:
-            found.append(f"A unit-hour of late work costs {question.late_cost:g}.")
-        if source.worth is None and len(self.case.teams) > 1:
-            found.append(
-                "All work is worth the same (see --worth), so agents that learn would put urgent "
-                "work first too. Learning can pay if a price changes over time: see init --price."
-            )
-        found.append("Any work can use any unit, and can be paused for more urgent work.")
-        return found
+        return [*self.case.notes, *assumptions(self.case, self.source, self.question)]
 
     def next_commands(self) -> list[str]:
         """Return the commands that try one pool without changing anything."""
         source, names = self.source, (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
         given = replace(source, patience=source.patience or "1").said()
-        units = {one.resource: int(n) if (n := one.enough).is_integer() else n for one in self.answers}
+        per_step = {
+            one.resource: float(f"{one.enough / self.case.scale[one.resource]:.12g}") for one in self.answers
+        }
+        units = {name: int(amount) if amount.is_integer() else amount for name, amount in per_step.items()}
         pool = ["--policy", POOL, "--shadow", "--environment.resource_limits", inline_yaml(units)]
         if source.quotas is not None:  # which are no more in one pool
             pool += ["--environment.constraints.groups", "[]"]
-        columns = as_options(source.columns)
+        columns = as_options(
+            replace(source.columns, step=source.columns.step or (AUTO if self.case.stepped else None))
+        )
         return [
             module_command("camac_dra.run", "init", source.file, *columns, *given, "--output", path),
             module_command("camac_dra.run", "deploy", "--config", path, *pool),
@@ -159,6 +168,7 @@ def make_plan(
     growth: float | None = None,
     late_cost: float | None = None,
     columns: Mapping[str, str] | None = None,
+    step: str | None = None,
 ) -> Plan:
     """Read a table of demand, play it by each way of sharing, and say how many units are enough.
 
@@ -168,22 +178,28 @@ def make_plan(
         patience: how long work can wait, such as ``4h`` or ``large=12h,small=1h``; None: not at all.
         worth: what work is worth, such as ``research=1,web=4``.
         in_time: per cent of the work that must be done on time.
-        cost: of a unit for an hour, used or not.
+        cost: of a held unit for an hour, or of one unit that is used up, such as a kWh; used or not.
         growth: of the work, in per cent a year.
-        late_cost: of the work of a unit for an hour, where it is late; needs ``cost``.
+        late_cost: of late work, in the same unit; needs ``cost``.
         columns: which one says ``time``, ``agent``, ``resource``, ``amount`` or ``kind``, if that is unclear.
+        step: the length of a step, such as ``15min``; None: short enough for sessions and the patience.
 
     Raises:
         TraceError: a table cannot be read, or the quotas do not fit it.
         ConfigurationError: what is said about it makes no sense.
     """
-    source = Source(file, Columns(**(columns or {})), quotas, patience, worth)
+    source = Source(file, Columns(**{"step": step, **(columns or {})}), quotas, patience, worth)
     return Plan.of(source, Question(in_time, cost, growth, late_cost))
+
+
+def _corrections(source: Source) -> list[str]:
+    """Return the options that correct a reading; an example needs none."""
+    return [] if source in EXAMPLES.values() else [CORRECTIONS]
 
 
 def _in_line(line: str) -> str:
     """Return a line whose words stand in columns as one that reads on."""
-    first, *others = re.split(r" {2,}", line)
+    first, *others = re.split(r" {2,}", line.strip())
     return f"{first}: {', '.join(others)}" if others else first
 
 
@@ -191,7 +207,12 @@ def _figures(case: Case, found: Answer) -> dict[str, Any]:
     """Return the figures of one resource."""
     outcomes = {"today": found.now, "enough": found.then}
     return {
-        "today": found.work.today,
+        "unit": unit_name(case, found.resource),
+        "step_seconds": case.step_seconds,
+        "enough_for": "whole jobs" if case.jobs else "pausable work",
+        "rules_for_pausable_work": list(WAYS),
+        "jobs": _job_counts(found),
+        "today": found.today,
         "today_is_guessed": case.guessed,
         "wanted": found.work.wanted,
         "enough": found.enough,
@@ -209,4 +230,15 @@ def _figures(case: Case, found: Answer) -> dict[str, Any]:
             name: dict(zip(case.teams, map(float, outcome.total_waits[0]), strict=True))
             for name, outcome in outcomes.items()
         },
+    }
+
+
+def _job_counts(found: Answer) -> dict[str, int] | None:
+    """Return the number of jobs, and of those that are too large; None if the rows are no jobs."""
+    if not isinstance(simulator := found.simulator, WholeJobs):
+        return None
+    return {
+        "count": len(simulator.jobs.size),
+        "larger_than_enough": simulator.larger_than(found.enough),
+        "larger_than_quota": simulator.larger_than_quota,
     }

@@ -6,52 +6,121 @@ import math
 
 import numpy as np
 
-from camac_dra.planning.answer import LONGER, Answer, Question
+from camac_dra.planning.answer import Answer, Question
+from camac_dra.planning.budget import budget_cautions, budget_headline, is_money
 from camac_dra.planning.inputs import Case
+from camac_dra.planning.phrases import amount, at_least, lasting, money, number
 from camac_dra.planning.queues import TINY
 from camac_dra.planning.rules import POOL, WAYS
+from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
+from camac_dra.tables.moments import HOUR
+from camac_dra.tables.units import POWER
 
 _GREW = 0.05  # from the first week to the last, from which on it is said
 _METERED = 0.02  # of the steps in which a team wants just what it has, if none ever wants more
 _MATTERS = 0.001  # of what work is worth, from which on it is said that it matters who goes first
+_NONE = 1e-12  # share of the work that is a rounding error
 _ORDERS = (POOL, "worth_first", "learned")  # of one pool; the same where all work is worth the same
+_PAUSABLE = (
+    "Jobs that cannot be paused need more than this; a job log, with a row for each job, gives "
+    "the exact figure."
+)
+TITLES = {
+    **{name: way.title for name, way in WAYS.items()},
+    JOBS_FIXED: "whole jobs, a fixed share for each team",
+    JOBS_POOL: "whole jobs, one pool",
+}
 
 
 def headline(case: Case, found: Answer, question: Question) -> tuple[list[str], str]:
     """Return the answer in one or two lines, and how their sentence goes on."""
-    work, name = found.work, found.resource
-    have, enough, more = (number(units) for units in (work.today, found.enough, found.with_more))
-    alone = len(case.teams) == 1
-    goes_on = f"{'if' if alone else 'in one pool, where'} urgent work goes first"
-    if found.needs["first_come"] == found.needs[POOL]:  # the order does not matter
-        goes_on = "for this work" if alone else "in one pool"
-    if case.guessed:
-        lines = [f"{enough} {name} are enough"]
-        if not alone:
-            goes_on += f". Sizing each team for its own peak would take {have}"
-    elif found.enough >= work.today:
-        need = "You need them all" if found.enough == work.today else f"You need {enough}"
-        lines = [f"You have {have} {name}.", need]
-        if work.today < work.wanted:
-            goes_on += f". Average demand is {number(work.wanted)}: with {have}, the queue never ends"
-    else:
-        lines = [f"You have {have} {name}.", f"{enough} are enough"]
-        if found.never_used > 0.0 and not found.now.waits.any():
-            lines[0] = (
-                f"You have more than enough: {number(found.never_used)} of {have} {name} are never used."
-            )
-        less = "" if found.saved is None else f"{number(found.saved)} less a year, and "
-        goes_on += f": {less}nobody waits noticeably longer"
+    spending = is_money(case, found.resource)
+    lines, goes_on = budget_headline(case, found) if spending else _capacity_headline(case, found)
     when = "With" if question.growth is None else "In a year, with"
-    return (
-        lines,
-        f"{goes_on}. {when} {abs(found.more):g} % {'less' if found.more < 0.0 else 'more'} work, {more}.",
+    change = (
+        f"{abs(found.more):g} % {'less' if found.more < 0.0 else 'more'} {'spending' if spending else 'work'}"
     )
+    return lines, f"{goes_on}. {when} {change}, {number(found.with_more)}."
+
+
+def _capacity_headline(case: Case, found: Answer) -> tuple[list[str], str]:
+    have = number(found.today)
+    verb = "is" if found.enough == 1.0 else "are"
+    goes_on = _condition(case, found)
+    if case.guessed:
+        if len(case.teams) > 1:
+            goes_on += f". Sizing each team for its own peak would take {have}"
+        return [f"{amount(case, found.resource, found.enough)} {verb} enough"], goes_on
+    you_have = f"You have {amount(case, found.resource, found.today)}."
+    if found.enough >= found.today:
+        if found.today < found.work.wanted:
+            goes_on += f". Average demand is {number(found.work.wanted)}: with {have}, the queue never ends"
+        need = "You need them all" if found.enough == found.today else f"You need {number(found.enough)}"
+        return [you_have, need], goes_on
+    if found.never_used > 0.0 and not found.now.waits.any():
+        all_units = amount(case, found.resource, found.today)
+        you_have = f"You have more than enough: {number(found.never_used)} of {all_units} are never used."
+    less = "" if found.saved is None else f"{money(found.saved)} less a year, and "
+    return [
+        you_have,
+        f"{number(found.enough)} {verb} enough",
+    ], f"{goes_on}: {less}nobody waits noticeably longer"
+
+
+def _condition(case: Case, found: Answer) -> str:
+    """Return the way of sharing with which the units are enough."""
+    alone = len(case.teams) == 1
+    if case.jobs:
+        return (
+            f"{'' if alone else 'in one pool, '}with jobs that run whole, in order of arrival and "
+            "with backfilling"
+        )
+    if found.needs["first_come"] == found.needs[POOL]:  # the order does not matter
+        return "for this work" if alone else "in one pool"
+    return f"{'if' if alone else 'in one pool, where'} urgent work goes first"
+
+
+def proviso(case: Case, found: Answer) -> list[str]:
+    """Return the sentences that must stand next to the headline."""
+    unit = case.units[found.resource]
+    if isinstance(found.simulator, WholeJobs):
+        return _about_large_jobs(found.simulator, found.enough)
+    if unit.level == POWER and (case.step_seconds or math.inf) > HOUR:
+        return [
+            "Power peaks higher within a step: finer readings, or sessions with their start and end, "
+            "give the peak."
+        ]
+    return [] if is_money(case, found.resource) or POWER in (unit.level, unit.name) else [_PAUSABLE]
+
+
+def _about_large_jobs(simulator: WholeJobs, enough: float) -> list[str]:
+    """Return the number of jobs that are too large for the pool, and for their team's quota."""
+    jobs = f"{len(simulator.jobs.size):,} jobs"
+    largest = number(float(simulator.jobs.size.max()))
+    said = [f"None of the {jobs} is larger than this pool; the largest holds {largest}."]
+    if count := simulator.larger_than(enough):
+        are = "is" if count == 1 else "are"
+        said = [
+            f"{count:,} of the {jobs} {are} larger than this pool, up to {largest}, and would never start."
+        ]
+    if count := simulator.larger_than_quota:
+        exceed = "job is larger than its" if count == 1 else "jobs are larger than their"
+        said.append(
+            f"{count:,} {exceed} team's quota, and never {'starts' if count == 1 else 'start'} "
+            "under fixed shares."
+        )
+    return said
 
 
 def cautions(case: Case, found: Answer, question: Question) -> list[str]:
     """Return what one should know of the answer, and what speaks against it."""
-    work, said = found.work, [_enough_means(case, found, question), *_why_not_fewer(case, found, question)]
+    if is_money(case, found.resource):
+        return [*budget_cautions(case, found, question), *_about_period(case, found, "Spending", "less")]
+    said = [
+        *proviso(case, found),
+        _enough_means(case, found, question),
+        *_why_not_fewer(case, found, question),
+    ]
     if case.guessed and len(case.teams) > 1:
         said.append("To see what sharing saves, give each team's current quota with --quotas.")
     if len(set(found.if_patient.values())) > 1:
@@ -60,96 +129,127 @@ def cautions(case: Case, found: Answer, question: Question) -> list[str]:
     if found.cheapest is not None:
         least = found.cheapest
         said.append(
-            f"Counting what late work costs, about {number(least.units)} are cheapest: {number(least.saved)} "
+            f"Counting what late work costs, about {number(least.units)} are cheapest: {money(least.saved)} "
             f"less a year than today, with {100.0 * least.late:.1f} % of the work late."
         )
-    if found.grew > _GREW:
-        grew = f"The work grew by {100.0 * found.grew:.0f} % from the first week to the last."
-        said.append(f"{grew} If that continues, you will need more.")
-    elif found.grew < -_GREW:
-        fell = f"The work fell by {-100.0 * found.grew:.0f} % from the first week to the last."
-        said.append(f"{fell} If that continues, fewer will do.")
-    ways = {WAYS[name].title.rpartition(", ")[2]: found.if_short[name] for name in _ORDERS}
-    if found.short > 0.0 and max(ways.values()) - min(ways.values()) > _MATTERS:
-        shares = ", ".join(f"{100.0 * share:.1f} % with {title}" for title, share in ways.items())
-        said.append(
-            f"If you had only {number(found.short)}, it would matter who goes first. By value, this much of "
-            f"the most recent work would be done on time: {shares}."
-        )
-    if work.week[-1] == 0 and case.step_seconds is not None:
-        said.append("The data cover a week and a half at most, which may have been a quiet time.")
-    by_team = work.amounts @ work.members  # (T, K)
-    full = (by_team >= 0.999 * np.maximum(work.quotas, TINY)).mean(axis=0)  # (K,)
-    if not case.guessed and (by_team <= 1.001 * work.quotas).all() and full.max() > _METERED:
-        said.append(
-            f"{case.teams[int(full.argmax())]} is often exactly at its quota, and no team ever exceeds its "
-            "own. The table seems to show what was used, not what was wanted: work that had to wait is "
-            "missing, so you may need more."
-        )
+    said += [
+        *_about_period(case, found, "The work", "fewer"),
+        *_about_worth(case, found),
+        *_about_metering(case, found),
+    ]
     if len(case.teams) == 1:
         said.append("There is only one team, so there is nobody to share with.")
     return said
 
 
+def _about_period(case: Case, found: Answer, subject: str, fewer: str) -> list[str]:
+    """Return a warning if demand has a trend, or if the table is short."""
+    change = f"by {100.0 * abs(found.grew):.0f} % from the first week to the last. If that continues,"
+    if found.grew > _GREW:
+        return [f"{subject} grew {change} you will need more."]
+    if found.grew < -_GREW:
+        return [f"{subject} fell {change} {fewer} will do."]
+    if found.work.week[-1] == 0 and case.step_seconds is not None:
+        return ["The data cover a week and a half at most, which may have been a quiet time."]
+    return []
+
+
+def _about_worth(case: Case, found: Answer) -> list[str]:
+    """Return the effect of the order of pausable work, if it has one when units are short."""
+    ways = {WAYS[name].title.rpartition(", ")[2]: found.if_short[name] for name in _ORDERS}
+    if found.short <= 0.0 or max(ways.values()) - min(ways.values()) <= _MATTERS:
+        return []
+    shares = ", ".join(f"{100.0 * share:.1f} % with {title}" for title, share in ways.items())
+    return [
+        f"If you had only {number(found.short)}{' and jobs could be paused' * bool(case.jobs)}, "
+        "it would matter "
+        f"who goes first. By value, this much of the most recent work would be done on time: {shares}."
+    ]
+
+
+def _about_metering(case: Case, found: Answer) -> list[str]:
+    """Return a warning if the table seems to be capped by the quotas."""
+    if case.guessed:
+        return []
+    work = found.work
+    full = np.zeros(len(work.quotas))  # share of the steps
+    for team, quota in enumerate(work.quotas):
+        wanted = work.amounts[:, work.team == team].sum(axis=1)  # (T,)
+        if (wanted > 1.001 * quota).any():
+            return []
+        full[team] = (wanted >= 0.999 * max(quota, TINY)).mean()
+    if full.max() <= _METERED:
+        return []
+    return [
+        f"{case.teams[int(full.argmax())]} is often exactly at its quota, and no team ever exceeds its "
+        "own. The table seems to show what was used, not what was wanted: work that had to wait is "
+        "missing, so you may need more."
+    ]
+
+
 def _enough_means(case: Case, found: Answer, question: Question) -> str:
     """Return what is reached with enough units, and what with fewer than are wanted at a time."""
-    than = "if it were sized for its own peak" if case.guessed else "today"
-    longer = lasting(LONGER * max(1.0, (case.step_seconds or 0.0) / 3_600.0), case)
-    waits = f", and no team waits over {longer} longer than {than}" if len(case.teams) > 1 else ""
-    means = f"Enough means: {question.in_time:g} % of each week's work is on time{waits}."
-    if found.enough >= found.work.peak:
-        return means
+    work = "the work" if case.step_seconds is None else "each week's work"
+    means = f"Enough means: {question.in_time:g} % of {work} {'starts' if case.jobs else 'is'} on time"
+    if len(case.teams) > 1 and math.isfinite(found.simulator.extra_wait):
+        than = "if it were sized for its own peak" if case.guessed else "today"
+        means += f", and no team waits over {lasting(found.simulator.extra_wait, case)} longer than {than}"
+    if found.enough >= found.peak:
+        return f"{means}."
     late = 1.0 - float(found.then.total_in_time[0])
-    what = f"{100.0 * late:.2g} % of all work is late" if late > 0.0 else "some work waits"
-    return f"{means} Peak demand is {number(found.work.peak)}; with {number(found.enough)}, {what}."
+    what = f"{100.0 * late:.2g} % of all work is late" if late > _NONE else "some work waits"
+    return f"{means}. Peak demand is {number(found.peak)}; with {number(found.enough)}, {what}."
 
 
 def _why_not_fewer(case: Case, found: Answer, question: Question) -> list[str]:
     """Return what would be amiss with hardly fewer units."""
-    hours, fewer = (case.step_seconds or 3_600.0) / 3_600.0, f"With {number(found.hardly_enough)}"
+    if not found.hardly_enough:
+        return []
+    fewer = f"With {number(found.hardly_enough)}"
     in_time = 100.0 * found.fewer.in_time[0]  # (W,)
     if in_time.min() < question.in_time:
         share = math.floor(10.0 * in_time.min()) / 10.0
-        return [f"{fewer}, only {share:g} % would be on time in week {in_time.argmin() + 1}."]
-    waits, today = hours * found.fewer.mean_waits[0], hours * found.now.mean_waits[0]  # (W, K)
+        return [f"{fewer}, only {share:g} % would be on time{_in_week(case, int(in_time.argmin()))}."]
+    waits = found.fewer.mean_waits[0]  # (W, K)
+    today = found.now.mean_waits[0]
     week, team = map(int, np.unravel_index((waits - today).argmax(), today.shape))
-    if waits[week, team] - today[week, team] <= LONGER * max(1.0, hours):
+    if waits[week, team] - today[week, team] <= found.simulator.extra_wait:
         return []  # there would be fewer than are wanted on average in the busiest week
     then, now = (lasting(float(one[week, team]), case) for one in (waits, today))
-    return [f"{fewer}, {case.teams[team]} would wait {then} on average in week {week + 1} (before: {now})."]
+    return [
+        f"{fewer}, {case.teams[team]} would wait {then} on average{_in_week(case, week)} (before: {now})."
+    ]
 
 
-def number(value: float | None) -> str:
-    """Return units or money as people write them."""
-    if value is None:
-        return "never"
-    if abs(value) >= 1e6:
-        return f"{value / 1e6:.1f} million"
-    return f"{value:,.0f}" if abs(value) >= 100.0 or value == round(value) else f"{value:.3g}"
+def _in_week(case: Case, week: int) -> str:
+    return "" if case.step_seconds is None else f" in week {week + 1}"
 
 
-def lasting(wait: float, case: Case) -> str:
-    """Return a wait as people say it."""
-    if case.step_seconds is None:
-        return f"{wait:.2f} steps"
-    minutes = round(60.0 * wait)
-    return "none" if minutes == 0 else f"{minutes} min" if minutes < 60 else f"{wait:.1f} h"
-
-
-def _at_least(units: float | None) -> str:
-    """Return needed units, never fewer than they are."""
-    return number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
+def headings_of(case: Case, found: Answer, question: Question) -> list[str]:
+    """Return the headings of the two figures in `rows_of`."""
+    stricter = "on time" if case.step_seconds is None else "in each week"
+    if math.isfinite(found.simulator.extra_wait):
+        stricter += ", and no team waits longer"
+    return [f"{question.in_time:g} % on time overall", stricter]
 
 
 def rows_of(found: Answer) -> list[list[str]]:
-    """Return a row for each way of sharing, the one that needs least at the end.
+    """Return a row for each way of sharing, the one that needs least at the end; whole jobs come first.
 
     Where all work is worth the same, two of them are only another way to put the most urgent first.
     """
     left_out = () if _differs(found) else _ORDERS[1:]
     needs = [(name, need) for name, need in found.needs.items() if name not in left_out]
-    needs.sort(key=lambda need: -(need[1].needed or np.inf))
-    return [[WAYS[name].title, _at_least(need.needed), _at_least(need.enough)] for name, need in needs]
+    needs.sort(key=lambda need: (need[0] in WAYS, -(need[1].needed or np.inf)))
+    if not isinstance(found.simulator, WholeJobs):
+        return [[TITLES[name], at_least(need.needed), at_least(need.enough)] for name, need in needs]
+    # The second figure of pausable work has another standard, and would invite a wrong comparison.
+    return [
+        [f"if pausable: {TITLES[name]}", at_least(need.needed), ""]
+        if name in WAYS
+        else [TITLES[name], at_least(need.needed), at_least(need.enough)]
+        for name, need in needs
+    ]
 
 
 def _differs(found: Answer) -> bool:

@@ -46,12 +46,14 @@ _COSTS = """\
 """
 
 
-def read_and_ask(path: Path, columns: Columns, ask: Callable[[str], str]) -> Demand:
+def read_and_ask(
+    path: Path, columns: Columns, ask: Callable[[str], str], deadlines: Sequence[float] = ()
+) -> Demand:
     """Return the demand in a table; where another column fits nearly as well, its owner chooses.
 
     ``ask`` shows a question and returns the answer. Anything but 2 keeps the column that fits best.
     """
-    demand = read_demand(path, columns)
+    demand = read_demand(path, columns, deadlines=deadlines)
     while demand.close:
         role, (best, other) = next(iter(demand.close.items()))
         try:
@@ -59,7 +61,7 @@ def read_and_ask(path: Path, columns: Columns, ask: Callable[[str], str]) -> Dem
         except EOFError:  # Ctrl-D
             answer = ""
         columns = replace(columns, **{role: other if answer.strip() == "2" else best})
-        demand = read_demand(path, columns)
+        demand = read_demand(path, columns, deadlines=deadlines)
     return demand
 
 

@@ -42,6 +42,7 @@ class Demand:
     utc_offset: float | None = None  # seconds by which dates are ahead of UTC; None: the table does not say
     units: Sequence[Unit] = ()  # (R,)
     jobs: JobLog | None = None  # None: the rows are no jobs
+    irregular: bool = False  # whether the rows come at any time, so that the steps are a choice
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
 
     def trace(self) -> pd.DataFrame:

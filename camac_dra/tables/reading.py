@@ -120,7 +120,8 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     demand.first_month = grid.first_month
     demand.utc_offset = roles.when.utc_offset if grid.dates and not roles.when.local else None
     demand.units = units_of(resources, roles, grid.form, metered=rows.counted)
-    demand.sessions = grid.form is Form.SPREAD and rows.sessions
+    demand.irregular = grid.form is not Form.STEPS
+    demand.sessions = grid.form is Form.SPREAD and rows.sessions and grid.seconds is not None
     if grid.form is Form.JOBS and rows.end:
         demand.jobs = job_log(rows, _renumbered(places, all_names, demand), roles.when.unit, grid.step)
         roles.unused.pop(rows.limit_column or "", None)

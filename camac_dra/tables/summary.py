@@ -64,9 +64,14 @@ def _agents(demand: Demand) -> str:
     shares = (totals / totals.sum(axis=0)).mean(axis=1)
     order = np.argsort(-shares, kind="stable")
     listed = len(order) if len(order) <= _LISTED else _LISTED // 2
-    said = ", ".join(f"{demand.agents[agent]} {_percent(shares[agent])}" for agent in order[:listed])
+    said = ", ".join(f"{_name(demand.agents[agent])} {_percent(shares[agent])}" for agent in order[:listed])
     rest = order[listed:]
     return f"{said}, and {len(rest):,} more with {_percent(shares[rest].sum())}" if len(rest) else said
+
+
+def _name(agent: str) -> str:
+    """Return a name that cannot be taken for a part of the share after it."""
+    return repr(agent) if agent.isdecimal() else agent
 
 
 def _percent(share: float) -> str:

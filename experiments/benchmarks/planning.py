@@ -23,13 +23,13 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.planning.answer import rounded_up, today
 from camac_dra.planning.capacity import need_of
 from camac_dra.planning.inputs import EXAMPLES, Source, example_or_file, read_case
 from camac_dra.planning.learning import PAST
 from camac_dra.planning.optimum import best_worth
 from camac_dra.planning.queues import Work, play
 from camac_dra.planning.rules import POOL, WAYS
+from camac_dra.planning.simulators import PausableWork, rounded_up
 from camac_dra.utils.command_line import run_command
 
 CAPACITIES = np.array([0.9, 1.0, 1.1, 1.2, 1.4, 1.7])  # times what is wanted on average
@@ -75,7 +75,7 @@ def tried_later(name: str) -> list[dict[str, Any]]:
     for resource, work in case.work.items():
         cut = round(PAST * len(work.amounts))
         past, last = replace(work, amounts=work.amounts[:cut]), replace(work, amounts=work.amounts[cut:])
-        _, standard = today(past, 99.0, case.step_seconds or 3_600.0)
+        standard = PausableWork(past, case.step_seconds).standard(99.0)
         enough = rounded_up(need_of(past, WAYS[POOL].rule(past), standard).enough, whole=False)
         later = float(play(last, WAYS[POOL].rule(last), np.array([enough])).total_in_time[0])
         grew = last.busiest_week / past.busiest_week - 1.0

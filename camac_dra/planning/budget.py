@@ -1,0 +1,35 @@
+"""The sentences of a plan for money, which is spent rather than queued for."""
+
+from __future__ import annotations
+
+from camac_dra.planning.answer import Answer, Question
+from camac_dra.planning.inputs import Case
+from camac_dra.planning.phrases import amount, number
+from camac_dra.tables.units import Measure
+
+
+def is_money(case: Case, resource: str) -> bool:
+    """Whether a resource is money."""
+    return case.units[resource].measure is Measure.MONEY
+
+
+def budget_headline(case: Case, found: Answer) -> tuple[list[str], str]:
+    """Return the answer in one or two lines, and how their sentence goes on."""
+    alone = len(case.teams) == 1
+    goes_on = "for this spending" if alone else "if all teams share it"
+    if not case.guessed:
+        have = f"Your budgets add up to {amount(case, found.resource, found.today)}."
+        need = "You need {}" if found.enough > found.today else "{} is enough"
+        return [have, need.format(number(found.enough))], goes_on
+    if not alone:
+        goes_on += f". A budget for each team's own peak would take {number(found.today)}"
+    return [f"A budget of {amount(case, found.resource, found.enough)} is enough"], goes_on
+
+
+def budget_cautions(case: Case, found: Answer, question: Question) -> list[str]:
+    """Return the meaning of a budget that is enough."""
+    spending = "each week's spending" if case.step_seconds else "the spending"
+    return [
+        f"Enough means: it covers at least {question.in_time:g} % of {spending}, with nothing saved up from "
+        f"earlier steps. Spending averages {number(found.work.wanted)} and peaks at {number(found.peak)}."
+    ]

@@ -1,0 +1,70 @@
+"""Numbers, amounts and waits as people write them."""
+
+from __future__ import annotations
+
+import math
+
+from camac_dra.planning.inputs import Case
+from camac_dra.tables.moments import DAY, HOUR
+from camac_dra.tables.options import ROWS
+from camac_dra.tables.steps import spoken
+from camac_dra.tables.units import UNITS, Measure
+
+_LARGE = ((1e12, "trillion"), (1e9, "billion"), (1e6, "million"))
+_PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 1.0: "a second"}
+
+
+def number(value: float | None) -> str:
+    """Return a number of units."""
+    if value is None:
+        return "never"
+    for size, name in _LARGE:
+        if abs(value) >= size:
+            return f"{value / size:.4g} {name}"
+    return f"{value:,.0f}" if abs(value) >= 100.0 or value == round(value) else f"{value:.3g}"
+
+
+def money(value: float) -> str:
+    """Return a sum of money; millions have one decimal at most."""
+    size = next((size for size, _ in _LARGE if abs(value) >= size), None)
+    return number(value if size is None else size * round(value / size, 1))
+
+
+def at_least(units: float | None) -> str:
+    """Return needed units, never fewer than they are."""
+    return number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
+
+
+def period(case: Case) -> str:
+    """Return the length of a step as it follows an amount: "a day", "per 15 minutes"."""
+    if case.monthly:
+        return "a month"
+    return _PERIODS.get(case.step_seconds or 0.0, f"per {spoken(case.step_seconds)}")
+
+
+def unit_name(case: Case, resource: str) -> str:
+    """Return a resource's unit, with its period unless it is held: "gpus", "kWh a day"."""
+    unit = case.units[resource]
+    return unit.name if unit.measure is Measure.HELD else f"{unit.name} {period(case)}"
+
+
+def amount(case: Case, resource: str, units: float) -> str:
+    """Return units with their name and period, and the level they stand for: "48 kWh a day (2 kW ...)"."""
+    unit = case.units[resource]
+    name = unit_name(case, resource)
+    if units == 1.0 and unit.name in (UNITS, ROWS):  # other names are the user's own
+        name = name.replace("s", "", 1)
+    said = f"{number(units)} {name}"
+    if not unit.level or case.step_seconds is None:
+        return said
+    level = number(units * unit.level_seconds / case.step_seconds)
+    return f"{said} ({level} {unit.level}{' on average' * (case.step_seconds > HOUR)})"
+
+
+def lasting(steps: float, case: Case) -> str:
+    """Return a wait of so many steps."""
+    if case.step_seconds is None:
+        return f"{steps:.2f} {'months' if case.monthly else 'steps'}"
+    hours = steps * case.step_seconds / HOUR
+    minutes = round(60.0 * hours)
+    return "none" if minutes == 0 else f"{minutes} min" if minutes < 60 else f"{hours:.1f} h"

@@ -1,0 +1,82 @@
+"""The screen while a plan is made: lines that must not wait, and a progress bar."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from typing import TextIO
+
+from camac_dra.utils.streams import TolerantStream
+
+_DELAY = 2.0  # seconds before the bar appears
+_REDRAW, _NEW_LINE = 0.5, 5.0  # seconds between updates in a terminal, and in a log
+_BAR = 20  # characters
+
+
+class Progress:
+    """The stage that a task is in, of a known number."""
+
+    def __init__(self, stages: int = 1) -> None:
+        self.stages = stages
+        self._begun = 0
+        self._title = ""
+
+    def begin(self, title: str) -> None:
+        """Enter the next stage."""
+        self._begun += 1
+        self._title = title
+
+    def line(self, seconds: float) -> str:
+        """Return the bar, the stage and the elapsed time."""
+        share = min(max(self._begun - 1, 0) / self.stages, 1.0)
+        bar = ("#" * round(_BAR * share)).ljust(_BAR, "-")
+        return f"[{bar}] {100.0 * share:3.0f} %  {seconds:.0f} s  {self._title}"
+
+
+@dataclass(frozen=True)
+class Screen:
+    """The streams for results and for progress; None: nothing is shown there."""
+
+    results: TextIO | None = None
+    progress: TextIO | None = None
+
+    def show(self, lines: Sequence[str]) -> None:
+        """Print lines at once."""
+        if self.results is not None:
+            print(*lines, sep="\n", file=self.results, flush=True)
+
+    @contextmanager
+    def working(self, stages: int = 1) -> Iterator[Progress]:
+        """Show a bar during the block: redrawn and then erased in a terminal, line by line in a log."""
+        progress = Progress(stages)
+        if self.progress is None:
+            yield progress
+            return
+        done = threading.Event()
+        thread = threading.Thread(target=_draw, args=(progress, self.progress, done), daemon=True)
+        thread.start()
+        try:
+            yield progress
+        finally:
+            done.set()
+            thread.join()
+
+
+def _draw(progress: Progress, stream: TextIO, done: threading.Event) -> None:
+    started = time.monotonic()
+    if done.wait(_DELAY):
+        return
+    terminal = stream.isatty()
+    output = TolerantStream(stream)
+    while True:
+        line = progress.line(time.monotonic() - started)
+        output.write(f"\r{line[:79]}\x1b[K" if terminal else f"{line}\n")
+        output.flush()
+        if done.wait(_REDRAW if terminal else _NEW_LINE):
+            break
+    if terminal:
+        output.write("\r\x1b[K")
+        output.flush()

@@ -1,0 +1,177 @@
+"""The two models of work behind one interface: pausable amounts per step, and whole jobs."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+
+import numpy as np
+
+from camac_dra.planning.capacity import Need, Standard, need_of
+from camac_dra.planning.queues import Outcome, Rule, Work, play
+from camac_dra.planning.rules import POOL, TODAY, WAYS
+from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
+from camac_dra.tables.moments import HOUR
+
+LONGER = 0.1  # hours, or steps where these are longer, that a team may wait longer than today on average
+JOBS_POOL, JOBS_FIXED = "whole_jobs", "whole_jobs_fixed_quotas"
+
+
+@dataclass(frozen=True)
+class PausableWork:
+    """Work that can be split and paused, served step by step under the rules in `WAYS`."""
+
+    work: Work
+    step_seconds: float | None  # None: unknown
+    _rules: dict[str, Rule] = field(default_factory=dict, init=False, repr=False, compare=False)
+
+    pool = POOL
+    fixed = TODAY
+
+    @property
+    def today(self) -> float:
+        """Sum of the quotas."""
+        return self.work.today
+
+    @cached_property
+    def peak(self) -> float:
+        """Highest demand in a step."""
+        return self.work.peak
+
+    @property
+    def extra_wait(self) -> float:
+        """Steps that a team may wait longer than today, on average."""
+        return LONGER * max(1.0, HOUR / (self.step_seconds or HOUR))
+
+    @cached_property
+    def now(self) -> Outcome:
+        """The outcome of today's quotas."""
+        return self.outcome(self.fixed, np.array([self.today]))
+
+    def rule(self, name: str) -> Rule:
+        """Return a rule; one that learns does so once."""
+        if name not in self._rules:
+            self._rules[name] = WAYS[name].rule(self.work)
+        return self._rules[name]
+
+    def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
+        """Return the outcome of a rule at each capacity."""
+        return play(self.work, self.rule(rule), capacities)
+
+    def standard(self, in_time: float) -> Standard:
+        """Return the target: ``in_time`` per cent on time, and no team waits noticeably longer than today."""
+        return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
+
+    def need(self, rule: str, standard: Standard) -> Need:
+        """Return the units that a rule needs."""
+        return need_of(self.work, self.rule(rule), standard)
+
+    def rounded(self, units: float | None) -> float:
+        """Return units rounded up; to a whole number if the quotas are whole."""
+        return rounded_up(units, whole=_are_whole(self.work.quotas))
+
+    def recommended(self, need: Need, standard: Standard) -> float:
+        """Return the round figure that is enough for a need of one pool."""
+        return self.rounded(need.enough)
+
+    def with_patience(self, seconds: float) -> PausableWork | None:
+        """Return the same work with one patience; None if the table is too coarse or too short to tell."""
+        if self.step_seconds is None:
+            return None
+        steps = max(1, int(seconds / self.step_seconds))
+        if (steps == 1 and seconds > 0.0) or steps > len(self.work.amounts):
+            return None
+        if (self.work.patience == steps).all():
+            return self
+        return replace(self, work=replace(self.work, patience=np.full(len(self.work.patience), steps)))
+
+
+@dataclass(frozen=True)
+class WholeJobs:
+    """Jobs that keep their units from start to end: first come, first served, with EASY backfilling."""
+
+    jobs: Jobs
+    guessed: bool  # whether the quotas are; there are then no waits of today to compare with
+
+    pool = JOBS_POOL
+    fixed = JOBS_FIXED
+
+    @property
+    def today(self) -> float:
+        """Sum of the quotas."""
+        return float(self.jobs.quotas.sum())
+
+    @property
+    def peak(self) -> float:
+        """Most units that are held at once if no job waits."""
+        return self.jobs.peak
+
+    @cached_property
+    def whole(self) -> bool:
+        """Whether all jobs hold whole units."""
+        return _are_whole(self.jobs.size)
+
+    @property
+    def extra_wait(self) -> float:
+        """Steps that a team may wait longer than today, on average."""
+        if self.guessed:
+            return math.inf
+        return LONGER * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else LONGER
+
+    @cached_property
+    def now(self) -> Outcome:
+        """The outcome of today's quotas."""
+        return self.outcome(self.fixed, np.array([self.today]))
+
+    def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
+        """Return the outcome of a rule at each capacity."""
+        return replay(self.jobs, capacities, fixed=rule == self.fixed)
+
+    def standard(self, in_time: float) -> Standard:
+        """Return the target: ``in_time`` per cent on time, and no team waits noticeably longer than today."""
+        return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
+
+    def need(self, rule: str, standard: Standard) -> Need:
+        """Return the units that a rule needs."""
+        return whole_job_need(self.jobs, standard, fixed=rule == self.fixed)
+
+    def rounded(self, units: float | None) -> float:
+        """Return units rounded up; to a whole number if the jobs' sizes are whole."""
+        return rounded_up(units, self.whole)
+
+    def recommended(self, need: Need, standard: Standard) -> float:
+        """Return the round figure that is enough for a need of one pool; it is replayed to make sure."""
+        return rounded_enough(self.jobs, standard, need.enough or self.peak, self.rounded)
+
+    def with_patience(self, seconds: float) -> WholeJobs | None:
+        """Return the same jobs with one patience; None if the log is too short, or its times have no unit."""
+        if math.isinf(self.jobs.week) or seconds > self.jobs.length:
+            return None
+        if (self.jobs.deadline == seconds).all():
+            return self
+        return replace(self, jobs=replace(self.jobs, deadline=np.full(len(self.jobs.deadline), seconds)))
+
+    def larger_than(self, units: float) -> int:
+        """Return the number of jobs that would never start in a pool of this size."""
+        return int((self.jobs.size > units).sum())
+
+    @property
+    def larger_than_quota(self) -> int:
+        """Number of jobs that would never start under their team's quota."""
+        return int((self.jobs.size > self.jobs.quotas[self.jobs.team]).sum())
+
+
+Simulator = PausableWork | WholeJobs
+
+
+def rounded_up(units: float | None, whole: bool) -> float:
+    """Return units with as many digits as such a figure deserves, never less than they are."""
+    if not units or math.isinf(units):
+        return math.inf if units is None else units
+    step = max(10.0 ** math.floor(math.log10(units / 50.0)), float(whole))
+    return float(f"{math.ceil(units / step - 1e-9) * step:.6g}")
+
+
+def _are_whole(amounts: np.ndarray) -> bool:
+    return bool((amounts == np.rint(amounts)).all())
