@@ -8,8 +8,18 @@ from pathlib import Path
 
 import numpy as np
 
-from camac_dra.tables import Demand, Kind, Table, read_table
-from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean
+from camac_dra.planning.quota_file import read_rows
+from camac_dra.planning.quota_headings import Match, match_resource
+from camac_dra.planning.quota_sheet import arrange
+from camac_dra.planning.quota_totals import QuotaRow, without_totals
+from camac_dra.tables import Demand
+from camac_dra.tables.files import read_cells
+from camac_dra.tables.texts import few
+from camac_dra.utils.errors import TraceError
+
+_LISTED = 5  # teams in a line
+_MAX_REMARKS = 8
+_EXPECTED = "Quotas need a number for each team, as in research,20, and no words such as 'unlimited'"
 
 
 @dataclass(frozen=True)
@@ -23,63 +33,78 @@ class Quotas:
 def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     """Return the quotas in a file, or else in the demand's column of that name.
 
+    Totals and other resources are left out, and rows are never added up.
+
     Raises:
-        TraceError: they cannot be read, or do not fit the demand.
+        TraceError: they cannot be read, are ambiguous, or do not fit the demand.
     """
     if Path(source).exists():
-        quotas = _quotas_in(read_table(source), demand.resources, teams)
-    else:
-        quotas = _quotas_of(demand, teams)
-    for name, units in quotas.items():
-        if not units.min() >= 0.0:
-            got = "none" if np.isnan(units).any() else f"{units.min():g}"
-            raise TraceError(f"--quotas: {name!r} must have 0 units or more, got {got}")
-    return Quotas(quotas)
+        return _from_file(Path(source), demand, teams)
+    return _from_column(source, demand, teams)
 
 
-def _quotas_of(demand: Demand, teams: list[str]) -> dict[str, np.ndarray]:
-    """Return what each team has of each resource (R,), where a column of the demand says so."""
+def _from_file(path: Path, demand: Demand, teams: list[str]) -> Quotas:
+    try:
+        cells = read_cells(path)
+    except TraceError as error:
+        raise TraceError(f"{error}. {_EXPECTED}") from None
+    remarks = list[str]()
+    try:
+        sheet = arrange(path, cells, teams)
+        rows, headings = read_rows(sheet, demand, teams, remarks)
+        rows, totals = without_totals(str(path), rows, set(teams))
+    except TraceError as error:
+        if not cells.notes:
+            raise
+        raise TraceError(f"{error} ({' '.join(cells.notes)})") from None  # a dropped line may be the cause
+    origins = [f"{path.name}, {sheet.axis} {heading}" for heading in headings]
+    dropped = [f"{path.name}: {note}" for note in cells.notes]
+    return _described(rows, origins, [*dropped, *totals, *remarks], demand, teams)
+
+
+def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
     if missing := [name for name in teams if name not in demand.quotas]:
         raise TraceError(f"--quotas: must have units of each team that asks, got none for {missing[0]!r}")
-    return {
-        team: np.array([has.get(resource, 0.0) for resource in demand.resources])
-        for team, has in demand.quotas.items()
-    }
-
-
-def _quotas_in(table: Table, resources: list[str], teams: list[str]) -> dict[str, np.ndarray]:
-    """Return the quotas in a table with a row for each team, or for each team and resource."""
-    named = [column for n, column in enumerate(table.columns) if n == 0 or column.kind is Kind.NAME]
-    table = table.only(np.all([column.codes >= 0 for column in named], axis=0))  # without totals and notes
-    first, *others = table.columns
-    numeric = {column.name: column for column in others if column.kind is Kind.NUMBER}
-    texts = [column for column in others if column.name not in numeric]
-    if not numeric:
-        raise TraceError(f"{table.name}: must have a column of teams and one of units, got {first.name}")
-    for column in numeric.values():
-        table.refuse_unclear(column)
-    spelt = {name.casefold(): name for name in teams}
-    names = [spelt.get(name.casefold(), name) for name in first.names()]
-    if missing := [name for name in teams if name not in names]:
+    if all(match_resource(heading, one, demand.step_seconds) is Match.OTHER for one in demand.resources):
         raise TraceError(
-            f"{table.name}: must have a row for each team that asks, with 0 if it has no units, got none for "
-            f"{missing[0]!r}.{did_you_mean(missing[0], [name for name in names if name not in teams])}"
+            f"--quotas: must be a column with quotas of {few(demand.resources)}, got {heading!r}"
         )
-    found = np.zeros((len(names), len(resources)))
-    if len(resources) > 1 and texts:
-        place = [
-            resources.index(check_one_of(f"{table.name}: {texts[0].name}", one, resources, TraceError))
-            for one in texts[0].names()
+    rows = [
+        QuotaRow(team, np.array([has.get(resource, np.nan) for resource in demand.resources]))
+        for team, has in demand.quotas.items()
+    ]
+    rows, totals = without_totals("--quotas", rows, set(teams))
+    return _described(rows, [f"column {heading}"] * len(demand.resources), totals, demand, teams)
+
+
+def _described(
+    rows: Sequence[QuotaRow], origins: Sequence[str], remarks: Sequence[str], demand: Demand, teams: list[str]
+) -> Quotas:
+    """Return quotas with a line for each resource, and the remarks below."""
+    units = {row.name: np.nan_to_num(row.units) for row in rows}
+    active = set(teams)
+    lines = []
+    gaps = []
+    for number, (resource, origin) in enumerate(zip(demand.resources, origins, strict=True)):
+        label = "" if number else "quotas"
+        subject = f" for {resource}" * (len(origins) > 1 and not origin.endswith(f" {resource}"))
+        lines.append(
+            f"{label:10}{origin}{subject}: {_listed({name: has[number] for name, has in units.items()})}"
+        )
+        if missing := [row.name for row in rows if row.name in active and np.isnan(row.units[number])]:
+            gaps.append(f"No quota of {resource} is given for {few(missing)}: 0 is assumed.")
+    remarks = list(dict.fromkeys([*remarks, *gaps]))
+    if len(remarks) > _MAX_REMARKS + 1:
+        remarks[_MAX_REMARKS:] = [
+            f"{len(remarks) - _MAX_REMARKS:,} more remarks on the quotas are not shown."
         ]
-        amounts = next(iter(numeric.values())).rows()
-        np.add.at(found, (first.codes, np.array(place)[texts[0].codes]), amounts)
-    else:
-        for count, resource in enumerate(resources):
-            name = next(iter(numeric)) if len(numeric) == len(resources) == 1 else resource
-            if name not in numeric:
-                raise TraceError(
-                    f"{table.name}: must have a column {name!r} with the units of each team, got "
-                    f"{', '.join(numeric)}. If {name!r} is a kind of work, name its column with --kind"
-                )
-            np.add.at(found[:, count], first.codes, numeric[name].rows())
-    return dict(zip(names, found, strict=True))
+    if idle := [name for name, has in units.items() if name not in active and has.any()]:
+        remarks.append(f"These have units and ask for nothing: {few(idle)}.")
+    return Quotas(units, [*lines, *remarks])
+
+
+def _listed(units: Mapping[str, float]) -> str:
+    """Return the largest quotas, and the sum of all."""
+    largest = sorted(units, key=lambda name: -units[name])
+    listed = few((f"{name} {units[name]:,.10g}" for name in largest), most=_LISTED)
+    return f"{listed}; {sum(units.values()):,.10g} in all"

@@ -1,0 +1,94 @@
+"""Match the headings of quotas to the resources of the demand."""
+
+from __future__ import annotations
+
+import re
+from enum import IntEnum
+
+from camac_dra.tables.headings import says
+
+# Words that say how much, but not of what.
+_GENERIC = """quota limit unit amount value count number num no n nr qty quantity capacity cap max maximum
+    total current today has have budget alloc allocated allocation allowance assigned reserved owned
+    guaranteed nominal hard req request requested demand wanted tre gre grp of per in column"""
+_USAGE = {"used", "usage", "use", "busy", "occupied"}
+_SYNONYMS = {"core": "cpu", "processor": "cpu", "proc": "cpu", "vcpu": "cpu", "ncpu": "cpu", "ngpu": "gpu"}
+_SYNONYMS |= {"mem": "memory", "ram": "memory", "nnode": "node", "license": "licence", "h": "hour"}
+_SYNONYMS |= {"hourly": "hour", "daily": "day", "weekly": "week", "monthly": "month", "yearly": "year"}
+_SYNONYMS |= {f"{prefix}i": f"{prefix}ib" for prefix in "kmgtp"}
+_STEPS = {3_600: "hour", 86_400: "day", 604_800: "week"}  # by seconds
+_PERIOD = re.compile("second|minute|hour|day|week|month|year")
+_GPU_MODEL = re.compile(r"[abhlkptv]\d{1,3}")
+_UNIT = re.compile(r"[kmgtp]i?b|byte|[kmg]?wh?")
+_SIZED = {"memory", "disk", "storage"}  # resources that are measured in bytes
+
+
+class Match(IntEnum):
+    """How well a heading names a resource, from worst to best."""
+
+    OTHER = 0  # cpus for gpus
+    UNKNOWN = 1  # Kontingent
+    GENERIC = 2  # quota, or any heading if the resource has no name of its own
+    SIMILAR = 3  # GPU quota
+    SAME = 4  # GPU
+
+
+def match_resource(heading: str, resource: str, step_seconds: float | None) -> Match:
+    """Return how well a heading, or a cell in a column of resources, names a resource."""
+    if _spelling(heading) == _spelling(resource):
+        return Match.SAME
+    step = {_STEPS.get(round(step_seconds or 0), "")}  # "per day" adds nothing to daily steps
+    wanted = _subject(resource) - _USAGE
+    own = _subject(heading) - (step if "hour" in wanted else step - {"hour"})  # GPU-hours may be a budget
+    wanted -= step
+    if not own:
+        return Match.GENERIC
+    if own == wanted:
+        return Match.SIMILAR
+    if _is_no_quota(heading, resource) or _conflict(own, wanted):
+        return Match.OTHER
+    return Match.UNKNOWN if wanted else Match.GENERIC
+
+
+def _spelling(name: str) -> str:
+    return re.sub(r"[\s_-]+", "", name).casefold().removesuffix("s")
+
+
+def _subject(name: str) -> set[str]:
+    """Return the words of a name that tell one resource from another, in the singular."""
+    parted = re.sub(r"(?<=[a-z]{2})(?=[A-Z])|(?<=PU)(?=[A-Z][a-z])", " ", name)  # AllocCPUS, but kWh
+    words = re.findall(r"[^\W_]+|[$€£%]", re.sub(r"^column \d+$", "", parted).casefold())
+    singular = {word.removesuffix("s") for word in words if word not in _GENERIC.split()}
+    return {_SYNONYMS.get(word, word) for word in singular} - {"", *_GENERIC.split()}
+
+
+def _is_no_quota(heading: str, resource: str) -> bool:
+    """Whether a heading names a percentage, current usage or a circumstance such as a priority."""
+    percent = r"(?i)%|percent|pct|fraction|share\b"
+    if re.search(percent, heading) and not re.search(percent, resource):
+        return True
+    return any(says(heading, topic) and not says(resource, topic) for topic in ("taken", "context"))
+
+
+def _conflict(one: set[str], other: set[str]) -> bool:
+    """Whether two subjects are known to differ in their thing, unit, period or GPU model."""
+    things = [_things(words) for words in (one, other)]
+    units, periods, models = (
+        [set(filter(pattern.fullmatch, words)) for words in (one, other)]
+        for pattern in (_UNIT, _PERIOD, _GPU_MODEL)
+    )
+    if any(all(pair) and pair[0] != pair[1] for pair in (things, units, models)):
+        return True
+    if any(units) and any(things) and not all(things) and not all(units):
+        return _SIZED.isdisjoint(things[0] | things[1])  # GB may be memory, but no GPUs
+    return periods[0] != periods[1] and bool(things[1] or periods[1])
+
+
+def _things(words: set[str]) -> set[str]:
+    """Return the words that are known to name a resource."""
+    things = {word for word in words if word in _SIZED or says(word, "held") or says(f"{word}s", "held")}
+    if any(map(_GPU_MODEL.fullmatch, words)):
+        things.add("gpu")
+    if any(says(word, "money") for word in words):
+        things.add("money")
+    return things - {"resource"}

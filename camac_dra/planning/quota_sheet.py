@@ -1,0 +1,126 @@
+"""The cells of a quotas file, arranged with the teams in rows, and the numbers in them. J rows."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import numpy as np
+import pyarrow as pa
+
+from camac_dra.tables import Kind
+from camac_dra.tables.columns import Column, look_at
+from camac_dra.tables.files import Cells
+from camac_dra.tables.headings import says
+from camac_dra.utils.errors import TraceError
+
+Fields = list[tuple[str, list[str]]]  # the heading and the cells (J,) of each column
+
+
+@dataclass(frozen=True)
+class QuotaSheet:
+    """A column of team names, and the columns beside it."""
+
+    path: Path
+    names: list[str]  # (J,) spelt as in the demand, where it has them
+    fields: Fields
+    place_of: Callable[[int], str]  # where in the file a row is
+    separator: str
+    axis: str = "column"  # what a field is in the file
+
+    def parse(self, heading: str, texts: Sequence[str]) -> Column:
+        """Return some cells as the table reader understands them."""
+        cells = pa.chunked_array([pa.array(texts, pa.string()).dictionary_encode()])
+        return look_at(Cells([heading], [cells], self.separator))[0]
+
+    def numbers(self, heading: str, texts: Sequence[str], rows: Sequence[int]) -> np.ndarray:
+        """Return the numbers in the cells of some ``rows``, NaN for empty ones.
+
+        Raises:
+            TraceError: a cell is no number, is negative, or may mean two things.
+        """
+        column = self.parse(heading, texts)
+        values = column.rows() if column.kind is Kind.NUMBER else np.full(len(texts), np.nan)
+        wrong = [n for n, text in enumerate(texts) if text and not values[n] >= 0.0]
+        if wrong:  # one word among a few numbers makes all of them names
+            n = next((n for n in wrong if not re.fullmatch(r"[\d.,]+", texts[n])), wrong[0])
+            got = f"{values[n]:g}" if values[n] < 0.0 else repr(texts[n])
+            raise self.error(rows[n], f"must have 0 units or more, got {got}")
+        if column.unclear:
+            rule = "must have a number that cannot mean both thousands and decimals"
+            raise self.error(rows[texts.index(column.unclear)], f"{rule}, got {column.unclear!r}")
+        return values
+
+    def error(self, row: int, text: str) -> TraceError:
+        """Return an error about the team in a row."""
+        return TraceError(f"{self.path}, {self.place_of(row)}: {self.names[row]!r} {text}")
+
+
+def has_numbers(cells: Sequence[str]) -> bool:
+    """Whether any cell is a number, perhaps with a unit."""
+    return any(re.fullmatch(r"\W{0,2}\d[\d.,'’ ]*(?:[eE][+-]?\d+)?\D{0,12}", cell) for cell in cells)
+
+
+def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
+    """Return the cells of a file by team, whether the teams are in any column or across the top."""
+    spelling = _Spelling(teams)
+    fields = [(_heading(column.name, cells.names), _texts(column)) for column in look_at(cells)]
+    headings = [heading for heading, _ in fields]
+    has_headings = headings[0] != "column 1" or headings[-1] != f"column {len(fields)}"
+    top = headings if has_headings else [texts[0] for _, texts in fields]
+    sheet = QuotaSheet(path, [], fields, cells.place_of, cells.separator)
+    if spelling.count(top) > max(spelling.count([heading, *texts]) for heading, texts in fields):
+        return _transposed(sheet, [spelling.of(name) for name in top], teams, skip=not has_headings)
+    best = max(fields, key=lambda field: (spelling.count(field[1]), says(field[0], "who")))
+    if spelling.count(best[:1]) and spelling.count([best[0], *best[1]]) > spelling.count(best[1]):
+        # The first team has no number, so the table reader took its row for the headings.
+        got = ", ".join(repr(heading) for heading in headings if heading != best[0])
+        raise TraceError(f"{path}: {best[0]!r} must have 0 units or more, got {got}")
+    others = [field for field in fields if field is not best]
+    return replace(sheet, names=[spelling.of(name) for name in best[1]], fields=others)
+
+
+def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, skip: bool) -> QuotaSheet:
+    """Return a sheet with a row for each column; ``skip`` the first row if it has the names."""
+    columns = [texts[skip:] for _, texts in sheet.fields]
+    labelled = names[0] not in teams and sheet.parse(names[0], columns[0]).kind is not Kind.NUMBER
+    headings = columns[0] if labelled else ["units"] * len(columns[0])
+    rows = zip(*columns[labelled:], strict=True)
+    return replace(
+        sheet,
+        names=[re.sub(r"^column \d+$", "", name) for name in names[labelled:]],
+        fields=[(heading, list(texts)) for heading, texts in zip(headings, rows, strict=True)],
+        place_of=lambda row: f"column {row + 1 + labelled}",
+        axis="row",
+    )
+
+
+def _heading(name: str, names: Sequence[str]) -> str:
+    """Return a heading without the number that the table reader adds to a repeated one."""
+    plain = re.sub(r" \(\d+\)$", "", name)
+    return plain if plain in names else name
+
+
+def _texts(column: Column) -> list[str]:
+    texts = [*column.texts.to_pylist(), ""]
+    return [texts[code] for code in column.codes]
+
+
+class _Spelling:
+    """The demand's spelling of team names: Web is web, and 7.0 or 007 is 7."""
+
+    def __init__(self, teams: Sequence[str]) -> None:
+        self._teams = set(teams)
+        self._by_key = {self._key(team): team for team in teams}
+
+    @staticmethod
+    def _key(name: str) -> str:
+        return re.sub(r"^0*(\d+)(\.0+)?$", r"\1", name.casefold().rstrip("."))
+
+    def of(self, name: str) -> str:
+        return name if name in self._teams else self._by_key.get(self._key(name), name)
+
+    def count(self, names: Sequence[str]) -> int:
+        return len(self._teams.intersection(map(self.of, set(names))))

@@ -1,0 +1,165 @@
+"""Tell totals and subtotals from teams that have a quota but no demand. Q rows of quotas, R resources."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.tables.headings import is_sum, says
+from camac_dra.utils.errors import TraceError
+
+# Beyond the table reader's vocabulary. A total under any other name is found by its value.
+_TOTAL = re.compile(
+    r"(?i)\b(\w*summ[ae]|suma|somm[ae]|soma|insgesamt|razem|celkem|yhteensä|összesen|toplam|i alt|всего"
+    r"|σύνολο)\b|[总總小][计計]|합계|소계"
+    r"|^(used|in use|average|mean|median|capacity|[cg]pus)$"  # other figures below a table
+)
+_COVERED = 0.25  # of all units; subtotals that cover less are chance, as any long list has some
+_ROUNDING = 2e-3  # relative tolerance of a total
+
+
+@dataclass(frozen=True, eq=False)
+class QuotaRow:
+    """The units that stand beside one name."""
+
+    name: str
+    units: np.ndarray  # (R,) NaN: not given
+    place: str = ""  # in the file, for messages
+    labels: Collection[str] = ()  # its other cells in lower case, such as a department
+
+    def __str__(self) -> str:
+        name = repr(self.name) if self.name else "the row without a name"
+        return f"{name} ({self.place})" if self.place else name
+
+
+def is_named_total(name: str) -> bool:
+    """Whether a name is empty or has a word for a total."""
+    return not name or is_sum(name) or says(name, "total") or _TOTAL.search(name) is not None
+
+
+def without_totals(
+    source: str, rows: Sequence[QuotaRow], teams: Collection[str]
+) -> tuple[list[QuotaRow], list[str]]:
+    """Return the rows of teams, with or without demand, and remarks about the other rows.
+
+    Raises:
+        TraceError: a total differs from the sum of its rows.
+    """
+    labels = {label for row in rows for label in row.labels if not label.isdecimal()}
+    extras = [row for row in rows if row.name not in teams]
+    named = [row for row in extras if is_named_total(row.name) or row.name.casefold() in labels]
+    unnamed = _unnamed_totals(_except(rows, named), named, teams)
+    remarks = [f"{total} is a total: left out." for total in named]
+    kept = _except(rows, [*named, *unnamed])
+    if unnamed and _units(unnamed).sum() < _COVERED * _units(kept).sum():
+        kept = _except(rows, named)
+        remarks += [f"{row} counts as a team. If it is a subtotal, remove it." for row in unnamed]
+    else:
+        advice = "If it is a team, add a row 'Total' that includes it."
+        remarks += [f"{row} equals the sum of other rows: left out. {advice}" for row in unnamed]
+    for total in named:
+        _check_total(source, total, rows, kept, named)
+    return kept, remarks + _check_largest(source, kept, teams) * (not named)
+
+
+def _except(rows: Sequence[QuotaRow], others: Collection[QuotaRow]) -> list[QuotaRow]:
+    dropped = set(others)
+    return [row for row in rows if row not in dropped]
+
+
+def _units(rows: Sequence[QuotaRow]) -> np.ndarray:
+    """Return the units (Q, R) of at least one row, with 0 where none are given."""
+    return np.nan_to_num([row.units for row in rows])
+
+
+def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
+    """Return which sums (..., R) equal a total in all resources that it gives."""
+    return np.asarray((np.isclose(sums, total.units, _ROUNDING) | np.isnan(total.units)).all(axis=-1))
+
+
+def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], least: int = 1) -> bool:
+    """Whether a row is the sum of some parts, of which at ``least`` so many have units."""
+    if not parts:
+        return False
+    units = _units(parts)
+    return bool(units.any(axis=1).sum() >= least and _equals(total, units.sum(axis=0)))
+
+
+def _sums_neighbours(total: QuotaRow, place: int, units: np.ndarray, least: int) -> bool:
+    """Whether a row is the sum of at ``least`` so many rows (Q, R) right above or below its ``place``."""
+    return any(
+        (_equals(total, side.cumsum(axis=0)) & (side.any(axis=1).cumsum() >= least)).any()
+        for side in (units[:place][::-1], units[place + 1 :])
+    )
+
+
+def _add_up_alike(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
+    """Whether subtotals, wherever they stand, together cover all parts."""
+    return bool(totals) and _is_sum_of(QuotaRow("", _units(totals).sum(axis=0)), parts)
+
+
+def _unnamed_totals(
+    rows: Sequence[QuotaRow], named: Sequence[QuotaRow], teams: Collection[str]
+) -> list[QuotaRow]:
+    """Return the rows that only their value shows to be totals; a team may equal one other by chance."""
+    extras = [row for row in rows if row.name not in teams and np.nansum(row.units)]
+    if not extras or any(_is_sum_of(total, rows) for total in named):
+        return []
+    extras.sort(key=lambda row: np.nansum(row.units))  # subtotals before the totals that span them
+    if _is_sum_of(extras[-1], _except(rows, extras[-1:]), least=2):
+        return extras[-1:]
+    active = [row for row in rows if row.name in teams]
+    for subtotals in (extras, extras[:-1] * _is_sum_of(extras[-1], active)):
+        if 1 < len(subtotals) < len(active) and _add_up_alike(subtotals, active):
+            return extras
+    units = _units(rows)
+    places = {row: place for place, row in enumerate(rows)}
+    totals = []
+    for row in extras:
+        if _sums_neighbours(row, places[row], units, least=2):
+            totals.append(row)
+            units[places[row]] = 0.0
+    rest = _except(extras, totals)[-1:]
+    return totals + [row for row in rest if _is_sum_of(row, _except(rows, [row, *totals]), least=2)]
+
+
+def _check_total(
+    source: str,
+    total: QuotaRow,
+    rows: Sequence[QuotaRow],
+    kept: Sequence[QuotaRow],
+    named: Sequence[QuotaRow],
+) -> None:
+    """Refuse a row that is named like a total, or like a group of other rows, but is not their sum."""
+    members = [row for row in kept if total.name.casefold() in row.labels]
+    if _is_sum_of(total, kept) or _is_sum_of(total, members) or not np.nansum(total.units):
+        return
+    if len(named) > 1 or not re.fullmatch(r"(?i)(grand )?total:?", total.name):  # it may be a subtotal
+        counted = set(kept)
+        units = _units(rows) * np.array([row in counted for row in rows])[:, None]
+        subtotals = [row for row in named if not _is_sum_of(row, kept)]
+        if _sums_neighbours(total, rows.index(total), units, least=1) or _add_up_alike(subtotals, kept):
+            return
+    expected = _units(members or kept).sum(axis=0)
+    wrong = int(np.nanargmax(np.abs(total.units - expected)))
+    raise TraceError(
+        f"{source}: {total} looks like a total, so it must be {expected[wrong]:g}, the sum of the teams, got "
+        f"{total.units[wrong]:g}. Correct or remove it; give spare units a row of their own, such as 'spare'"
+    )
+
+
+def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> list[str]:
+    """Refuse a total that passes for a team of the demand; warn of an idle row that outweighs all others."""
+    largest = max(rows, key=lambda row: np.nansum(row.units))
+    others = _except(rows, [largest])
+    if is_named_total(largest.name) and _is_sum_of(largest, others, least=2):
+        raise TraceError(
+            f"{source}: must have quotas of teams only, got {largest}, the sum of the others: "
+            "remove it from the demand too"
+        )
+    if largest.name in teams or len(others) < 2 or np.nansum(largest.units) <= _units(others).sum():
+        return []
+    return [f"{largest} has more than all other rows together. If it is a total, remove it."]
