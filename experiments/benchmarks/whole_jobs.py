@@ -1,0 +1,159 @@
+"""The units that whole jobs need in one pool, beside those that pausable work would need.
+
+Run it with ``python experiments/benchmarks/whole_jobs.py [LOG ...] [--quick] [--json FILE]``: about 20 s
+for 200,000 jobs. A log is an SWF file, or a CSV file with seconds in ``submit_time``; either may be gzipped.
+Without logs, one is generated. Each log is read as it is, with all times 12 hours later, and cut to its first
+tenth. "needed" has 99 % of all work on time, and "enough" 99 % of each week's. Seconds are CPU time after
+compilation: for reading the file, and for each model's search.
+"""
+
+from __future__ import annotations
+
+import argparse
+import gzip
+import json
+import tempfile
+import time
+from collections.abc import Iterator
+from dataclasses import asdict, dataclass, replace
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.planning.capacity import Need
+from camac_dra.planning.inputs import Source, read_case
+from camac_dra.planning.simulators import PausableWork, Simulator, WholeJobs
+from camac_dra.utils.command_line import run_command
+
+PATIENCES = ("4h", "24h")
+IN_TIME = 99.0  # per cent
+SHIFT = 12 * 3_600  # seconds
+SUBMIT = "submit_time"
+ROW = "{:10}{:>9}{:>9}{:>12}{:>8}{:>9}{:>12}{:>8}{:>9}{:>11}"
+
+
+@dataclass(frozen=True)
+class Search:
+    """One model's need, and the CPU time of its search."""
+
+    need: Need
+    seconds: float
+
+    def cells(self) -> list[str]:
+        """Return the figures as they are printed."""
+        figures = (self.need.needed, self.need.enough)
+        return [*("never" if units is None else f"{units:.4g}" for units in figures), f"{self.seconds:.2f}"]
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """Both models on the first resource of a log."""
+
+    jobs: int
+    whole: Search
+    pausable: Search
+    reading_seconds: float
+
+
+def search(simulator: Simulator) -> Search:
+    """Return the need of one pool. Mean waits are not bounded, so both models have the same standard."""
+    standard = simulator.standard(IN_TIME)
+    started = time.process_time()
+    need = simulator.need(simulator.pool, replace(standard, waits=standard.waits + np.inf))
+    return Search(need, time.process_time() - started)
+
+
+def compare(path: Path, patience: str) -> Comparison:
+    """Read a log as ``plan`` does, and search with both models."""
+    started = time.process_time()
+    case = read_case(Source(str(path), patience=patience))
+    reading_seconds = time.process_time() - started
+    if not case.jobs:
+        raise SystemExit(f"{path.name}: must be a log of jobs, with their submissions and runtimes")
+    resource, jobs = next(iter(case.jobs.items()))
+    whole = search(WholeJobs(jobs, case.guessed))
+    pausable = search(PausableWork(case.work[resource], case.step_seconds))
+    return Comparison(len(jobs.submit), whole, pausable, reading_seconds)
+
+
+def generated(path: Path, count: int) -> Path:
+    """Write a log of jobs from eight teams, one every ten minutes on average."""
+    rng = np.random.default_rng(0)
+    runtime = np.ceil(rng.lognormal(7.0, 1.5, count))
+    columns = {
+        SUBMIT: 1_700_000_000 + np.cumsum(rng.exponential(600.0, count)).round(),
+        "team": rng.choice([f"team_{letter}" for letter in "abcdefgh"], count),
+        "gpus": 2 ** rng.integers(0, 6, count),
+        "run_time": runtime,
+        "time_limit": 3_600.0 * np.ceil(runtime * rng.uniform(1.0, 4.0, count) / 3_600.0),
+    }
+    pd.DataFrame(columns).to_csv(path, index=False)
+    return path
+
+
+def variants(log: Path, folder: Path) -> Iterator[tuple[str, Path]]:
+    """Yield the log and its changed copies by title. They are files, so that the reader is measured too."""
+    with (gzip.open if log.suffix == ".gz" else open)(log, "rt") as file:
+        lines = [line for line in file.read().splitlines() if line.strip()]
+    if ".swf" in log.suffixes:
+        header = [line for line in lines if line.startswith(";")]
+        rows = [line.split() for line in lines if not line.startswith(";")]
+        column = 1
+        separator = " "
+    elif SUBMIT in lines[0].split(","):
+        header = lines[:1]
+        rows = [line.split(",") for line in lines[1:]]
+        column = lines[0].split(",").index(SUBMIT)
+        separator = ","
+    else:
+        raise SystemExit(f"{log}: must be an SWF file, or a CSV file with a column {SUBMIT!r}")
+    shifted = [[*row[:column], f"{float(row[column]) + SHIFT:.15g}", *row[column + 1 :]] for row in rows]
+    yield "as it is", log
+    copy = folder / f"copy_{log.name.removesuffix('.gz')}"
+    for title, changed in (("shifted", shifted), ("a tenth", rows[: len(rows) // 10])):
+        copy.write_text("\n".join([*header, *map(separator.join, changed)]) + "\n")
+        yield title, copy
+
+
+def report(log: Path, folder: Path) -> Iterator[dict[str, object]]:
+    """Print the table of one log, and yield its rows."""
+    print(f"{log.name}\n{'whole jobs':>40}{'pausable':>29}")
+    print(ROW.format("", "jobs", "patience", *2 * ("needed", "enough", "seconds"), "reading s"))
+    for title, path in variants(log, folder):
+        for patience in PATIENCES:
+            found = compare(path, patience)
+            cells = (*found.whole.cells(), *found.pausable.cells(), f"{found.reading_seconds:.2f}")
+            print(ROW.format(title, f"{found.jobs:,}", patience, *cells), flush=True)
+            yield {"log": log.name, "variant": title, "patience": patience, **asdict(found)}
+
+
+def main() -> int:
+    """Compare the models on each log."""
+    options = _options()
+    with tempfile.TemporaryDirectory() as name:
+        folder = Path(name)
+        compare(generated(folder / "warm_up.csv", 300), PATIENCES[0])  # compiles the simulators
+        logs = options.logs or [generated(folder / "generated.csv", 3_000 if options.quick else 30_000)]
+        rows = [row for log in logs for row in report(log, folder)]
+    if options.json is not None:
+        options.json.write_text(json.dumps(rows, indent=2) + "\n")
+    return 0
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0], allow_abbrev=False)
+    parser.add_argument("logs", nargs="*", type=Path, metavar="LOG", help="logs of jobs")
+    parser.add_argument("--quick", action="store_true", help="generate 3,000 jobs instead of 30,000")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures there")
+    options = parser.parse_args()
+    if options.quick and options.logs:
+        parser.error("--quick takes no logs")
+    for log in options.logs:
+        if not log.is_file():
+            parser.error(f"{log}: no such file")
+    return options
+
+
+if __name__ == "__main__":
+    raise SystemExit(run_command(main))
