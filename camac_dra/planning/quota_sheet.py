@@ -14,6 +14,8 @@ from camac_dra.tables import Kind
 from camac_dra.tables.columns import Column, look_at
 from camac_dra.tables.files import Cells
 from camac_dra.tables.headings import says
+from camac_dra.tables.numbers import decimal_sign
+from camac_dra.tables.texts import few
 from camac_dra.utils.errors import TraceError
 
 Fields = list[tuple[str, list[str]]]  # the heading and the cells (J,) of each column
@@ -28,12 +30,13 @@ class QuotaSheet:
     fields: Fields
     place_of: Callable[[int], str]  # where in the file a row is
     separator: str
+    decimal: str  # the sign before decimals in the whole file; empty: unclear
     axis: str = "column"  # what a field is in the file
 
     def parse(self, heading: str, texts: Sequence[str]) -> Column:
         """Return some cells as the table reader understands them."""
         cells = pa.chunked_array([pa.array(texts, pa.string()).dictionary_encode()])
-        return look_at(Cells([heading], [cells], self.separator))[0]
+        return look_at(Cells([heading], [cells], self.separator), self.decimal or None)[0]
 
     def numbers(self, heading: str, texts: Sequence[str], rows: Sequence[int]) -> np.ndarray:
         """Return the numbers in the cells of some ``rows``, NaN for empty ones.
@@ -66,11 +69,13 @@ def has_numbers(cells: Sequence[str]) -> bool:
 def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
     """Return the cells of a file by team, whether the teams are in any column or across the top."""
     spelling = _Spelling(teams)
-    fields = [(_heading(column.name, cells.names), _texts(column)) for column in look_at(cells)]
+    columns = look_at(cells)
+    fields = [(_heading(column.name, cells.names), _texts(column)) for column in columns]
     headings = [heading for heading, _ in fields]
     has_headings = headings[0] != "column 1" or headings[-1] != f"column {len(fields)}"
     top = headings if has_headings else [texts[0] for _, texts in fields]
-    sheet = QuotaSheet(path, [], fields, cells.place_of, cells.separator)
+    decimal = decimal_sign([one.texts for one in columns if one.kind is Kind.NUMBER], cells.separator)
+    sheet = QuotaSheet(path, [], fields, cells.place_of, cells.separator, decimal)
     if spelling.count(top) > max(spelling.count([heading, *texts]) for heading, texts in fields):
         return _transposed(sheet, [spelling.of(name) for name in top], teams, skip=not has_headings)
     best = max(fields, key=lambda field: (spelling.count(field[1]), says(field[0], "who")))
@@ -78,6 +83,9 @@ def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
         # The first team has no number, so the table reader took its row for the headings.
         got = ", ".join(repr(heading) for heading in headings if heading != best[0])
         raise TraceError(f"{path}: {best[0]!r} must have 0 units or more, got {got}")
+    if not spelling.count(best[1]):
+        got = f"got {few(headings)}"
+        raise TraceError(f"{path}: must have a column with the teams, such as {teams[0]!r}, {got}")
     others = [field for field in fields if field is not best]
     return replace(sheet, names=[spelling.of(name) for name in best[1]], fields=others)
 

@@ -53,6 +53,7 @@ def first_resource(quotas: Quotas) -> dict[str, float]:
         "id,team,gpu|1,maps,12|2,ads,8",
         *(f"team,{heading}|maps,12|ads,8" for heading in ("units", "Quota", "limit", "Kontingent", "A100")),
         "maps,12|ads,8",
+        "team;cpus;gpus|maps;1,5;12,000|ads;2,5;8",
         "team,resource,quota|maps,cpu,96|maps,GPU,12|ads,gpus,8|ads,memory,64Gi|Total,gpu,20",
         "team,resource,used,limit|maps,gpu,3,12|ads,gpu,2,8",
         "team,gpus|maps,12|ads,8|Maps,12",
@@ -83,6 +84,7 @@ def test_the_same_quotas_in_other_forms(text: str) -> None:
             (f"team,{heading}|maps,12|ads,8", f"column 'gpus'.* got {heading}")
             for heading in ("cpus", "gpu_memory", "gpu_hours", "percent", "gpus_used", "priority", "cost")
         ),
+        ("cpus,gpus|96,12|64,8", "a column with the teams"),
         ("team,gpus,GPUs|maps,12,6|ads,8,4", "only one column"),
         ("team,resource,quota|maps,cpus,12|ads,cpus,8", "rows for 'gpus', got cpus"),
         ("team,resource,quota|maps,gpus,12|ads,cpus,8", "none for 'ads'"),
