@@ -53,13 +53,19 @@ def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
     """
 
     @cache
-    def is_needed(units: float) -> bool:
-        return bool(standard.is_reached(share_in_time(work, rule, np.array([units])))[0])
+    def goals(units: float) -> tuple[bool, bool]:
+        outcome = play(work, rule, np.array([units]))
+        return bool(standard.is_needed(outcome)[0]), bool(standard.is_enough(outcome)[0])
 
     @cache
+    def is_needed(units: float) -> bool:
+        if rule.ignores_teams:
+            return bool(standard.is_reached(share_in_time(work, rule, np.array([units])))[0])
+        return goals(units)[0]
+
     def is_enough(units: float) -> bool:
-        # A share that is missed overall is missed in some week, and that is quicker to find out.
-        return is_needed(units) and bool(standard.is_enough(play(work, rule, np.array([units])))[0])
+        # A share that is missed overall is missed in some week, and that can be quicker to find out.
+        return is_needed(units) and goals(units)[1]
 
     steps = len(work.amounts) + int(work.patience.max()) - 1  # in which work can be done on time
     low = standard.in_time * work.amounts.sum() / steps  # no rule does it with fewer

@@ -170,6 +170,11 @@ class Rule:
         return len(self.order.loads) == 0
 
     @property
+    def ignores_teams(self) -> bool:
+        """Whether all agents of a class have the same share of their work served, step by step."""
+        return self.static and not (self.fixed or self.lent)
+
+    @property
     def identity(self) -> tuple[bool, bool, bytes]:
         """What two rules have in common that always do the same."""
         return self.fixed, self.lent, self.order.newest.tobytes()
@@ -251,9 +256,9 @@ def play(
 def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
     """Return ``play(work, rule, capacities).total_in_time`` (B,), in less time and memory.
 
-    One pool with a static order treats all agents of a class alike, so they are played as one.
+    Where the rule ignores teams, all agents of a class are played as one.
     """
-    if rule.static and not (rule.fixed or rule.lent):
+    if rule.ignores_teams:
         work = work._by_class
     return np.array(_map(lambda units: _play_at(work, rule, units)[0].total_in_time[0], work, capacities))
 

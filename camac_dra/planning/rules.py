@@ -26,12 +26,12 @@ def _by(keys: Keys, work: Work) -> Order:
     return Order.of(classes.patience, [keys(classes.patience, classes.worth)])
 
 
-def _bids(work: Work) -> Order:
-    """Return the order of learned bids.
+def _bids(work: Work) -> Rule:
+    """Return the rule of learned bids.
 
     Where all work is worth the same, what has as many steps to spare bids as much: there is nothing to learn.
     """
-    return learned(work) if np.ptp(work.worth) > 0.0 else _by(least_slack, work)
+    return learned(work) if np.ptp(work.worth) > 0.0 else Rule(_by(least_slack, work))
 
 
 TODAY, POOL = "fixed_quotas", "least_slack"
@@ -41,5 +41,5 @@ WAYS = {
     "first_come": Way("one pool, first come first served", lambda work: Rule(_by(oldest_first, work))),
     POOL: Way("one pool, urgent work first", lambda work: Rule(_by(least_slack, work))),
     "worth_first": Way("one pool, valuable work first", lambda work: Rule(_by(worth_first, work))),
-    "learned": Way("one pool, learned bids", lambda work: Rule(_bids(work))),
+    "learned": Way("one pool, learned bids", _bids),
 }
