@@ -7,11 +7,13 @@ OUT ?= runs/measurements
 $(if $(word 2,$(OUT)),$(error OUT must not contain spaces))
 # A folder with Alibaba's cluster trace adds the published cluster to `cloud`; see docs/scenarios/cloud.md.
 OPENB ?=
+# Paths of job logs for `whole_jobs`; without them it generates one.
+JOB_LOGS ?=
 
 # These measure results, not time, and run two at a time.
 shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus
 # These measure time, and need the machine to themselves.
-alone := training_cost online_actors rllib_speed tables messaging sizes chaos cluster scaling days miscounts namespaces cgroups
+alone := training_cost online_actors rllib_speed tables whole_jobs messaging sizes chaos cluster scaling days miscounts namespaces cgroups
 
 online_summer := online_learning.py --only summer
 online_shifts := online_learning.py --only shifts
@@ -31,6 +33,7 @@ rllib_speed := rllib.py --only speed
 enough := planning.py --enough gpu_teams
 planning := planning.py
 tables := tables.py
+whole_jobs := whole_jobs.py $(JOB_LOGS)
 messaging := messaging.py
 cluster := cluster.py
 scaling := scaling.py
