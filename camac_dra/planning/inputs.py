@@ -227,9 +227,7 @@ def case_of(demand: Demand, source: Source) -> Case:
 def _reading_notes(demand: Demand) -> Iterator[str]:
     """Yield the remarks on a reading that only concern a plan."""
     if demand.jobs is not None:
-        yield (
-            "Jobs are replayed at their own times; the steps only serve the figures for pausable work."
-        )
+        yield ("Jobs are replayed at their own times; the steps only serve the figures for pausable work.")
     if demand.sessions:
         yield f"Each session's energy is spread evenly over its time, and planned as power in {POWER}."
     if demand.step_seconds is None and demand.first_month is None:

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 import numpy as np
 
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.headings import unit_of_time, words
+from camac_dra.tables.headings import is_submission, unit_of_time
 from camac_dra.tables.moments import DAY
 from camac_dra.tables.ranks import DURATION
 from camac_dra.tables.roles import Roles
@@ -43,7 +43,7 @@ def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | Non
     run = [column for column in lengths if column.says("run")]
     if when.lasts is not None:
         clocks = when.end[:1] == when.names[:1]  # two times of day do not say how many days lie between them
-        queued = when.began == when.names and _is_submission(when.names[0])  # the end includes the wait
+        queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
         lengths = run if clocks or (queued and not roles.ends) else []
     elif roles.readings:
         lengths = [one for one in run if not one.says("statistic")]  # not the average length of stay
@@ -94,10 +94,6 @@ def _is_held(column: Column) -> bool:
 def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
     """Return lengths of time (J,); plain numbers have the unit in their heading, or the default."""
     return column.rows() * (unit_of_time(column.name, default_unit) if column.kind is Kind.NUMBER else 1.0)
-
-
-def _is_submission(name: str) -> bool:
-    return any(word.startswith("submi") for word in words(name))
 
 
 def _names_time_limit(column: Column) -> bool:

@@ -121,6 +121,11 @@ def unit_of_time(name: str, default: float = 1.0) -> float:
     )
 
 
+def is_submission(name: str) -> bool:
+    """Whether a heading names the time at which a job was submitted."""
+    return any(word.startswith("submi") for word in words(name))
+
+
 def is_rate(name: str) -> bool:
     """Whether a heading names its own period, as "requests per second" does."""
     return _RATE.search(name) is not None

@@ -138,7 +138,9 @@ def _are_sessions(roles: Roles, told: Told) -> bool:
     """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
     energy = all(is_energy(one.name) for one in roles.amounts)
     ends = roles.ends or any(says(name, "end") for name in roles.when.end)
-    return energy and (not told.how or roles.ends) and (ends or not roles.readings)
+    return (
+        energy and (not told.how or roles.ends) and (ends or roles.when.says("start") or not roles.readings)
+    )
 
 
 def _renumbered(

@@ -12,13 +12,15 @@ import numpy as np
 
 from camac_dra.tables.clock_changes import as_if_clocks_had_not_changed
 from camac_dra.tables.durations import are_held
-from camac_dra.tables.headings import unit_of_time, unit_time
+from camac_dra.tables.evidence import gaps_within
+from camac_dra.tables.headings import is_submission, unit_of_time, unit_time
 from camac_dra.tables.options import ROWS
 from camac_dra.tables.roles import Roles
 from camac_dra.tables.rows import Rows, held_until_changed
 from camac_dra.tables.step_length import StepChoice, set_step
 from camac_dra.tables.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.texts import few
+from camac_dra.tables.units import adds_up
 
 _HELD = 0.1  # of a step that units must be held to count as held
 _PARTS = 12  # of a step, at most, where units are held for a part of it
@@ -65,9 +67,12 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
     )
     if roles.how == "mean":
         grid.form = Form.LEVELS
-    elif grid.form is Form.LEVELS and (used_up or roles.how):
+    elif (grid.form is Form.LEVELS and (used_up or roles.how)) or (
+        grid.form is Form.LEVELS and _are_regular_jobs(rows, roles)
+    ):
         grid.form = Form.EVENTS
-    if rows.lasts is None and not roles.how and (lasts := held_until_changed(rows)) is not None:
+    states = rows.lasts is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
+    if states and (lasts := held_until_changed(rows)) is not None:
         notes.append("Rows come when amounts change: each holds until the next one.")
         grid.form = Form.JOBS
         rows.lasts = np.minimum(lasts, rows.times.max() + grid.step - rows.times)
@@ -76,6 +81,16 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
             _hold(grid, rows, roles, notes, however_short=choice.made)
         elif _are_spread(grid, rows):
             grid.form = Form.SPREAD
+
+
+def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
+    """Whether rows that come as evenly as readings have a start and a duration that is not their interval."""
+    if rows.lasts is None or not roles.when.says("start") or not np.isfinite(rows.lasts).any():
+        return False
+    gaps = gaps_within(rows.times, rows.series())
+    usual = np.median(rows.lasts[np.isfinite(rows.lasts)])
+    back_to_back = len(gaps) and np.isclose(usual, np.median(gaps), rtol=_ONE_STEP)
+    return bool(usual > 0.0 and (is_submission(roles.when.names[0]) or not back_to_back))
 
 
 def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
@@ -109,6 +124,7 @@ def _hold(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_sho
     if not len(steps) or not steps.any():
         return
     one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
+    one_step = one_step and not is_submission(roles.when.names[0])
     counted = roles.amounts[0].distinct == 1 and not roles.amounts[0].says("held")
     short = counted and np.median(steps) <= (0.0 if however_short else _HELD)
     if roles.how == "held" or not (one_step or short):

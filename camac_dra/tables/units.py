@@ -74,6 +74,11 @@ def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
     return Unit(name, measure)
 
 
+def adds_up(heading: str) -> bool:
+    """Whether a heading names an amount that is used up, or money."""
+    return _by_heading(heading, heading).adds_up
+
+
 def is_energy(heading: str) -> bool:
     """Whether a heading names a unit of energy, such as kWh."""
     return _by_heading(heading, heading).level == POWER

@@ -1,0 +1,185 @@
+"""``plan`` on tables whose rows are jobs."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+
+from camac_dra.planning import make_plan
+from camac_dra.tables import read_demand
+
+START = pd.Timestamp("2025-03-03 00:10")
+
+
+def write(folder: Path, table: pd.DataFrame, name: str = "jobs.csv") -> str:
+    table.to_csv(folder / name, index=False)
+    return str(folder / name)
+
+
+def pairs(days: int = 28) -> pd.DataFrame:
+    """Two teams each submit a job of 8 GPUs for 3 hours, once a day and a minute apart."""
+    rows = [
+        (START + pd.Timedelta(days=day, minutes=day % 7 + late), team, 8, 3 * 3600)
+        for day in range(days)
+        for late, team in enumerate(("maps", "search"))
+    ]
+    return pd.DataFrame(rows, columns=["submit", "team", "gpus", "run_time"])
+
+
+def random_log(jobs: int = 600, days: int = 400) -> pd.DataFrame:
+    """A log so long that it is read in daily steps."""
+    rng = np.random.default_rng(0)
+    seconds = np.sort(rng.integers(0, days * 86_400, jobs))
+    return pd.DataFrame(
+        {
+            "submit": START + pd.to_timedelta(seconds, unit="s"),
+            "team": rng.choice(["maps", "search", "ads"], jobs),
+            "gpus": rng.choice([1, 2, 4, 8, 16], jobs),
+            "run_time": rng.integers(600, 3 * 86_400, jobs),
+        }
+    )
+
+
+def figures(path: str, **options):
+    (found,) = make_plan(path, **options).to_dict()["resources"].values()
+    return found
+
+
+def said(plan) -> str:
+    return " ".join(plan.text().split())
+
+
+@pytest.mark.parametrize(("patience", "units"), [(None, 16), ("2h", 16), ("179min", 8), ("4h", 8), ("1d", 8)])
+def test_a_job_waits_for_a_whole_job_to_end(tmp_path, patience, units):
+    found = figures(write(tmp_path, pairs()), patience=patience)
+    assert found["needed"]["whole_jobs"] == found["enough"] == units
+    assert found["needed"]["whole_jobs_fixed_quotas"] == 16
+    assert found["enough_for"] == "whole jobs"
+
+
+def test_pausable_work_needs_less_and_is_labelled(tmp_path):
+    plan = make_plan(write(tmp_path, pairs()), patience="1d")
+    found = plan.to_dict()["resources"]["gpus"]
+    assert found["needed"]["least_slack"] < 3
+    assert "least_slack" in found["rules_for_pausable_work"]
+    assert plan.text().startswith("8 gpus are enough in one pool, with jobs that run whole")
+    assert "if pausable: one pool, urgent work first" in plan.text()
+    assert "cannot be paused" not in plan.headline()
+    page = plan.write(str(tmp_path / "plan"), None, "again").read_text()
+    assert "whole jobs, one pool" in page
+
+
+def test_with_quotas_no_team_waits_longer_than_today(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpus": [8, 8]}), "quotas.csv")
+    found = figures(write(tmp_path, pairs()), patience="4h", quotas=quotas)
+    assert (found["needed"]["whole_jobs"], found["enough"]) == (8, 16)
+
+
+def test_patience_may_differ_by_team(tmp_path):
+    path = write(tmp_path, pairs())
+    assert figures(path, patience="search=4h,maps=0h")["enough"] == 8
+    assert figures(path, patience="search=1h,maps=4h")["enough"] == 16
+
+
+def test_a_patience_shorter_than_the_step_is_kept_and_shifting_the_log_changes_nothing(tmp_path):
+    log = random_log()
+    assert read_demand(write(tmp_path, log)).step_seconds == 86_400
+    found = figures(write(tmp_path, log), patience="4h")
+    shifted = figures(write(tmp_path, log.assign(submit=log["submit"] + pd.Timedelta("12h"))), patience="4h")
+    assert found["step_seconds"] == 3_600
+    assert (found["needed"]["whole_jobs"], found["enough"]) == (
+        shifted["needed"]["whole_jobs"],
+        shifted["enough"],
+    )
+    assert found["enough"] >= found["needed"]["whole_jobs"] > found["needed"]["least_slack"]
+
+
+def test_jobs_that_are_too_large_are_counted(tmp_path):
+    log = pairs()
+    log.loc[len(log)] = (START + pd.Timedelta("10D 12h"), "maps", 64, 30)
+    plan = make_plan(write(tmp_path, log), patience="4h")
+    assert "1 of the 57 jobs is larger than this pool, up to 64" in " ".join(plan.headline().split())
+    assert plan.to_dict()["resources"]["gpus"]["jobs"] == {
+        "count": 57,
+        "larger_than_enough": 1,
+        "larger_than_quota": 0,
+    }
+    quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpus": [8, 4]}), "quotas.csv")
+    assert "29 jobs are larger than their team's quota" in said(
+        make_plan(write(tmp_path, log), quotas=quotas)
+    )
+
+
+def test_a_table_of_steps_warns_of_whole_jobs_beside_its_headline():
+    plan = make_plan("gpu_teams")
+    assert "Jobs that cannot be paused need more than this; a job log" in plan.headline()
+    assert "whole_jobs" not in plan.to_dict()["resources"]["gpus"]["needed"]
+
+
+@pytest.mark.parametrize(
+    ("heading", "cell"),
+    [("Timelimit", "04:00:00"), ("TimelimitRaw", 240), ("requested_time", 14_400), ("walltime_hours", 4)],
+)
+def test_the_scheduler_knows_the_time_limits(tmp_path, heading, cell):
+    jobs = read_demand(write(tmp_path, pairs().assign(**{heading: cell}))).jobs
+    assert jobs.limit_column == heading
+    assert set(jobs.limit) == {14_400}
+    assert set(jobs.runtime) == {10_800}
+
+
+def test_a_job_without_a_limit_gets_the_longest_and_none_is_cut_off(tmp_path):
+    limits = ["04:00:00"] * 53 + ["UNLIMITED", "02:00:00", "1-00:00:00"]
+    jobs = read_demand(write(tmp_path, pairs().assign(Timelimit=limits))).jobs
+    assert jobs.limit[-3:].tolist() == [86_400, 10_800, 86_400]
+
+
+@pytest.mark.parametrize(
+    "columns",
+    [
+        {"ReqCPUS": 8, "CPUTimeRAW": 86_400},
+        {"AllocCPUS": 8, "CPUTime": "1-00:00:00"},
+        {"AllocCPUS": 8, "End": lambda log: log["Submit"] + pd.Timedelta("9h"), "Elapsed": "03:00:00"},
+        {"cpu_hours": 24, "Elapsed": "03:00:00"},
+    ],
+    ids=["raw CPU time", "CPU time", "an end after a wait", "CPU-hours"],
+)
+def test_a_job_holds_the_same_however_its_log_says_so(tmp_path, columns):
+    log = pairs()[["submit", "team"]].set_axis(["Submit", "Account"], axis=1).assign(**columns)
+    path = write(tmp_path, log)
+    jobs = read_demand(path).jobs
+    assert (set(jobs.runtime), set(jobs.size)) == ({10_800}, {8})
+    assert figures(path)["enough"] == 16
+
+
+def test_jobs_without_any_end_get_a_warning(tmp_path):
+    demand = read_demand(write(tmp_path, random_log().drop(columns="run_time")))
+    assert demand.jobs is None
+    assert any("No end or duration was found" in note for note in demand.notes)
+
+
+def test_short_calls_hold_a_line_each(tmp_path):
+    rng = np.random.default_rng(0)
+    starts = START + pd.to_timedelta(900 * np.arange(500) + rng.integers(0, 500, 500), unit="s")
+    calls = pd.DataFrame({"time": starts, "queue": rng.choice(["sales", "help"], 500)})
+    path = write(tmp_path, calls.assign(talk_seconds=rng.integers(10, 80, 500)))
+    assert make_plan(path).text().startswith("1 unit is enough")
+    assert said(make_plan(path, columns={"amount": "rows"})).startswith("1 row per 15 minutes is enough")
+
+
+def test_submitted_jobs_that_each_last_a_step_are_whole(tmp_path):
+    log = pd.DataFrame(
+        {"submit": pd.date_range(START, periods=48, freq="h"), "gpus": [8, 1] * 24, "run_time": 3600}
+    )
+    assert figures(write(tmp_path, log), patience="4h")["enough"] == 8
+
+
+def test_each_resource_of_the_jobs_is_replayed(tmp_path):
+    plan = make_plan(write(tmp_path, pairs().assign(cpus=[32, 0] * 28)))
+    assert {name: one["enough"] for name, one in plan.to_dict()["resources"].items()} == {
+        "gpus": 16,
+        "cpus": 32,
+    }
+    assert "Each resource is replayed on its own" in said(plan)

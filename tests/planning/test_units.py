@@ -1,0 +1,187 @@
+"""Units, periods and steps in a plan."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+import pytest
+import yaml
+
+from camac_dra.planning import make_plan
+from camac_dra.run import main
+from camac_dra.tables import Columns, read_demand
+from camac_dra.utils.errors import ConfigurationError, TraceError
+
+
+def write(folder: Path, table: pd.DataFrame, name: str = "demand.csv") -> str:
+    table.to_csv(folder / name, index=False)
+    return str(folder / name)
+
+
+def by_turns(folder: Path, heading: str, every: str, steps: int = 48) -> str:
+    """Write two teams that want 240 in every second step, by turns."""
+    times = pd.date_range("2025-03-03", periods=steps, freq=every)
+    rows = [
+        (time, team, 240 * (n % 2 == turn)) for n, time in enumerate(times) for turn, team in enumerate("ab")
+    ]
+    return write(folder, pd.DataFrame(rows, columns=["time", "team", heading]))
+
+
+def sessions(heading: str = "kWh", energy: float = 50.0) -> pd.DataFrame:
+    """Two cars charge in the same half hour, every few days."""
+    starts = pd.Timestamp("2025-03-03 17:28") + pd.to_timedelta(np.arange(30) * 97, unit="h")
+    rows = [
+        (name, start, start + pd.Timedelta("30min"), energy)
+        for start in starts
+        for name in ("north", "south")
+    ]
+    return pd.DataFrame(rows, columns=["station", "start", "end", heading])
+
+
+def said(plan) -> str:
+    return " ".join(plan.text().split())
+
+
+@pytest.mark.parametrize(
+    ("heading", "every", "headline", "paid_a_year"),
+    [
+        ("gpus", "D", "240 gpus are", 8_760),
+        ("kW", "15min", "240 kW are", 8_760),
+        ("gpu_hours", "D", "240 gpu_hours a day (10 gpus on average) are", 365),
+        ("core-seconds", "min", "240 core-seconds a minute (4 cores) are", 525_600),
+        ("kWh", "15min", "240 kWh per 15 minutes (960 kW) are", 35_040),
+        ("Energy (Wh)", "D", "240 Energy (Wh) a day (0.01 kW on average) are", 365),
+        ("tokens", "h", "240 tokens an hour are", 8_760),
+        ("tokens per second", "h", "240 tokens per second are", 8_760),
+        ("orders", "7D", "240 orders a week are", 365 / 7),
+        ("orders", "MS", "240 orders a month are", 12),
+    ],
+)
+def test_amounts_are_named_and_priced_by_their_period(tmp_path, heading, every, headline, paid_a_year):
+    plan = make_plan(by_turns(tmp_path, heading, every), cost=2.0, in_time=100.0)
+    assert said(plan).startswith(headline)
+    assert plan.answers[0].saved == pytest.approx(240 * 2.0 * paid_a_year)
+
+
+def test_an_unknown_unit_is_held_until_the_user_says_otherwise(tmp_path):
+    path = by_turns(tmp_path, "demand", "D")
+    plan = make_plan(path, cost=1.0, in_time=100.0)
+    assert plan.answers[0].saved == 240 * 8_760
+    assert "If they are used up, like energy, say --amount sum:COLUMN" in said(plan)
+    assert (
+        make_plan(path, cost=1.0, in_time=100.0, columns={"amount": "sum:demand"}).answers[0].saved
+        == 240 * 365
+    )
+
+
+def test_daily_energy_warns_that_power_peaks_higher(tmp_path):
+    assert "Power peaks higher within a step" in make_plan(by_turns(tmp_path, "kWh", "D")).headline()
+
+
+@pytest.mark.parametrize(("heading", "energy"), [("kWh", 50.0), ("Energy (Wh)", 50_000.0), ("mwh", 0.05)])
+def test_sessions_are_planned_as_power(tmp_path, heading, energy):
+    plan = make_plan(write(tmp_path, sessions(heading, energy)), in_time=100.0)
+    assert plan.text().startswith("200 kW are enough")
+    found = plan.to_dict()["resources"][heading]
+    assert (found["enough"], found["unit"], found["step_seconds"]) == (200.0, "kW", 900.0)
+
+
+def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
+    table = sessions().drop(columns="end").assign(duration_minutes=30)
+    assert make_plan(write(tmp_path, table), in_time=100.0).text().startswith("200 kW are enough")
+
+
+def test_sessions_are_summed_as_before_where_no_step_is_asked_for(tmp_path):
+    path = write(tmp_path, sessions())
+    assert read_demand(path).amounts.max() == 50.0
+    assert "kWh" in make_plan(path, columns={"amount": "sum:kWh"}).headline()
+
+
+def test_quotas_of_sessions_are_power_and_the_next_commands_keep_the_unit(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kW": [150, 150]}), "quotas.csv")
+    plan = make_plan(write(tmp_path, sessions()), quotas=quotas, in_time=100.0)
+    assert "100 of 300 kW are never used" in said(plan)
+    init, deploy = (shlex.split(command)[3:] for command in plan.next_commands())
+    assert main(init) == 0
+    assert yaml.safe_load(Path("demand.yaml").read_text())["environment"]["resource_limits"] == {"kWh": 75}
+    assert "{kWh: 50}" in deploy
+
+
+def test_quotas_in_kilowatts_suit_meter_readings(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "kW": [1000, 1000]}), "quotas.csv")
+    assert make_plan(by_turns(tmp_path, "kWh", "15min"), quotas=quotas).answers[0].today == 500.0
+
+
+def test_money_gets_a_budget(tmp_path):
+    path = by_turns(tmp_path, "cost", "D")
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "cost": [50, 50]}), "quotas.csv")
+    assert said(make_plan(path, in_time=100.0)).startswith("A budget of 240 cost a day is enough")
+    for plan in (make_plan(path), make_plan(path, quotas=quotas)):
+        page = plan.write(str(tmp_path / "plan"), None, "again").read_text().partition("<body")[2]
+        assert not re.search("queue|wait|urgent|on time|paused", plan.text() + page)
+    with pytest.raises(ConfigurationError, match="is money already"):
+        make_plan(path, cost=2.0)
+
+
+def test_steps_of_unknown_length_are_no_hours(tmp_path):
+    table = pd.DataFrame(
+        {"timestamp": 3_000 * np.arange(400), "tokens": 10 + 990 * (np.arange(400) % 50 == 0)}
+    )
+    path = write(tmp_path, table)
+    answer = make_plan(path).text(reading=False)
+    assert "tokens per step are enough" in answer
+    assert not re.search(r"\b(hour|day|week|min)s?\b", answer)
+    with pytest.raises(ConfigurationError, match="--cost: needs the length of a step"):
+        make_plan(path, cost=1.0)
+    assert "tokens per 3 seconds are enough" in make_plan(path, step="3s", patience="1min").text()
+
+
+def test_no_wait_is_tried_that_is_longer_than_the_table(tmp_path):
+    assert list(make_plan(by_turns(tmp_path, "gpus", "s")).answers[0].if_patient) == ["if it cannot wait"]
+
+
+@pytest.mark.parametrize(("heading", "each"), [("gpus", 120.0), ("kWh", 480.0)])
+def test_a_longer_step_averages_held_units_and_adds_up_the_others(tmp_path, heading, each):
+    times = pd.date_range("2025-03-03", periods=98, freq="15min")
+    table = pd.DataFrame({"time": times, heading: np.resize([60, 100, 140, 180], 98)})
+    demand = read_demand(write(tmp_path, table), Columns(step="1h"))
+    assert demand.amounts.shape == (24, 1, 1)
+    assert (demand.amounts == each).all()
+    assert demand.times[1] == "2025-03-03T01:00:00"
+    assert any("last 2 of the table's own steps" in note for note in demand.notes)
+
+
+def test_events_fall_into_steps_that_divide_the_patience(tmp_path):
+    seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
+    path = write(tmp_path, pd.DataFrame({"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "tokens": 5}))
+    for options, step in (({}, 86_400), ({"patience": "4h"}, 3_600), ({"step": "6h"}, 21_600)):
+        plan = make_plan(path, **options)
+        assert plan.case.step_seconds == step
+        assert plan.answers[0].work.amounts.sum() == 5_000
+
+
+@pytest.mark.parametrize(
+    ("every", "step", "message"),
+    [
+        ("h", "15min", "multiple of the table's own step, 1 hour"),
+        ("h", "90min", "multiple of the table's own step"),
+        ("h", "1d", "at least 20 steps, got 2"),
+        ("h", "soon", "a time above 0"),
+        ("h", "0h", "a time above 0"),
+        ("h", "2", "a time above 0"),
+        ("MS", "1d", "a step for each month"),
+    ],
+)
+def test_a_step_that_does_not_fit_is_refused(tmp_path, every, step, message):
+    with pytest.raises(TraceError, match=message):
+        make_plan(by_turns(tmp_path, "gpus", every), step=step)
+
+
+def test_a_step_that_would_take_too_long_is_refused(tmp_path):
+    with pytest.raises(TraceError, match="at most 2,000,000 steps"):
+        make_plan(write(tmp_path, sessions()), step="1s")
