@@ -101,7 +101,7 @@ class Known:
     patience: np.ndarray  # (N,) steps
     deadline: np.ndarray  # (N,) steps that a job may wait, with their fraction
     worth: np.ndarray  # (N,)
-    quotas: Mapping[str, np.ndarray]  # (R,) units by team, in kW for sessions; empty: nobody said
+    quotas: Mapping[str, np.ndarray]  # (R,) units by team; empty: nobody said
     notes: Sequence[str]  # the quotas as they were read
 
 
@@ -148,7 +148,7 @@ def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
         found["weights"] = known.worth.tolist()
     if known.quotas:
         has = {
-            team: dict(zip(demand.resources, (units / _scales(demand)).tolist(), strict=True))
+            team: dict(zip(demand.resources, units.tolist(), strict=True))
             for team, units in known.quotas.items()
         }
         found["resource_limits"] = {name: sum(one[name] for one in has.values()) for name in demand.resources}
@@ -199,8 +199,10 @@ def case_of(demand: Demand, source: Source) -> Case:
         if not wanted.any():
             continue
         quotas = np.array([known.quotas[name][index] for name in teams]) if known.quotas else None
-        scaled = (scales[index] * wanted).round(_DIGITS) if demand.sessions else wanted
-        work[resource] = _work_of(scaled, known, quotas, _week(demand))
+        if demand.sessions:
+            wanted = (scales[index] * wanted).round(_DIGITS)
+            quotas = None if quotas is None else (scales[index] * quotas).round(_DIGITS)
+        work[resource] = _work_of(wanted, known, quotas, _week(demand))
         if demand.jobs is not None:
             jobs[resource] = _jobs_of(
                 demand.jobs, index, known, quotas, timed=demand.step_seconds is not None

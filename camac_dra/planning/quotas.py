@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 import numpy as np
@@ -13,7 +13,7 @@ from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import arrange
 from camac_dra.planning.quota_totals import QuotaRow, without_totals
 from camac_dra.tables import Demand
-from camac_dra.tables.files import read_cells
+from camac_dra.tables.files import Cells, read_cells
 from camac_dra.tables.texts import few
 from camac_dra.utils.errors import TraceError
 
@@ -26,7 +26,7 @@ _EXPECTED = "Quotas need a number for each team, as in research,20, and no words
 class Quotas:
     """The quotas, and how they were read."""
 
-    units: Mapping[str, np.ndarray] = field(default_factory=dict)  # (R,) by team
+    units: Mapping[str, np.ndarray] = field(default_factory=dict)  # (R,) by team, in amounts per step
     notes: Sequence[str] = ()  # lines for the screen
 
 
@@ -38,16 +38,52 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     Raises:
         TraceError: they cannot be read, are ambiguous, or do not fit the demand.
     """
-    if Path(source).exists():
-        return _from_file(Path(source), demand, teams)
-    return _from_column(source, demand, teams)
+    cells = _cells_of(Path(source)) if Path(source).exists() else None
+    headings = [source] if cells is None else cells.names
+    scale = _level_scale(demand, headings)
+    if scale is not None:
+        demand = _as_level(demand, scale)
+    quotas = (
+        _from_column(source, demand, teams)
+        if cells is None
+        else _from_file(Path(source), cells, demand, teams)
+    )
+    if scale is None:
+        return quotas
+    return replace(quotas, units={team: units / scale for team, units in quotas.units.items()})
 
 
-def _from_file(path: Path, demand: Demand, teams: list[str]) -> Quotas:
+def _level_scale(demand: Demand, headings: Sequence[str]) -> float | None:
+    """Return the level in an amount per step if the quotas are a level, such as kW for kWh; otherwise None.
+
+    The quotas of sessions always are, since the length of their steps is a choice.
+    """
+    if len(demand.units) != 1 or not demand.units[0].level or demand.step_seconds is None:
+        return None
+    unit = demand.units[0]
+    as_level, as_amount = (
+        max(match_resource(heading, name, demand.step_seconds) for heading in headings)
+        for name in (unit.level, demand.resources[0])
+    )
+    named = as_level >= Match.SIMILAR > as_amount
+    return unit.level_seconds / demand.step_seconds if named or demand.sessions else None
+
+
+def _as_level(demand: Demand, scale: float) -> Demand:
+    """Return the demand for one resource as a level, such as kW."""
+    level = demand.units[0].level
+    quotas = {team: {level: has[demand.resources[0]]} for team, has in demand.quotas.items()}
+    return replace(demand, resources=[level], amounts=scale * demand.amounts, quotas=quotas)
+
+
+def _cells_of(path: Path) -> Cells:
     try:
-        cells = read_cells(path)
+        return read_cells(path)
     except TraceError as error:
         raise TraceError(f"{error}. {_EXPECTED}") from None
+
+
+def _from_file(path: Path, cells: Cells, demand: Demand, teams: list[str]) -> Quotas:
     remarks = list[str]()
     try:
         sheet = arrange(path, cells, teams)

@@ -136,7 +136,7 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
 
 def _are_sessions(roles: Roles, told: Told) -> bool:
     """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
-    energy = all(is_energy(one.name) for one in roles.amounts)
+    energy = roles.what is None and len(roles.amounts) == 1 and is_energy(roles.amounts[0].name)
     ends = roles.ends or any(says(name, "end") for name in roles.when.end)
     return (
         energy and (not told.how or roles.ends) and (ends or roles.when.says("start") or not roles.readings)

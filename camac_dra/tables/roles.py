@@ -160,6 +160,8 @@ def _time_of(table: Table, told: Told) -> When:
 
 def _in_unit(when: When, unit: str, table: Table) -> When:
     """Return a time whose numbers have the unit that the user named, if any."""
+    if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
+        return when
     if unit and (when.dates or when.note or len(when.names) > 1):
         got = f"got dates or times of day in {','.join(when.names)!r}"
         raise TraceError(f"{table.name}: --time: '{unit}:' needs plain numbers, {got}: leave the unit out")

@@ -67,9 +67,7 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
     )
     if roles.how == "mean":
         grid.form = Form.LEVELS
-    elif (grid.form is Form.LEVELS and (used_up or roles.how)) or (
-        grid.form is Form.LEVELS and _are_regular_jobs(rows, roles)
-    ):
+    elif grid.form is Form.LEVELS and (used_up or roles.how or _are_regular_jobs(rows, roles)):
         grid.form = Form.EVENTS
     states = rows.lasts is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
     if states and (lasts := held_until_changed(rows)) is not None:

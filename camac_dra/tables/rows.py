@@ -245,7 +245,13 @@ def largest(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, f
     table.refuse_unclear(column)
     what = roles.what.codes if roles.what else 0
     rows = pd.DataFrame({"who": roles.who.codes, "what": what, "has": column.rows()})
-    most = rows[(rows >= 0).all(axis=1)].groupby(["who", "what"])["has"].max()
+    cells = zip(column.texts.to_pylist(), column.values, strict=True)
+    if odd := next((text for text, value in cells if "%" in text or not value >= 0.0), None):
+        raise TraceError(f"{table.name}: --quotas must have 0 units or more in {column.name!r}, got {odd!r}")
+    quotas = rows[(rows >= 0).all(axis=1)].groupby(["who", "what"])["has"]
+    most = quotas.max()
+    if (quotas.min() < most).any():
+        table.notes.append(f"{column.name!r} varies within a team: its largest value is the quota.")
     names, found = roles.who.names(), dict[str, dict[str, float]]()
     for one, kind, has in most.reset_index().itertuples(index=False):
         found.setdefault(names[one], {})[kinds[kind]] = float(has)

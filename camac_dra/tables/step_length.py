@@ -19,6 +19,7 @@ from camac_dra.utils.schema.base import in_seconds
 
 AUTO = "auto"  # for --step
 _MAX_STEPS, _MAX_CELLS = 200_000, 12_000_000  # that an automatic step may lead to
+_DEADLINE_STEPS = 4  # in a deadline of jobs; with fewer, the figures depend on where steps begin
 _SHORT = 0.1  # quantile of the sessions' lengths that spans two steps, so that it fills one
 
 
@@ -86,6 +87,8 @@ def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], unit: float, 
     if grid.form is Form.SPREAD and rows.sessions and rows.lasts is not None:
         lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
         longest = max(unit * float(np.quantile(lasts, _SHORT)) / 2.0, 60.0)
+    if grid.form is Form.JOBS and deadlines:
+        longest = min(deadlines) / _DEADLINE_STEPS
     finest = unit * np.ptp(rows.times) / min(_MAX_STEPS, _MAX_CELLS / series)
     steps = [current, *(one for one in USUAL if finest <= one < current)]
     resolving = [one for one in steps if one <= longest] or steps[-1:]

@@ -185,3 +185,24 @@ def test_a_step_that_does_not_fit_is_refused(tmp_path, every, step, message):
 def test_a_step_that_would_take_too_long_is_refused(tmp_path):
     with pytest.raises(TraceError, match="at most 2,000,000 steps"):
         make_plan(write(tmp_path, sessions()), step="1s")
+
+
+def test_quotas_of_sessions_cannot_be_energy(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kWh": [150, 150]}), "quotas.csv")
+    with pytest.raises(TraceError, match="must have a column 'kW'"):
+        make_plan(write(tmp_path, sessions()), quotas=quotas)
+
+
+def test_quotas_in_gpus_suit_gpu_hours(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpus": [10, 10]}), "quotas.csv")
+    assert make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas).answers[0].today == pytest.approx(
+        480.0
+    )
+
+
+@pytest.mark.parametrize("cell", ["50%", "-4"])
+def test_a_column_of_quotas_must_have_units(tmp_path, cell):
+    path = by_turns(tmp_path, "gpus", "h")
+    write(tmp_path, pd.read_csv(path).assign(has=["240"] * 95 + [cell]))
+    with pytest.raises(TraceError, match="must have 0 units or more"):
+        make_plan(path, quotas="has")
