@@ -16,10 +16,12 @@ from pydantic import (
     BeforeValidator,
     ConfigDict,
     Field,
+    GetCoreSchemaHandler,
     ValidationInfo,
     model_validator,
 )
 from pydantic.fields import FieldInfo
+from pydantic_core import CoreSchema
 
 from camac_dra.utils.schema.conditions import If
 from camac_dra.utils.shipping import local_copy
@@ -155,6 +157,17 @@ def shown(value: Any) -> str:
     return text if len(text) <= LONGEST_VALUE else f"{text[:LONGEST_VALUE]}..."
 
 
+def _accept_lists(schema: Any) -> None:
+    """Let the tuples and sets in a core schema be given as lists, as YAML has them; entries stay strict."""
+    if isinstance(schema, dict):
+        if schema.get("type") in ("tuple", "set", "frozenset"):
+            schema["strict"] = False
+        schema = [part for key, part in schema.items() if key != "default" or "type" not in schema]
+    if isinstance(schema, list | tuple):
+        for part in schema:
+            _accept_lists(part)
+
+
 class ContradictionError(ValueError):
     """Settings that are right each by itself but not together; ``problems`` has (path in section, rule)."""
 
@@ -172,6 +185,13 @@ class Section(BaseModel):
     model_config = ConfigDict(
         extra="forbid", frozen=True, strict=True, arbitrary_types_allowed=True, protected_namespaces=()
     )
+
+    @classmethod
+    def __get_pydantic_core_schema__(cls, source: Any, handler: GetCoreSchemaHandler, /) -> CoreSchema:
+        """Return pydantic's schema, in which tuples and sets accept lists."""
+        schema = handler(source)
+        _accept_lists(schema)
+        return schema
 
     def settle(self) -> dict[str, str]:
         """Fill in what follows from other settings; return, by path, why some that were given do not act."""

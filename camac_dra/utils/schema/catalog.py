@@ -110,19 +110,34 @@ def _rule_of_one(node: Node) -> str:
         return "one of " + ", ".join(map(str, node["enum"]))
     if "const" in node:
         return str(node["const"])
-    kind = node["type"]
+    kind = node.get("type")
+    if kind is None:
+        return "any value"
     if kind in ("integer", "number"):
         return ("a whole number" if kind == "integer" else "a number") + _bounds(node)
     if kind == "array":
-        least, most = node.get("minItems"), node.get("maxItems")
-        size = "" if not least else f" of {least}" if least == most else f" of at least {least}"
-        return f"a list{size}, each entry {rule_of(node['items'])}"
+        return _rule_of_list(node)
     if kind == "object":
         if "properties" in node:
             return "a section (a mapping of settings)"
-        values = node["additionalProperties"]
+        values = node.get("additionalProperties", True)
         return "a mapping by name" + ("" if values is True else f", each value {rule_of(values)}")
     return _SCALARS[kind] + (" that is not empty" if node.get("minLength") else "")
+
+
+def _rule_of_list(node: Node) -> str:
+    least = node.get("minItems")
+    most = node.get("maxItems")
+    if "prefixItems" in node:  # a tuple of fixed length
+        rules = [rule_of(entry) for entry in node["prefixItems"]]
+        entries = f", each entry {rules[0]}" if len(set(rules)) == 1 else f" ({'; '.join(rules)})"
+    else:
+        entries = f", each entry {rule_of(node['items'])}" if node.get("items") else ""
+    if most is not None and least == most:
+        return f"a list of {most}{entries}"
+    if most is not None:
+        return f"a list of {least or 0} to {most}{entries}"
+    return f"a list of at least {least}{entries}" if least else f"a list{entries}"
 
 
 def _bounds(node: Node) -> str:
@@ -137,6 +152,8 @@ def _bounds(node: Node) -> str:
 def step_into(node: Node, key: int | str) -> Node | None:
     """Return the node under ``key``, or None where the node has no such place (a tag of a union, say)."""
     for option in alternatives(node):
+        if isinstance(key, int) and key < len(option.get("prefixItems", ())):
+            return option["prefixItems"][key]
         if isinstance(key, int) and "items" in option:
             return option["items"]
         if "properties" in option:

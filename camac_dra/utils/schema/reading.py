@@ -106,5 +106,5 @@ def _keep_text(value: yaml.Node, node: Node | None) -> None:
             key.tag = TEXT
             _keep_text(entry, step_into(node, key.value))
     else:
-        for entry in value.value:
-            _keep_text(entry, step_into(node, 0))
+        for index, entry in enumerate(value.value):
+            _keep_text(entry, step_into(node, index))
