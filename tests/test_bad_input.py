@@ -294,8 +294,8 @@ COMMANDS = [
 DEMAND = "timestamp,agent_id,resource_type,amount\n"
 ROW = "0,agent_0,cpu,1\n"
 TRACES = [
-    ("", "must be a readable CSV file with a header, got: No columns"),
-    ("\n\n", "must be a readable CSV file with a header, got: No columns"),
+    ("", "must have the columns timestamp, .* got an empty file"),
+    ("\n\n", "must have the columns timestamp, .* got an empty file"),
     (DEMAND, "must have rows below its header, got none"),
     ("timestamp,agent_id,resource_type\n0,a,cpu\n", "must have the column amount .*got timestamp, agent_id"),
     (
@@ -304,7 +304,7 @@ TRACES = [
     ),
     ("timestamp,timestamp,agent_id\n", "must have the columns .* once each, got timestamp, timestamp"),
     (DEMAND + "0,agent_0,cpu\n", "line 2: amount must be a finite number, zero or more, got ''"),
-    (DEMAND + "0,agent_0,cpu,1,2\n", "Expected 4 fields in line 2, saw 5"),
+    (DEMAND + "0,agent_0,cpu,1,2\n", "line 2: must have at most 4 cells, as line 1 has, got 5"),
     (DEMAND + "0,agent_0,cpu,-1\n", "line 2: amount must be a finite number, zero or more, got '-1'"),
     (DEMAND + "0,agent_0,cpu,nan\n", "line 2: amount must be a finite number, .* got 'nan'"),
     (DEMAND + "0,agent_0,cpu,lots\n", "line 2: amount must be a finite number, .* got 'lots'"),
@@ -315,7 +315,7 @@ TRACES = [
     (DEMAND + ROW + ROW, "line 3: timestamp must come once for each agent and resource, got '0'"),
     (DEMAND + ROW + "1,agent_0,cpu,1\n0.0, agent_0 ,cpu,2\n", "line 4: timestamp must come once"),
     (DEMAND + ROW + "1,agent_0,cpu,1\n5,agent_0,cpu,1\n", "timestamps must be evenly spaced|timestamp"),
-    (DEMAND + '0,"agent_0,cpu,1\n', "must be a readable CSV file with a header"),
+    (DEMAND + '0,"agent_0,cpu,1\n', "line 2: must close its quotation marks"),
     (DEMAND + "0,agent_0,cpu,\0\n", "line"),
 ]
 
@@ -399,11 +399,11 @@ def test_bad_traces(folder: Path, capsys: pytest.CaptureFixture[str], text: str,
 def test_packed_traces_are_not_unpacked_without_end(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, *, cut: bool
 ) -> None:
-    monkeypatch.setattr("camac_dra.environment.dynamics.trace_files.MOST_CHARACTERS", 2**20)
+    monkeypatch.setattr("camac_dra.environment.dynamics.trace_files.MOST_BYTES", 2**24 + 2**20)
     block = gzip.compress((DEMAND + ROW).encode() + bytes(2**24))
     (folder / "trace.csv.gz").write_bytes(block[:-1000] if cut else block * 640)  # 10 GB out of 10 MB
     (folder / "replay.yaml").write_text(REPLAY.replace("FILE", "trace.csv.gz"))
-    phrase = "must be a readable CSV file" if cut else "got: more than 1048576 characters"
+    phrase = "must be a whole .gz file" if cut else "at most 17,825,792 bytes when it is unpacked"
     refused(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
 
 

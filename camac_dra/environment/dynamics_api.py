@@ -16,11 +16,11 @@ import numpy as np
 from camac_dra.environment.constraints import Constraints
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config_loader import import_callable
-from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.errors import ConfigurationError, case_twins
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import KINDS
-from camac_dra.utils.validation import checked
+from camac_dra.utils.validation import checked, say_once
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +61,12 @@ class Dynamics(ABC):
                 "environment.patience: must be null with environment.dynamics.kind "
                 f"{problem.dynamics.kind!r}, which has no queues that it could end, got {problem.patience!r}"
             )
+        for setting, names in (
+            ("agent_names", problem.agent_names),
+            ("resource_limits", problem.resource_ids),
+        ):
+            if twins := case_twins(names or ()):
+                say_once(f"environment.{setting}: {twins[0]!r} and {twins[1]!r} differ only in case")
         self.problem, self.constraints, self.num_envs = problem, constraints, num_envs
         own = getattr(problem.dynamics, problem.dynamics.kind, None)  # of those that the schema knows
         options = problem.dynamics.training_options

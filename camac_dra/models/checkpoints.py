@@ -42,7 +42,8 @@ from camac_dra.utils.errors import (
     TrainingDivergedError,
     check_one_of,
 )
-from camac_dra.utils.file_handler import StrPath, atomic_directory, json_bytes, read_file
+from camac_dra.utils.file_handler import StrPath, atomic_directory, json_bytes
+from camac_dra.utils.input_files import read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY

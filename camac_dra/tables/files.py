@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import csv
-import errno
-import gzip
 import io
 import re
-import zlib
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -15,19 +12,16 @@ from itertools import islice
 from pathlib import Path
 
 import pyarrow as pa
-from charset_normalizer import from_bytes
 from pyarrow import csv as pa_csv
 
 from camac_dra.tables import formats
-from camac_dra.tables.layout import Layout, find_layout
-from camac_dra.tables.workbook import is_workbook, sheet_as_text, sheet_names
 from camac_dra.utils.errors import TraceError
-from camac_dra.utils.file_handler import read_file
+from camac_dra.utils.tabular.layout import Layout, find_layout
+from camac_dra.utils.tabular.limits import MOST_BYTES, check_size
+from camac_dra.utils.tabular.text import TextFile, head_of, unpacked, with_line_feeds
+from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
-MOST_BYTES = 2**28  # of a file, unpacked; about ten million rows
-_HEAD = 200_000  # bytes that show how a file is laid out
 _BEGIN, _TITLE = 2**24, 20  # bytes and lines in which one must not have too many columns
-_OTHER_SCRIPTS = ["cp932", "gb2312", "euc_kr", "big5", "cp1251", "cp1253", "cp1255", "cp1256"]
 _ODD_LINES = 0.2  # of all lines, that may have another number of cells
 
 
@@ -58,14 +52,12 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
     Raises:
         TraceError: it cannot be read, is larger than allowed, or is no table.
     """
-    raw, notes, name = _content(path), list[str](), str(path)
-    if is_workbook(raw):
-        raw, notes = sheet_as_text(name, raw, sheet, MOST_BYTES)
-    elif sheet is not None:
-        raise TraceError(f"{path}: must be a workbook (.xlsx) to have the sheet {sheet!r}")
-    elif raw[:4] == b"PAR1":
-        return _typed(formats.from_parquet(name, raw))
-    text = _as_utf8(path, raw, notes)
+    name = str(path)
+    if sheet is None and next(unpacked(path, MOST_BYTES), b"").startswith(b"PAR1"):
+        return _typed(formats.from_parquet(name, b"".join(unpacked(path, MOST_BYTES))))
+    file = TextFile(path, MOST_BYTES, sheet, hint="--sheet NAME takes one of")
+    text = b"".join(with_line_feeds(file.chunks()))
+    notes = file.notes
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
         return _typed(formats.from_json(name, text))
     if (jobs := formats.from_workload(name, text)) is not None:
@@ -73,17 +65,17 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
     if (readings := formats.from_nem12(name, text)) is not None:
         return _typed(readings)
     for line in text[:_BEGIN].split(b"\n", _TITLE)[:_TITLE]:
-        formats.check_size(name, 1, 1 + max(map(line.count, (b",", b";", b"\t", b"|"))))
+        check_size(name, 1, 1 + max(map(line.count, (b",", b";", b"\t", b"|"))))
     text = _without_open_quote(text, notes)
-    layout = find_layout(_head(text))
-    if layout is None and (layout := find_layout(formats.with_tabs(_head(text)))) is not None:
+    layout = find_layout(head_of(text))
+    if layout is None and (layout := find_layout(formats.with_tabs(head_of(text)))) is not None:
         text = formats.with_tabs(text.decode()).encode()
     if layout is None:
         begin = text[:60].decode("utf-8", "ignore").splitlines()[:1]
         found = f"got {begin[0]!r}" if begin else "got an empty file"
         rule = "must be a table with names above its columns, such as timestamp,team,amount, and rows below"
         raise TraceError(f"{path}, line 1: {rule}, {found}")
-    formats.check_size(name, text.count(b"\n"), len(layout.names))
+    check_size(name, text.count(b"\n"), len(layout.names))
     return _parted(path, text, layout, notes)
 
 
@@ -93,64 +85,13 @@ def sheets_of(path: Path) -> list[str]:
     Raises:
         TraceError: as `read_cells`.
     """
-    raw = _content(path) if path.suffix.lower().startswith(".xls") else b""
+    raw = b"".join(unpacked(path, MOST_BYTES)) if path.suffix.lower().startswith(".xls") else b""
     return sheet_names(str(path), raw, MOST_BYTES) if is_workbook(raw) else []
-
-
-def _head(text: bytes) -> str:
-    """Return the whole lines that a text begins with."""
-    end = len(text) if len(text) <= _HEAD else text.rfind(b"\n", 0, _HEAD) + 1 or _HEAD
-    return text[:end].decode("utf-8", "ignore")
 
 
 def _typed(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:
     """Return the cells of a format that has types of its own."""
     return Cells(list(table.column_names), table.columns, roles=dict(roles or {}))
-
-
-def _content(path: Path) -> bytes:
-    """Return the bytes of a file, unpacked."""
-    try:
-        raw = read_file(path, MOST_BYTES)
-    except OSError as error:
-        if error.errno == errno.EFBIG:
-            size = f"{MOST_BYTES:,} bytes, got {path.stat().st_size:,}"
-            raise TraceError(f"{path}: must have at most {size}: export fewer rows or columns") from None
-        raise TraceError(f"{path}: must be a readable file, got: {error.strerror}") from None
-    if raw[:2] != b"\x1f\x8b":
-        return raw
-    try:
-        with gzip.open(io.BytesIO(raw)) as file:
-            unpacked = file.read(MOST_BYTES + 1)
-    except (OSError, EOFError, zlib.error) as error:
-        raise TraceError(f"{path}: must be a whole .gz file, got: {error}") from None
-    if len(unpacked) > MOST_BYTES:
-        raise TraceError(f"{path}: must have at most {MOST_BYTES:,} bytes when it is unpacked, got more")
-    return unpacked
-
-
-def _as_utf8(path: Path, raw: bytes, notes: list[str]) -> bytes:
-    """Return a text in UTF-8 that may be in UTF-16, or as Western spreadsheets save it."""
-    if raw[:2] in (b"\xff\xfe", b"\xfe\xff"):
-        raw = raw.decode("utf-16", "replace").encode()
-    raw = raw.removeprefix(b"\xef\xbb\xbf").translate(None, b"\0")
-    try:
-        raw.isascii() or raw.decode()
-    except UnicodeDecodeError as error:
-        if re.search(rb"[\x01-\x08]", raw[:_HEAD]):
-            line, byte = raw[: error.start].count(b"\n") + 1, raw[error.start]
-            raise TraceError(f"{path}, line {line}: must be text in UTF-8, got byte {byte:#04x}") from None
-        encoding = _encoding(raw[:_HEAD])
-        notes.append(f"The text is not in UTF-8: it is read as {encoding.replace('cp125', 'Windows-125')}.")
-        raw = raw.decode(encoding, "replace").encode()
-    return raw.replace(b"\r\n", b"\n").replace(b"\r", b"\n") if b"\r" in raw else raw
-
-
-def _encoding(head: bytes) -> str:
-    """Return the encoding of a text that is not in UTF-8: Western, unless whole words are beyond ASCII."""
-    lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
-    found = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None
-    return found.encoding if found else "cp1252"
 
 
 def _without_open_quote(text: bytes, notes: list[str]) -> bytes:

@@ -15,11 +15,12 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.texts import floats, parts, share, some
+from camac_dra.utils.tabular.decimals import DIGITS, OTHER, sign_shown_by, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
 _NUMBER = (
     r"^(?P<minus>[$€£¥]\s?[−-]|[(−-]?)\s*[+$€£¥]?\s*"
-    r"(?P<digits>\d{1,3}(?:[.,'’\s]\d{3})+(?:[.,]\d+)?|\d+(?:[.,]\d*)?|[.,]\d+)"
+    rf"(?P<digits>{DIGITS})"
     r"(?P<power>[eE][+-]?\d+)?\s*(?P<unit>[^\s\d.,()+-]{0,8})\)?$"
 )
 _UNIT = r"^([KMGTP]i|[numµkKMGTP])?(B|b|bps|B/s|Wh|W|VA|Hz|%|EUR|USD|GBP|CHF|[$€£¥]|)$"
@@ -27,7 +28,6 @@ _OF_TIME = r"(?i)ms|s|secs?|seconds?|min|mins|minutes?|h|hrs?|hours?|days?"
 _PREFIXES = {"n": 1e-9, "u": 1e-6, "µ": 1e-6, "m": 1e-3, "": 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "G": 1e9}
 _PREFIXES |= {"T": 1e12, "P": 1e15} | {f"{letter}i": 1024.0**n for n, letter in enumerate("KMGTP", 1)}
 SLURM_MEMORY = re.compile(r"(?i)req_?mem|min_memory|(max|ave)(rss|vmsize)|tres\w* v?mem$")  # headings
-_OTHER = {",": ".", ".": ","}
 _COLUMNS = 100  # that are enough to show it
 _CLEAR = 3  # texts below and above 1000 that show together that thousands are parted
 
@@ -48,7 +48,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
     for texts in columns[:: 1 + len(columns) // _COLUMNS]:
         low, high = 0, Counter[str]()  # texts below 1000, and above if their only sign parts thousands
         for text in some(texts).to_pylist():
-            if shown := _sign_shown_by(text):
+            if shown := sign_shown_by(text):
                 votes[shown] += 1
             elif found := re.search(r"[.,]", text):
                 high[found[0]] += 1
@@ -56,7 +56,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
                 low += len(re.sub(r"\D", "", text)) < 4
         for sign, number in high.items():
             unclear = True
-            votes[_OTHER[sign]] += min(low, number) >= _CLEAR  # decimals would be there below 1000, too
+            votes[OTHER[sign]] += min(low, number) >= _CLEAR  # decimals would be there below 1000, too
     if votes.total():
         return votes.most_common(1)[0][0]
     return "." if separator == "," or not unclear else ""
@@ -64,16 +64,8 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 def own_decimal_sign(texts: pa.Array) -> str:
     """Return the decimal sign that several texts of one column leave no doubt about; empty if none."""
-    votes = Counter(filter(None, map(_sign_shown_by, some(texts).to_pylist())))
+    votes = Counter(filter(None, map(sign_shown_by, some(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _CLEAR), "")
-
-
-def _sign_shown_by(text: str) -> str:
-    """Return the decimal sign that a number shows by itself; empty for 12 and for 1,234."""
-    signs: list[str] = re.findall(r"[.,]", text)
-    if len(signs) > 1:
-        return _OTHER[signs[0]] if signs[0] == signs[-1] else signs[-1]  # 1,234,567 and 1,234.5
-    return signs[0] if signs and not re.search(r"(?<!\d)[1-9]\d{0,2}[.,]\d{3}(?!\d)", text) else ""
 
 
 def may_be_thousands(texts: pa.Array) -> str:
@@ -117,15 +109,7 @@ def read_numbers(texts: pa.Array, decimal: str) -> tuple[np.ndarray, float | Non
             alike = factor[known].min() >= 1.0 and base[known].nunique() <= 1
             unit = Counter(factor[known].tolist()).most_common(1)[0][0] if alike else 1.0
         sign = np.where(found["minus"] == "", 1.0, -1.0)
-        digits = _without_thousands(found["digits"], decimal or ".") + found["power"]
+        digits = without_thousands(found["digits"], decimal or ".") + found["power"]
         values[~easy] = floats(digits) * sign * factor / (unit or 1.0)
     values[np.isinf(values)] = np.nan
     return values, unit
-
-
-def _without_thousands(digits: pd.Series, decimal: str) -> pd.Series:
-    """Return numbers (D,) without separators of thousands; ``decimal`` only decides those like 1,234."""
-    digits = digits.str.replace(r"[^\d.,]", "", regex=True)
-    whole = digits.str.fullmatch(rf"[1-9]\d{{0,2}}[{_OTHER[decimal]}]\d{{3}}|.*,.*,\d*|.*\..*\.\d*")
-    marked = digits.str.replace(r"[.,](\d*)$", r"_\1", regex=True).mask(whole, digits)
-    return marked.str.replace(r"[.,]", "", regex=True).str.replace("_", ".", regex=False)

@@ -16,7 +16,7 @@ from typing import Any
 import yaml
 
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
-from camac_dra.utils.file_handler import read_file
+from camac_dra.utils.input_files import read_file
 from camac_dra.utils.schema.base import shown
 
 MOST_BYTES = 4 * 2**20

@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 MOST_NAMES = 30  # that a message lists
+_FEW_NAMES = 5  # that a warning lists
 _T = TypeVar("_T")
 
 
@@ -164,6 +165,22 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     names = {one.casefold(): one for one in reversed(list(known))}  # capital letters are no difference
     near = difflib.get_close_matches(name.casefold(), names, n=1, cutoff=0.5)
     return f" Did you mean {names[near[0]]!r}?" if near else ""
+
+
+def case_twins(names: Iterable[str]) -> tuple[str, str] | None:
+    """Return the first two names that differ only in case; None if there are none."""
+    seen: dict[str, str] = {}
+    for name in names:
+        if (first := seen.setdefault(name.casefold(), name)) != name:
+            return first, name
+    return None
+
+
+def some_names(names: Iterable[str]) -> str:
+    """Return the first names for a message, and the number of the others."""
+    listed = [repr(str(name)) for name in names]
+    others = len(listed) - _FEW_NAMES
+    return ", ".join(listed[:_FEW_NAMES]) + f" and {others:,} more" * (others > 0)
 
 
 # Each check returns the value, or raises ``error``. ``name`` comes first in the message, before "must".

@@ -13,7 +13,6 @@ import math
 import os
 import secrets
 import shutil
-import stat
 import tempfile
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     import pandas as pd
 
 SUFFIXES = (".json", ".csv", ".hdf5")
+_OTHER_TABLES = (".csv.gz", ".tsv", ".tsv.gz", ".xlsx", ".xls")  # that are read, but not written
 PARTIAL = ".partial"
 REPLACED = ".replaced"
 StrPath = str | os.PathLike[str]
@@ -51,15 +51,15 @@ class FileHandler:
         Raises:
             TraceError: there is no such file or dataset, or it is damaged; also where JSON has NaN.
         """
-        suffix = _suffix(path)
+        suffix = ".csv" if _is_table(path) else _suffix(path)
         try:
             if suffix == ".json":
                 text = Path(path).read_text(encoding="utf-8")
                 return json.loads(text, parse_constant=_refuse_constant)
             if suffix == ".csv":
-                import pandas as pd
+                from camac_dra.utils.tabular.frames import read_frame  # pandas takes long to import
 
-                return pd.read_csv(path, compression=None)
+                return read_frame(Path(path).expanduser())
             return _read_arrays(path, dataset)
         except TraceError:
             raise
@@ -94,8 +94,12 @@ class DataLoader:
         self.data_path = Path(data_path)
 
     def load_csv(self, filename: str) -> pd.DataFrame:
-        """Return a table, such as ``resources.csv``."""
-        return FileHandler.load(self._path(filename, ".csv"))
+        """Return a table, such as ``resources.csv``; also of a ``.tsv``, ``.gz`` or ``.xlsx`` file.
+
+        The separator, decimal sign, encoding and title rows are detected.
+        """
+        path = self.data_path / filename if _is_table(filename) else self._path(filename, ".csv")
+        return FileHandler.load(path)
 
     def load_json(self, filename: str) -> dict[str, Any]:
         """Return the object of a JSON file, such as ``metrics.json``."""
@@ -120,6 +124,10 @@ class DataLoader:
         if Path(filename).suffix.lower() != suffix:
             raise ConfigurationError(f"filename must end in {suffix}, got {filename!r}")
         return self.data_path / filename
+
+
+def _is_table(path: StrPath) -> bool:
+    return os.fspath(path).lower().endswith((".csv", *_OTHER_TABLES))
 
 
 def _suffix(path: StrPath) -> str:
@@ -203,22 +211,6 @@ def _finite(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [_finite(entry) for entry in value]
     return value
-
-
-def read_file(path: StrPath, most: int) -> bytes:
-    """Return the content of an ordinary file, not of a device or pipe, which may never end.
-
-    Raises:
-        OSError: there is none, it cannot be read, or has more than ``most`` bytes.
-    """
-    found = os.stat(path)
-    if not stat.S_ISREG(found.st_mode):
-        what = "it is a folder" if stat.S_ISDIR(found.st_mode) else "it is no ordinary file"
-        raise OSError(errno.EINVAL, what)
-    if found.st_size > most:
-        raise OSError(errno.EFBIG, f"it has {found.st_size} bytes, and may have {most}")
-    with open(path, "rb") as file:
-        return file.read(found.st_size)
 
 
 def atomic_write_text(path: StrPath, text: str) -> None:

@@ -251,7 +251,7 @@ def test_malformed_rows(tmp_path: Path, row: str, message: str) -> None:
 
 
 def test_too_many_cells(tmp_path: Path) -> None:
-    with pytest.raises(TraceError, match=r"readable CSV file .* Expected 5 fields in line 8, saw 6"):
+    with pytest.raises(TraceError, match=r"line 8: must have at most 5 cells, as line 1 has, got 6"):
         replay_of(problem(write(tmp_path / "demand.csv", [*ROWS, "50,agent_0,cpu,7,0.5,1"])))
 
 

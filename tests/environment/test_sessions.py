@@ -525,10 +525,10 @@ def test_missing_columns_are_named(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "message"),
     [
-        (b"", "must be a readable CSV file with a header"),
+        (b"", "got an empty file"),
         (b"station_id,arrival,departure,amount\n", "must have rows below its header, got none"),
         (b"station_id,arrival,arrival\n", "must have the columns arrival, .* once each"),
-        (b"\xff\xfe\x00", "must be a readable CSV file"),
+        (b"\xff\xfe\x00", "line 1: must have the columns"),
     ],
 )
 def test_files_that_are_no_tables(tmp_path: Path, content: bytes, message: str) -> None:
@@ -540,7 +540,7 @@ def test_files_that_are_no_tables(tmp_path: Path, content: bytes, message: str) 
 def test_a_truncated_archive(tmp_path: Path) -> None:
     whole = gzip.compress(("\n".join([HEADER, *SESSIONS * 50])).encode())
     (tmp_path / "s.csv.gz").write_bytes(whole[: len(whole) // 2])
-    with pytest.raises(TraceError, match=r"s\.csv\.gz: must be a readable CSV file"):
+    with pytest.raises(TraceError, match=r"s\.csv\.gz: must be a whole \.gz file"):
         dynamics_of(problem(str(tmp_path / "s.csv.gz")))
 
 

@@ -17,7 +17,7 @@ from camac_dra.environment.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
 from camac_dra.environment.dynamics.trace_files import Trace
-from camac_dra.utils.errors import TraceError
+from camac_dra.utils.errors import TraceError, some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import ReplayConfig
@@ -125,6 +125,10 @@ class ReplayDynamics(Queues):
                 f"{config.demand}: must have rows for every resource, got none for {names}: "
                 "take them out of environment.num_resources and resource_limits, or add rows with amount 0"
             )
+        idle = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 2))  # (N,)
+        if idle.any():
+            names = some_names(np.array(problem.agent_ids)[idle])
+            trace.warn(f"there is no row, and so no demand, for {names}.")
         table[absent] = 0.0
         return self._stretch(trace, pd.DataFrame(table, times, copy=False))
 

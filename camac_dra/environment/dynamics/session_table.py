@@ -11,10 +11,12 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.environment.dynamics.trace_files import Trace
-from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, some_names
+from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.traces import SessionsConfig
 
-_FORECAST = re.compile(r"forecast_(\d+)min")
+_FORECAST = re.compile(r"forecast_(0|[1-9]\d*)min")
+_EXAMPLE = "forecast_60min"
 _RECENT = pd.Timedelta(days=14)
 _FEWEST = 30  # sessions that say something of those to come
 _MOST_KEEP = 0.3  # the quantile that 7 of 10 sessions reach
@@ -69,16 +71,19 @@ def read_sessions(
     Raises:
         TraceError: a column is missing, a cell is empty, malformed, negative or not finite, a session leaves
             before it arrives or asks for more than could ever be served, offsets from UTC differ without a
-            time zone, or no session is left.
+            time zone, a station is spelt in another case, or no session is left.
         ConfigurationError: the time zone is unknown.
     """
     _refuse_unknown(config.timezone)
     amounts = ["amount"] if len(capacities) == 1 else [f"amount_{name}" for name in capacities]
-    trace = Trace(config.sessions, ("station_id", "arrival", "departure", *amounts))
+    trace = Trace(config.sessions, ("station_id", "arrival", "departure", *amounts), ["estimated_departure"])
     arrival, departure = (trace.times(name, config.timezone) for name in ("arrival", "departure"))
     trace.refuse(departure < arrival, "departure", "must not be before arrival")
     station = trace.text("station_id")
     stations = stations or list(station.categories)
+    _check_spelling(trace, station, stations)
+    if not config.sessions.startswith(BUILTIN):  # the packaged site has idle stations, and others nearby
+        _warn_of_unmatched(trace, station, stations)
     # Where clocks skip midnight, a day begins after it; of two midnights the first one counts.
     day = arrival.dt.tz_localize(None).dt.normalize()
     midnight = day.dt.tz_localize(
@@ -117,6 +122,27 @@ def read_sessions(
     )
 
 
+def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
+    """Refuse a selected station that the file has only in another case."""
+    idle = {name.casefold(): name for name in selected if name not in station.categories}
+    twins = [name for name in station.categories if name.casefold() in idle and name not in selected]
+    rule = "must be spelt as in environment.agent_names"
+    trace.refuse(station.isin(twins), "station_id", rule, list(idle.values()))
+
+
+def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
+    """Warn of selected stations without sessions, and of sessions at other stations."""
+    idle = [name for name in selected if name not in station.categories]
+    others = [name for name in station.categories if name not in selected]
+    if idle:
+        hint = did_you_mean(idle[0], others)
+        trace.warn(f"there is no session at {some_names(idle)} of environment.agent_names.{hint}")
+    if others:
+        left_out = station.isin(others)
+        count = f"{left_out.sum():,} of {len(station):,} sessions"
+        trace.warn(f"environment.agent_names leaves out {count}, those at {some_names(others)}.", left_out)
+
+
 def _refuse_unknown(timezone: str | None) -> None:
     try:
         ZoneInfo(timezone or "UTC")
@@ -151,6 +177,8 @@ def read_prices(
     trace = Trace(config.price, ("time", "price"))
     leads = sorted(int(found[1]) for name in trace.columns if (found := _FORECAST.fullmatch(name)))
     columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
+    if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
+        trace.warn(f"{some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
     times = trace.times("time", config.timezone)
     trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be after that of the line above")
     known = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))

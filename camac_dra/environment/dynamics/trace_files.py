@@ -1,77 +1,79 @@
-"""Read CSV traces strictly: every error names the file, the line, the rule and what was found. J rows."""
+"""Read traces strictly: every error names the file, the line, the rule and what was found. J rows."""
 
 from __future__ import annotations
 
 import copy
-import gzip
-import io
+import difflib
 import re
-import zlib
 from collections.abc import Callable, Iterator, Sequence
 from datetime import timedelta, timezone, tzinfo
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import numpy as np
 import pandas as pd
 
-from camac_dra.utils.errors import TraceError, check_one_of, did_you_mean
+from camac_dra.utils.errors import TraceError, case_twins, check_one_of, did_you_mean
 from camac_dra.utils.schema.base import BUILTIN, shown
 from camac_dra.utils.shipping import local_copy
+from camac_dra.utils.tabular import decimals
+from camac_dra.utils.tabular.header import Header, data_above, folded, header_with
+from camac_dra.utils.tabular.limits import MOST_BYTES
+from camac_dra.utils.tabular.rows import read_rows
+from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
+from camac_dra.utils.validation import say_once
 
-MOST_CHARACTERS = 2**28  # of a file, unpacked; about ten million rows
-_PIECE = 2**15  # lines that are in memory as text
+_SIMILAR = 0.75  # difflib's ratio from which a heading may be a misspelt one
 _DATA = Path(__file__).parents[1] / "data"
 _OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
 
 
 class Trace:
-    """One CSV file, with checked conversions of its columns.
+    """One table with fixed columns, with checked conversions of its columns.
 
     Each conversion reads the file once more, piece by piece: only the arrays that it returns grow with the
     number of rows. Where these are too large as well, convert one of the `parts` after the other.
 
     Attributes:
-        columns: names in the header.
+        columns: names in the header; the required and optional ones as they were asked for, others `folded`.
     """
 
-    def __init__(self, path: str, required: Sequence[str]) -> None:
-        """Look through ``path``, a ``.csv`` or ``.csv.gz`` file, or ``builtin:NAME`` for data that come with
-        the package.
+    def __init__(self, path: str, required: Sequence[str], optional: Sequence[str] = ()) -> None:
+        """Look through ``path``, a file that `TextFile` opens, or ``builtin:NAME`` for the package's data.
 
         Raises:
             TraceError: the file cannot be read, is empty, or lacks a required column or has one twice.
         """
-        self._path, self._file = path, _found(path)
+        self._path = path
+        self._file = TextFile(Path(_found(path)), MOST_BYTES)
         self._part: pd.DataFrame | None = None  # the cells, where this is a part of a file
-        self.columns, self._first = list[str](), list[str]()  # what is in the first row
-        self._size, others = 0, [np.ones(1, int)]
-        for cells in self._pieces():
-            if not self.columns:
-                self.columns = cells.iloc[0].str.strip().tolist()
-                cells = cells.iloc[1:]
-            filled = _filled(cells)
-            if filled.any() and not self._first:
-                self._first = cells[filled].iloc[0].str.strip().tolist()
-            self._size += int(np.count_nonzero(filled))
-            others.append(cells.index[~filled].to_numpy())
-        wrong = [name for name in required if self.columns.count(name) != 1]
-        if wrong:
-            raise TraceError(
-                f"{path}, line 1: must have the column{'s' * (len(wrong) > 1)} {', '.join(wrong)} once each, "
-                f"got {', '.join(self.columns)}.{did_you_mean(wrong[0], self.columns)}"
-            )
-        self._no_rows = np.concatenate(others)  # lines: the header and empty ones
+        self._header = self._find_header(required)
+        self.columns = _as_asked(self._header.names, [*required, *optional])
+        for note in self._file.notes + self._header.notes:
+            self.warn(note)
+        self._check_required(required)
+        self._check_unused(required, optional)
+        self._size = 0
+        self._first: list[str] = []  # the cells of the first row
+        self._decimal_signs = self._survey()
         if not self._size:
             raise TraceError(f"{path}: must have rows below its header, got none")
 
     def parts(self) -> Iterator[Trace]:
         """Yield some thousands of rows after the other, each time as a trace of its own."""
-        for cells in self._pieces():
+        for cells in self._pieces(range(len(self.columns))):
             part = copy.copy(self)
-            part._part, part._size = cells, int((~cells.index.isin(self._no_rows)).sum())
-            if part._size:
-                yield part
+            part._part = cells
+            part._size = len(cells)
+            yield part
+
+    def warn(self, message: str, rows: Any = None) -> None:
+        """Log a warning about the file, once; with the line of the first of some ``rows`` (J,) bool."""
+        place = self._path
+        if rows is not None:
+            lines = np.concatenate([cells.index for cells in self._pieces([0])])
+            place += f", line {lines[np.argmax(rows)]}"
+        say_once(f"{place}: {message}")
 
     def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
         """Raise ``TraceError`` for the first row that is ``wrong`` (J,), with its line and cell.
@@ -95,6 +97,9 @@ class Trace:
             return np.array([names.setdefault(name, len(names)) for name in here])[codes]
 
         codes = self._converted(column, convert, np.int32)
+        if twins := case_twins(names):
+            rule = "which differ only in case but count as two"
+            self.warn(f"{column} has {twins[0]!r} and {twins[1]!r}, {rule}.", codes == names[twins[1]])
         text = pd.Categorical.from_codes(codes, pd.Index(list(names), dtype=str))
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
 
@@ -115,7 +120,7 @@ class Trace:
         rule = "must be a finite number" + ", zero or more" * (least == 0.0)
 
         def convert(cells: pd.Series) -> np.ndarray:
-            values = pd.to_numeric(cells, errors="coerce").to_numpy(np.float64)
+            values = self._as_numbers(cells, column)
             self._refuse(cells, ~(np.isfinite(values) & (values >= least)), column, rule)
             return values
 
@@ -124,7 +129,7 @@ class Trace:
     def moments(self, column: str) -> pd.Series:
         """Return a column (J,) of numbers, or of dates at the offset from UTC that the first one has."""
         first = pd.Series([self._first[self.columns.index(column)]])
-        if pd.to_numeric(first, errors="coerce").notna().all():
+        if re.fullmatch(decimals.NUMBER, first[0]):
             return pd.Series(self.numbers(column, -np.inf))
         return self.times(column, pd.to_datetime(first, format="ISO8601", errors="coerce").dt.tz)
 
@@ -165,6 +170,58 @@ class Trace:
         own = timedelta(seconds=0.0 if usual is None or np.isnan(usual) else usual)
         return times.dt.tz_convert(zone or timezone(own))
 
+    def _find_header(self, required: Sequence[str]) -> Header:
+        head = head_of(next(with_line_feeds(self._file.chunks()), b""))
+        header = header_with(head, required)
+        if header is None:
+            raise TraceError(f"{self._path}: must have the columns {', '.join(required)}, got an empty file")
+        if (line := data_above(head, header)) is not None:
+            rule = f"must be below the header, which is in line {header.line}"
+            raise TraceError(f"{self._path}, line {line}: {rule}, got a row of data above it")
+        return header
+
+    def _check_required(self, required: Sequence[str]) -> None:
+        if wrong := [name for name in required if self.columns.count(name) != 1]:
+            names = self._header.names
+            raise TraceError(
+                f"{self._path}, line {self._header.line}: must have the column{'s' * (len(wrong) > 1)} "
+                f"{', '.join(wrong)} once each, got {', '.join(names)}.{did_you_mean(wrong[0], names)}"
+            )
+
+    def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
+        """Warn of ignored columns that repeat one that is read, or resemble a missing optional one."""
+        asked = [*required, *optional]
+        used = {self.columns.index(name): folded(name) for name in asked if name in self.columns}
+        missing = [name for name in optional if name not in self.columns]
+        for index, heading in enumerate(self._header.names):
+            if index in used:
+                continue
+            if folded(heading) in used.values():
+                self.warn(f"column {index + 1}, {heading!r}, is ignored: another one has the same name.")
+            elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
+                self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
+
+    def _survey(self) -> list[str]:
+        """Count the rows and keep the first; return the decimal sign of each column, empty if unknown."""
+        separator = self._header.separator
+        signs = [set[str]() for _ in self.columns]
+        for cells in self._pieces(range(len(self.columns))):
+            self._first = self._first or cells.iloc[0].tolist()
+            self._size += len(cells)
+            for index, found in enumerate(signs):
+                if not found:
+                    found |= decimals.signs_shown_by(cells[index], separator)
+        return decimals.decimal_signs(signs, separator)
+
+    def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
+        """Return the values of some cells of a column; NaN for those that are no number, or have a unit."""
+        sign = self._decimal_signs[self.columns.index(column)]
+        if not sign:
+            self._refuse(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, decimals.AMBIGUITY)
+        codes, different = pd.factorize(cells)
+        texts = decimals.with_decimal_point(pd.Series(different), sign or ".")
+        return pd.to_numeric(texts, errors="coerce").to_numpy(np.float64)[codes]
+
     def _converted(self, column: str, convert: Callable[[pd.Series], Any], kind: Any) -> np.ndarray:
         """Return what ``convert`` makes of a column's text (J,), piece by piece."""
         values, done = np.empty(self._size, kind), 0
@@ -186,52 +243,14 @@ class Trace:
 
     def _cells(self, column: str) -> Iterator[pd.Series]:
         """Yield the text of a column's rows, by their lines."""
-        for cells in self._pieces([self.columns.index(column)]):
-            rows = cells[~cells.index.isin(self._no_rows)]
-            if len(rows):
-                yield rows.iloc[:, 0].str.strip()
+        index = self.columns.index(column)
+        return (cells[index] for cells in self._pieces([index]))
 
-    def _pieces(self, columns: list[int] | None = None) -> Iterator[pd.DataFrame]:
-        """Yield the file's cells as text, by their lines."""
+    def _pieces(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
+        """Yield the cells of at least these columns as text, by their lines."""
         if self._part is not None:
-            yield self._part if columns is None else self._part.iloc[:, columns]
-            return
-        try:
-            with _opened(self._file) as file:
-                for cells in pd.read_csv(
-                    _Bounded(file),
-                    header=None,
-                    dtype=str,
-                    keep_default_na=False,
-                    skip_blank_lines=False,
-                    usecols=columns,
-                    chunksize=_PIECE,
-                ):
-                    yield cells.set_axis(cells.index + 1)
-        except (OSError, EOFError, ValueError, zlib.error) as error:
-            reason = (error.strerror if isinstance(error, OSError) else None) or str(error).strip()
-            raise TraceError(
-                f"{self._path}: must be a readable CSV file with a header, got: {reason}"
-            ) from error
-
-
-class _Bounded(io.TextIOBase):
-    """A file's text, but not more than there is room for: a small file can unpack to any amount."""
-
-    def __init__(self, file: IO[str]) -> None:
-        self._file, self._left = file, MOST_CHARACTERS
-
-    def read(self, size: int | None = -1, /) -> str:
-        """Return the next characters.
-
-        Raises:
-            ValueError: there are too many.
-        """
-        text = self._file.read(-1 if size is None else size)
-        self._left -= len(text)
-        if self._left < 0:
-            raise ValueError(f"more than {MOST_CHARACTERS} characters")
-        return text
+            return iter([self._part])
+        return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)
 
 
 def ahead_of_utc(times: pd.Series) -> np.ndarray:
@@ -248,12 +267,14 @@ def ahead_of_utc(times: pd.Series) -> np.ndarray:
     return ahead[codes]
 
 
-def _filled(cells: pd.DataFrame) -> np.ndarray:
-    """Whether lines have any text."""
-    filled = np.zeros(len(cells), bool)
-    for place in range(cells.shape[1]):
-        filled[~filled] = cells.iloc[~filled, place].str.strip() != ""
-    return filled
+def _as_asked(headings: Sequence[str], asked: Sequence[str]) -> list[str]:
+    """Return headings in the spelling that was asked for; one that has it exactly comes before others."""
+    inexact = {folded(name): name for name in asked if name not in headings}
+    taken = {folded(name) for name in asked}
+    return [
+        name if name in asked else inexact.get(key, name if key in taken else key)
+        for name, key in zip(headings, map(folded, headings), strict=True)
+    ]
 
 
 def _found(path: str) -> str:
@@ -262,10 +283,3 @@ def _found(path: str) -> str:
         return local_copy(path)
     known = {BUILTIN + file.relative_to(_DATA).as_posix(): str(file) for file in _DATA.glob("*/*.csv*")}
     return known[check_one_of(f"{path}:", path, known, TraceError)]
-
-
-def _opened(path: str) -> IO[str]:
-    """Open a file to read text."""
-    if path.endswith(".gz"):
-        return gzip.open(path, "rt", encoding="utf-8-sig")
-    return open(path, encoding="utf-8-sig")

@@ -15,6 +15,7 @@ from scipy import sparse
 
 from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.environment.linear_programme import best_within
+from camac_dra.utils.errors import did_you_mean
 
 PARTS = 100  # a GPU card is shared in hundredths
 CPU, MEMORY, NUMBER, PART, MODELS = range(5)  # columns of pods
@@ -36,7 +37,7 @@ class Workload:
         Raises:
             TraceError: a column is missing, or a number in it makes no sense; with file and line.
         """
-        trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"))
+        trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"), ["count"])
         model = trace.text("model")
         names = list(model.categories)
         cpu = _whole(trace, "cpu_milli")
@@ -51,31 +52,46 @@ class Workload:
 
 
 def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:
-    trace = Trace(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"))
+    times = ("creation_time", "deletion_time")
+    trace = Trace(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"), ("gpu_spec", "count", *times))
     number, milli = _whole(trace, "num_gpu"), _whole(trace, "gpu_milli")
     trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000, a whole card")
     trace.refuse((number > 1) & (milli < 1000), "gpu_milli", "must be 1000 where num_gpu is above 1")
     trace.refuse((number > 0) & (milli == 0), "gpu_milli", "must be above 0 where num_gpu is")
     part = np.where(number > 0, -(-milli * PARTS // 1000), 0)  # rounded up to what can be shared
-    any_model = 2 ** len(models) - 1
-    will_do = np.full(len(number), any_model)
+    will_do = np.full(len(number), 2 ** len(models) - 1)
     if "gpu_spec" in trace.columns:
-        specs = trace.text("gpu_spec", optional=True)
-        named = [[name for name in spec.split("|") if name] for spec in specs.categories]
-        bits = [
-            sum(1 << models.index(one) for one in some if one in models) if some else any_model
-            for some in named
-        ]
-        will_do = np.array(bits)[specs.codes]
+        will_do = _accepted_models(trace, models)
     rows = np.stack([_whole(trace, "cpu_milli"), _whole(trace, "memory_mib"), number, part, will_do], axis=1)
-    times = ("creation_time", "deletion_time")
-    if not set(times) <= set(trace.columns):
+    if missing := [name for name in times if name not in trace.columns]:
+        if len(missing) == 1:
+            trace.warn(f"the times of pods are ignored, since there is no column {missing[0]}.")
         return _listed(trace, rows), None
+    if "count" in trace.columns:
+        trace.warn("count is ignored: with creation_time and deletion_time, each row is one pod.")
     came, left = map(trace.numbers, times)
     trace.refuse(left < came, "deletion_time", "must not be before creation_time")
     order = np.argsort(came, kind="stable")  # many published lists are not sorted by time
     rows, came, left = rows[order], came[order], left[order]
     return rows, np.maximum(np.searchsorted(came, left) - np.arange(len(came)), 1)
+
+
+def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
+    """Return the models that each pod accepts (J,), as bits; an empty ``gpu_spec`` accepts all."""
+    specs = trace.text("gpu_spec", optional=True)
+    named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
+    bit_of = {model: 1 << index for index, model in enumerate(models)}
+    in_any_case = {model.casefold(): model for model in models}
+    for name in sorted(set[str]().union(*named) - set(models)):
+        rows = np.array([name in names for names in named])[specs.codes]
+        if model := in_any_case.get(name.casefold()):
+            bit_of[name] = bit_of[model]
+            trace.warn(f"gpu_spec {name!r} is read as the hosts' model {model!r}.", rows)
+        else:  # a subset of the hosts may lack a model
+            bit_of[name] = 0
+            trace.warn(f"gpu_spec {name!r} fits no host.{did_you_mean(name, models)}", rows)
+    bits = [sum({bit_of[name] for name in names or models}) for names in named]
+    return np.array(bits)[specs.codes]
 
 
 def _whole(trace: Trace, column: str) -> np.ndarray:

@@ -136,8 +136,7 @@ class Iot(Dynamics):
         )
         links: Place | None = Field(
             None,
-            description="CSV with src, dst, channel (11 to 26) and pdr, such as a K7 trace without its first "
-            "line; null: drawn",
+            description="CSV with src, dst, channel (11 to 26) and pdr, such as a K7 trace; null: drawn",
         )
 
     heuristics = (RoundRobin, BestChannel, SlottedAloha, MaxWeight)

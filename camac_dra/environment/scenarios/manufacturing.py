@@ -10,7 +10,7 @@ Axes, always in this order: B parallel copies, N orders, L operations of an orde
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import ClassVar, Literal
 
 import numpy as np
@@ -26,6 +26,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.validation import say_once
 
 LONGEST = 99  # time units that a drawn operation takes; the shortest takes 1 (Taillard 1993)
 LOOK_AHEAD = 3.0  # operations of slack that make an order a third as urgent
@@ -49,6 +50,12 @@ class Settings(Section):
         None, description="mean time between two failures of a machine; null: none fails"
     )
     time_to_repair: Positive = Field(50.0, description="mean time that a failure interrupts an operation")
+
+    def contradictions(self) -> Iterator[tuple[str, str]]:
+        """An instance is named once."""
+        names = self.instances or []
+        if twice := [name for name in names if names.count(name) > 1]:
+            yield "instances", f"must be different, got {twice[0]!r} {names.count(twice[0])} times"
 
 
 class DispatchingRule(Heuristic):
@@ -131,6 +138,8 @@ class Manufacturing(Dynamics):
             )
         self.num_features += self.settings.minimise == "tardiness"
         path, names = self.settings.orders, self.settings.instances
+        if path is None and names:
+            say_once("environment.dynamics.options.instances: has no effect without a file of orders")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
         self._first: World  # the floor in the beginning
         self._starts: np.ndarray | None = None  # (B, N, L + 1) of all operations in an optimal schedule

@@ -37,7 +37,7 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
         TraceError: the file is malformed, or names a machine that is no resource.
         ConfigurationError: an instance is not there, or has more orders than there are agents.
     """
-    trace, machines = Trace(path, COLUMNS), problem.resource_ids
+    trace, machines = Trace(path, COLUMNS, [OPTIMAL]), problem.resource_ids
     instance, order, machine = map(trace.text, COLUMNS[:3])
     known = list(instance.unique())
     for name in names or ():

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.environment.dynamics import trace_files
 from camac_dra.environment.dynamics.session_table import read_sessions
 from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.environment.scenarios.cloud_workload import Workload
@@ -83,7 +82,7 @@ def test_columns_units_and_times(
 
 
 def test_a_file_is_the_same_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(trace_files, "_PIECE", 2)
+    monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", 30)
     rows = [
         "when,who,much",
         "2024-03-01T08:00+01:00,b,1",
@@ -105,16 +104,17 @@ def test_a_file_is_the_same_in_pieces(tmp_path: Path, monkeypatch: pytest.Monkey
         trace.refuse([False, True, False], "who", "must be b")
     rows[-1] = "2024-03-01T09:00+02:00,b,3,4"
     (tmp_path / "trace.csv").write_text("\n".join(rows))
-    with pytest.raises(TraceError, match="Expected 3 fields in line 6, saw 4"):
+    with pytest.raises(TraceError, match="line 6: must have at most 3 cells, as line 1 has, got 4"):
         Trace(str(tmp_path / "trace.csv"), ["when"])
 
 
 GROWTH = """
 import resource, sys
 from camac_dra.environment.dynamics import trace_files
+from camac_dra.utils.tabular import text
 
 def peak(path):
-    trace_files._PIECE = 4096
+    text._CHUNK = 2**17
     trace = trace_files.Trace(path, ["when"])
     arrays = [trace.times("when"), trace.text("who"), trace.numbers("much")]
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
@@ -137,11 +137,12 @@ def test_text_does_not_stay_in_memory(tmp_path: Path) -> None:
 REPLAY = """
 import resource, sys
 from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.dynamics import make_dynamics, trace_files
+from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.tabular import text
 
 def peak(path):
-    trace_files._PIECE = 4096
+    text._CHUNK = 2**17
     problem = EnvironmentConfig(
         num_agents=500,
         num_resources=1,

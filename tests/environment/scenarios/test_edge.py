@@ -153,8 +153,9 @@ def test_what_does_not_fit_is_refused(tmp_path: Path) -> None:
     ):
         with pytest.raises(ConfigurationError, match=message):
             VectorEnvironment(problem(options, **settings))
+    (tmp_path / "plane.csv").write_text("x,y\n1,2\n")
     with pytest.raises(TraceError, match="must have the columns LONGITUDE, LATITUDE"):
-        VectorEnvironment(problem({"sites": write_map(tmp_path, 6)["users"]}))
+        VectorEnvironment(problem({"sites": str(tmp_path / "plane.csv")}))
 
 
 def test_users_stay_while_there_is_room() -> None:

@@ -18,8 +18,8 @@ from datetime import timedelta
 import numpy as np
 from python_calamine import CalamineError, CalamineWorkbook
 
-from camac_dra.tables.formats import check_size
 from camac_dra.utils.errors import TraceError, check_one_of
+from camac_dra.utils.tabular.limits import check_size
 
 _ZIP, _OLE = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"  # how .xlsx and .xls begin
 _UNPACKED = 2  # a workbook's XML may be so many times larger than a text
@@ -38,7 +38,7 @@ def sheet_names(name: str, raw: bytes, most: int) -> list[str]:
         return book.sheet_names
 
 
-def sheet_as_text(name: str, raw: bytes, sheet: str | None, most: int) -> tuple[bytes, list[str]]:
+def sheet_as_text(name: str, raw: bytes, sheet: str | None, most: int, hint: str) -> tuple[bytes, list[str]]:
     """Return a sheet as comma-separated text with dates in ISO 8601, and a note if there are other sheets.
 
     Args:
@@ -46,6 +46,7 @@ def sheet_as_text(name: str, raw: bytes, sheet: str | None, most: int) -> tuple[
         raw: the file.
         sheet: its name; None: the first one that has cells.
         most: bytes of text that are allowed.
+        hint: the words before the names of the other sheets in the note.
 
     Raises:
         TraceError: the file is damaged, is too large when unpacked, or has no such sheet.
@@ -59,7 +60,7 @@ def sheet_as_text(name: str, raw: bytes, sheet: str | None, most: int) -> tuple[
                 text = io.StringIO()
                 csv.writer(text, lineterminator="\n").writerows(map(_text, row) for row in cells.iter_rows())
                 others = ", ".join(other for other in titles if other != title)
-                note = f"Sheet {title!r} is read; --sheet NAME takes one of {others}."
+                note = f"Sheet {title!r} is read; {hint} {others}."
                 return text.getvalue().encode(), [note] * bool(others)
     raise TraceError(f"{name}: must have a sheet with cells, got none")
 

@@ -8,10 +8,11 @@ import re
 import unicodedata
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from itertools import islice, pairwise
 
-_SEPARATORS = ",;\t|"
+SEPARATORS = ",;\t|"
 _LINES = 200  # that show the layout
 _CLOCK, _DATE = re.compile(r"\d+:\d\d.*"), re.compile(r"\d+([-/.])\d+\1\d+.*|\d{4}-\d\d")
 _NUMBER = re.compile(r"[^\w]*\d[\d\W]*([eE][+-]?\d+)?[ A-Za-zµ%]{0,4}")
@@ -25,6 +26,7 @@ class Layout:
 
     separator: str
     names: list[str]
+    header: int  # the line of the names, from 1; 0: there is none
     line: int  # of the first row, from 1
     several_lines: bool  # whether cells have line breaks
     notes: list[str]
@@ -33,23 +35,26 @@ class Layout:
 
 def find_layout(head: str) -> Layout | None:
     """Return the layout of a text by its first lines; None where these are no table."""
-    lines = list(islice(io.StringIO(head), _LINES))  # splitlines would also split at form feeds
-    found = [layout for sign in _SEPARATORS if (layout := _parted_by(sign, lines)) is not None]
+    found = [layout for sign in SEPARATORS if (layout := _parted_by(sign, head)) is not None]
     return max(found, key=lambda one: (one.fit, len(one.names), -one.line), default=None)
 
 
-def _parted_by(separator: str, lines: Sequence[str]) -> Layout | None:
-    """Return the layout if cells are parted by this sign."""
+def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
+    """Return the stripped cells of the first rows, and the line in which each begins."""
+    lines = islice(io.StringIO(head), _LINES)  # splitlines would also split at form feeds
     reader = csv.reader(lines, delimiter=separator)
-    rows, begins = list[list[str]](), list[int]()  # and the line in which each begins
-    try:
-        begin = 1
+    rows: list[list[str]] = []
+    begins = [1]
+    with suppress(csv.Error):  # a cell without end
         for row in reader:
             rows.append([cell.strip() for cell in row])
-            begins.append(begin)
-            begin = reader.line_num + 1
-    except csv.Error:  # a cell without end
-        return None
+            begins.append(reader.line_num + 1)
+    return rows, begins[:-1]
+
+
+def _parted_by(separator: str, head: str) -> Layout | None:
+    """Return the layout if cells are parted by this sign."""
+    rows, begins = first_rows(head, separator)
     width = Counter(len(row) for row in rows if any(row)).most_common(1)[0][0] if any(map(any, rows)) else 0
     if width < 2:
         return None
@@ -67,14 +72,14 @@ def _parted_by(separator: str, lines: Sequence[str]) -> Layout | None:
         if len(row) == width or not _is_data(_fitted(row, width, last_is_empty=True), usual, 0)
     ]
     if not above and any(
-        kind == "date" != _kind(cell) for cell, kind in zip(rows[first], usual, strict=False)
+        kind == "date" != kind_of(cell) for cell, kind in zip(rows[first], usual, strict=False)
     ):
         above = [first] * (first + 1 < len(rows))  # numbers as headings, beside that of the dates
     several = any(after - before > 1 for before, after in pairwise(begins))
     if not above:
         note = "There are no names above the columns: they go by their numbers."
         names = [f"column {n}" for n in range(1, width + 1)]
-        return Layout(separator, names, begins[first], several, [note], 0)
+        return Layout(separator, names, 0, begins[first], several, [note], 0)
     named = max(above, key=lambda number: (_as_headings(rows[number], usual), number))
     names = _fitted(
         rows[named], width, last_is_empty=not any(row[-1] for row in rows[first:] if len(row) == width)
@@ -85,10 +90,10 @@ def _parted_by(separator: str, lines: Sequence[str]) -> Layout | None:
         begins[named] > 1
     )
     fit = 1 + (len(rows[named]) == width or len(rows[named]) > 2)
-    return Layout(separator, _all_different(names), begins[named + 1], several, notes, fit)
+    return Layout(separator, _all_different(names), begins[named], begins[named + 1], several, notes, fit)
 
 
-def _kind(cell: str) -> str:
+def kind_of(cell: str) -> str:
     """Return what a cell is if it begins with digits: the same for all rows of a column."""
     kinds = {"date": _DATE, "clock": _CLOCK, "number": _NUMBER}
     return next((kind for kind, form in kinds.items() if form.fullmatch(cell)), "")
@@ -97,7 +102,7 @@ def _kind(cell: str) -> str:
 def _usual_kinds(rows: Sequence[Sequence[str]]) -> list[str]:
     """Return what most cells of each column are."""
     return [
-        Counter(map(_kind, filled)).most_common(1)[0][0] if (filled := list(filter(None, column))) else ""
+        Counter(map(kind_of, filled)).most_common(1)[0][0] if (filled := list(filter(None, column))) else ""
         for column in zip(*rows, strict=True)
     ]
 
@@ -110,7 +115,7 @@ def _is_data(row: Sequence[str], usual: Sequence[str], least: float) -> bool:
     if sum(map(bool, row)) < least:
         return False
     cells = [(cell, kind) for cell, kind in zip(row, usual, strict=True) if cell and kind]
-    fits = [cell for cell, kind in cells if _kind(cell) == kind]
+    fits = [cell for cell, kind in cells if kind_of(cell) == kind]
     counted = [int(cell) for cell in fits if cell.isdecimal()]
     if (
         len(counted) >= _COUNTED
@@ -118,13 +123,13 @@ def _is_data(row: Sequence[str], usual: Sequence[str], least: float) -> bool:
         and {b - a for a, b in pairwise(counted)} == {1}
     ):
         return False
-    numbers = any(_kind(cell) == "number" for cell in fits)  # a date alone may be part of a title
+    numbers = any(kind_of(cell) == "number" for cell in fits)  # a date alone may be part of a title
     return 2 * len(fits) + numbers > max(1, len(cells))
 
 
 def _as_headings(row: Sequence[str], usual: Sequence[str]) -> int:
     """Return how well a line names the columns: by different short names, and no date above dates."""
-    dates = sum(kind == "date" == _kind(cell) for cell, kind in zip(row, usual, strict=False))
+    dates = sum(kind == "date" == kind_of(cell) for cell, kind in zip(row, usual, strict=False))
     return len({cell for cell in row if 0 < len(cell) <= _LONG}) - 2 * dates
 
 

@@ -1,0 +1,80 @@
+"""A table as a pandas ``DataFrame``, with the types that pandas gives a comma-separated file."""
+
+from __future__ import annotations
+
+import io
+import logging
+import sys
+from pathlib import Path
+from typing import Any
+
+import pandas as pd
+import pyarrow as pa
+from pyarrow import csv as pa_csv
+
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.tabular import decimals
+from camac_dra.utils.tabular.header import Header, first_header
+from camac_dra.utils.tabular.rows import read_rows
+from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
+
+logger = logging.getLogger(__name__)
+
+
+def read_frame(path: Path) -> pd.DataFrame:
+    """Return a table; that of a plain comma-separated file is what ``pandas.read_csv`` returns.
+
+    Raises:
+        TraceError: the file cannot be read, a row is too wide, or a number is ambiguous.
+        ValueError: pandas cannot parse it.
+    """
+    file = TextFile(path, sys.maxsize)
+    header = first_header(head_of(next(with_line_feeds(file.chunks()), b"")))
+    for note in file.notes + (header.notes if header else []):
+        logger.warning("%s: %s", path, note)
+    if header is None:
+        return pd.read_csv(io.BufferedReader(_Stream(file)))
+    pieces = list(read_rows(str(path), with_line_feeds(file.chunks()), header, range(len(header.names))))
+    cells = pd.concat(pieces) if pieces else pd.DataFrame(columns=range(len(header.names)), dtype=str)
+    if header.separator != ",":
+        _use_decimal_points(str(path), cells, header)
+    text = io.BytesIO()  # pandas infers types, and names unnamed columns, only while it parses
+    pa_csv.write_csv(pa.table([pa.array(cells[column]) for column in cells], header.names), text)
+    text.seek(0)
+    return pd.read_csv(text)
+
+
+def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
+    """Rewrite the columns of numbers in place."""
+    numeric = [column for column in range(len(header.names)) if _has_numbers(cells[column])]
+    shown = [decimals.signs_shown_by(cells[column], header.separator) for column in numeric]
+    for column, sign in zip(numeric, decimals.decimal_signs(shown, header.separator), strict=True):
+        unclear = cells[column][cells[column].str.fullmatch(decimals.AMBIGUOUS)]
+        if len(unclear) and not sign:
+            place = f"{name}, line {unclear.index[0]}: {header.names[column]}"
+            raise TraceError(f"{place} {decimals.AMBIGUITY}, got {unclear.iloc[0]!r}")
+        cells[column] = decimals.with_decimal_point(cells[column], sign or ".")
+
+
+def _has_numbers(cells: pd.Series) -> bool:
+    """Whether all cells are numbers, or what pandas takes for missing or infinite."""
+    others = cells[~cells.str.fullmatch(decimals.NUMBER)].drop_duplicates()
+    parsed = pd.read_csv(io.StringIO(others.to_csv(index=False))).iloc[:, 0]
+    return parsed.empty or parsed.dtype.kind == "f"
+
+
+class _Stream(io.RawIOBase):
+    """The text of a file for pandas, which then needs no copy of it in memory."""
+
+    def __init__(self, file: TextFile) -> None:
+        self._chunks = filter(None, file.chunks())
+        self._chunk = io.BytesIO()
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any, /) -> int:
+        if size := self._chunk.readinto(buffer):
+            return size
+        self._chunk = io.BytesIO(next(self._chunks, b""))
+        return self._chunk.readinto(buffer)

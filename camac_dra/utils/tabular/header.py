@@ -1,0 +1,96 @@
+"""Find the header of a table whose column names are known, or that must stay as pandas reads it."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from camac_dra.utils.tabular.decimals import NUMBER
+from camac_dra.utils.tabular.layout import SEPARATORS, find_layout, first_rows, kind_of
+
+
+@dataclass(frozen=True)
+class Header:
+    """The row that names the columns; lines count from 1."""
+
+    separator: str
+    names: list[str]
+    line: int
+
+    @property
+    def notes(self) -> list[str]:
+        """A sentence about the lines above the header, if there are any."""
+        return [f"The table begins in line {self.line}; what stands above is left out."] * (self.line > 1)
+
+
+def folded(heading: str) -> str:
+    """Return a heading in lower case, with underscores between its words."""
+    return re.sub(r"[\s_-]+", "_", unicodedata.normalize("NFKC", heading).strip().casefold())
+
+
+def header_with(head: str, names: Sequence[str]) -> Header | None:
+    """Return the first row that has most of these names, or else the first row; None for an empty text."""
+    wanted = set(map(folded, names))
+    rows = [header for separator in SEPARATORS for header in _filled_rows(head, separator)]
+
+    def fit(row: Header) -> tuple[int, int, int]:
+        return len(wanted.intersection(map(folded, row.names))), -row.line, len(row.names)
+
+    return max(rows, key=fit, default=None)
+
+
+def data_above(head: str, header: Header) -> int | None:
+    """Return the first line above a header that looks like the row below it, as after sorting a sheet."""
+    rows = _filled_rows(head, header.separator)
+    usual = next((_kinds(row) for row in rows if row.line > header.line), [])
+    above = (row.line for row in rows if row.line < header.line and _kinds(row) == usual)
+    return next(above, None) if any(usual) else None
+
+
+def first_header(head: str) -> Header | None:
+    """Return the header of any table; None if it is the first row and has commas, or if that is in doubt."""
+    rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
+    if not all(rows.values()):
+        return None
+    even = [found[0] for found in rows.values() if _is_even(found)]
+    first = max(even, key=lambda row: len(row.names), default=rows[","][0])
+    is_split = any(len(row.names) > 1 for row in rows[","])  # by commas outside quotation marks
+    if len(first.names) == 1 and is_split and _is_column_of_numbers(rows[";"]):
+        return rows[";"][0]
+    return _below_title(head, first) or (None if first.separator == "," else first)
+
+
+def _filled_rows(head: str, separator: str) -> list[Header]:
+    rows, lines = first_rows(head, separator)
+    return [Header(separator, row, line) for row, line in zip(rows, lines, strict=True) if any(row)]
+
+
+def _kinds(row: Header) -> list[str]:
+    return [kind_of(cell) for cell in row.names]
+
+
+def _is_even(rows: Sequence[Header]) -> bool:
+    """Whether the first row has several cells, and most others as many."""
+    width = len(rows[0].names)
+    below = [len(row.names) for row in rows[1:]]
+    if rows[0].separator != "," and not any("," in name for name in rows[0].names):
+        return width > 1 and (not below or max(below) > 1)  # commas cannot be meant, whatever follows
+    return width > 1 and 2 * below.count(width) >= len(below)
+
+
+def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
+    return all(re.fullmatch(NUMBER, ";".join(row.names)) for row in rows[1:])
+
+
+def _below_title(head: str, first: Header) -> Header | None:
+    """Return the header below the ``first`` row, if that is too short to be one itself."""
+    layout = find_layout(head)
+    if layout is None or layout.header <= first.line:
+        return None
+    width = len(layout.names)
+    filled = sum(map(bool, first.names))
+    if first.names[0] and (len(first.names) < width or 2 * filled <= width):
+        return Header(layout.separator, layout.names, layout.header)
+    return None

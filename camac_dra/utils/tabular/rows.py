@@ -1,0 +1,130 @@
+"""The rows below a header, piece by piece and with their lines; no row that has a cell is left out."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+from pyarrow import csv as pa_csv
+
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.tabular.header import Header
+from camac_dra.utils.tabular.limits import check_size
+
+_LONGEST_ROW = 2**24  # bytes
+_LINE_FEED = ord("\n")
+
+
+@dataclass(frozen=True)
+class _Rows:
+    """J whole rows of a text of L bytes."""
+
+    text: np.ndarray  # (L,)
+    lengths: np.ndarray  # (J,) in bytes, with the line feed
+    widths: np.ndarray  # (J,) in cells
+    lines: np.ndarray  # (J,) in which they begin
+
+    def only(self, these: np.ndarray) -> _Rows:
+        if these.all():
+            return self
+        text = self.text[np.repeat(these, self.lengths)]
+        return _Rows(text, self.lengths[these], self.widths[these], self.lines[these])
+
+
+def read_rows(
+    name: str, chunks: Iterable[bytes], header: Header, columns: Sequence[int]
+) -> Iterator[pd.DataFrame]:
+    """Yield the stripped cells of some ``columns``, indexed by their lines. Missing last cells are empty.
+
+    Raises:
+        TraceError: a row has more cells than the header, or a quotation mark is never closed.
+    """
+    width = len(header.names)
+    is_content = np.ones(256, bool)
+    is_content[list(f' \t\n"{header.separator}'.encode())] = False
+    for rows in _whole_rows(name, chunks, header):
+        filled = np.logical_or.reduceat(is_content.take(rows.text), np.cumsum(rows.lengths) - rows.lengths)
+        below = rows.only(filled & (rows.lines > header.line))
+        if (wide := below.widths > width).any():
+            raise too_many_cells(name, below.lines[wide][0], header, below.widths[wide][0])
+        if len(below.lines):
+            check_size(name, len(below.lines), width)
+            yield _cells(below, header, columns)
+
+
+def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceError:
+    """Return the error for a row that is wider than its header."""
+    rule = f"must have at most {len(header.names)} cells, as line {header.line} has"
+    hint = f"put cells that contain {header.separator!r} in quotation marks"
+    return TraceError(f"{name}, line {line}: {rule}, got {cells}: {hint}")
+
+
+def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_Rows]:
+    """Yield the rows from the header on; a row that a chunk cuts comes with the next one."""
+    rest = b""
+    line = 1
+    for chunk in chain(chunks, [b"\n"]):
+        rest += chunk
+        while line < header.line and b"\n" in rest:  # a title may have any quotation marks
+            rest = rest.partition(b"\n")[2]
+            line += 1
+        rows = _split(rest, header.separator, line)
+        if len(rows.lines):
+            yield rows
+        line += rest.count(b"\n", 0, len(rows.text))
+        rest = rest[len(rows.text) :]
+        if len(rest) > _LONGEST_ROW and b'"' not in rest:
+            raise TraceError(f"{name}, line {line}: must have at most {_LONGEST_ROW:,} bytes, got more")
+        if len(rest) > _LONGEST_ROW:
+            break
+    if rest:
+        raise TraceError(f"{name}, line {line}: must close its quotation marks, got one that stays open")
+
+
+def _split(text: bytes, separator: str, line: int) -> _Rows:
+    """Return the whole rows of a text that begins in this ``line``."""
+    signs = np.frombuffer(text, np.uint8)
+    marks = np.flatnonzero((signs == _LINE_FEED) | (signs == ord(separator)))
+    breaks = marks[signs[marks] == _LINE_FEED]
+    if b'"' in text:
+        marks = marks[np.searchsorted(_quoted(text, separator), marks, side="right") % 2 == 0]
+    last = np.flatnonzero(signs[marks] == _LINE_FEED)
+    ends = marks[last] + 1
+    lengths = np.diff(ends, prepend=0)
+    lines = line + np.searchsorted(breaks, ends - lengths)
+    return _Rows(signs[: lengths.sum()], lengths, np.diff(last, prepend=-1), lines)
+
+
+def _quoted(text: bytes, separator: str) -> np.ndarray:
+    """Return where quoted stretches begin and end, in turn. Inside a cell, as in 5" disk, none begins."""
+    signs = np.frombuffer(text, np.uint8)
+    quotes = np.flatnonzero(signs == ord('"'))
+    opening = quotes[::2]
+    if np.isin(signs[opening[opening > 0] - 1], list(f'\n"{separator}'.encode())).all():
+        return quotes
+    cell = rf'"(?<![^\n{separator}]")[^"]*(?:""[^"]*)*"?'.encode()
+    return np.array([found.span() for found in re.finditer(cell, text)], int).ravel()
+
+
+def _cells(rows: _Rows, header: Header, columns: Sequence[int]) -> pd.DataFrame:
+    """Return some columns of rows that are no wider than their header."""
+    names = [str(column) for column in range(len(header.names))]
+    missing = np.repeat(np.cumsum(rows.lengths) - 1, len(names) - rows.widths)
+    text = np.insert(rows.text, missing, ord(header.separator)) if len(missing) else rows.text
+    table = pa_csv.read_csv(
+        pa.BufferReader(pa.py_buffer(text)),
+        pa_csv.ReadOptions(column_names=names, block_size=len(text) + 1, use_threads=False),
+        pa_csv.ParseOptions(delimiter=header.separator, newlines_in_values=True),
+        pa_csv.ConvertOptions(
+            column_types=dict.fromkeys(names, pa.string()),
+            include_columns=[names[column] for column in columns],
+        ),
+        memory_pool=pa.system_memory_pool(),  # the default pool keeps what earlier pieces needed
+    )
+    cells = {column: table[names[column]].to_pandas().str.strip() for column in columns}
+    return pd.DataFrame(cells).set_axis(rows.lines)

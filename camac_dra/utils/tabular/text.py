@@ -1,0 +1,142 @@
+"""From a file as people save it to text in UTF-8, in chunks, so that a large file need not be in memory."""
+
+from __future__ import annotations
+
+import codecs
+import errno
+import gzip
+import re
+import zlib
+from collections.abc import Iterable, Iterator
+from itertools import chain
+from pathlib import Path
+
+from charset_normalizer import from_bytes
+
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.input_files import checked_size
+from camac_dra.utils.tabular.limits import MOST_BYTES
+from camac_dra.utils.tabular.workbook import is_workbook, sheet_as_text
+
+_CHUNK = 2**20  # bytes
+_HEAD = 200_000  # bytes that show how a file is laid out
+_OTHER_SCRIPTS = ["cp932", "gb2312", "euc_kr", "big5", "cp1251", "cp1253", "cp1255", "cp1256"]
+
+
+class TextFile:
+    """A text in any usual encoding, or a sheet of a workbook as comma-separated text; gzipped or not.
+
+    Attributes:
+        notes: the assumptions that were made, in sentences.
+    """
+
+    def __init__(self, path: Path, most: int, sheet: str | None = None, hint: str = "left out:") -> None:
+        """Open a file of at ``most`` so many bytes; of a workbook, a ``sheet``, or the first with cells.
+
+        In the notes, the ``hint`` introduces the other sheets.
+
+        Raises:
+            TraceError: the file cannot be read, is too large, or is neither text nor a workbook.
+        """
+        self.notes: list[str] = []
+        self._path = path
+        self._most = most
+        self._sheet: bytes | None = None
+        if is_workbook(next(unpacked(path, most), b"")):
+            raw = b"".join(unpacked(path, most))
+            self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(most, MOST_BYTES), hint)
+        elif sheet is not None:
+            raise TraceError(f"{path}: must be a workbook (.xlsx) to have the sheet {sheet!r}")
+        self._encoding = self._find_encoding()
+
+    def chunks(self) -> Iterator[bytes]:
+        """Yield the text in UTF-8, without a byte order mark; line breaks are those of the file."""
+        chunks = self._raw()
+        first = next(chunks, b"").removeprefix(codecs.BOM_UTF8)
+        chunks = chain([first], chunks)
+        if self._encoding != "utf-8":
+            chunks = (text.encode() for text in codecs.iterdecode(chunks, self._encoding, "replace"))
+        return (chunk.replace(b"\0", b"") for chunk in chunks)
+
+    def _raw(self) -> Iterator[bytes]:
+        if self._sheet is None:
+            return unpacked(self._path, self._most)
+        return (self._sheet[start : start + _CHUNK] for start in range(0, len(self._sheet), _CHUNK))
+
+    def _find_encoding(self) -> str:
+        head = next(self._raw(), b"")[:_HEAD]
+        if head[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
+            return "utf-16"
+        if (fault := _first_fault(self._raw())) is None:
+            return "utf-8"
+        if re.search(rb"[\x01-\x08]", head):
+            line, byte = fault
+            raise TraceError(f"{self._path}, line {line}: must be text in UTF-8, got byte {byte:#04x}")
+        encoding = _code_page(head.replace(b"\0", b""))
+        name = encoding.replace("cp125", "Windows-125")
+        self.notes.append(f"The text is not in UTF-8: it is read as {name}.")
+        return encoding
+
+
+def unpacked(path: Path, most: int) -> Iterator[bytes]:
+    """Yield the bytes of a file in chunks, unpacked if it is gzipped.
+
+    Raises:
+        TraceError: it cannot be read, or has more than ``most`` bytes.
+    """
+    try:
+        checked_size(path, most)
+        with path.open("rb") as file:
+            if file.peek(2).startswith(b"\x1f\x8b"):
+                yield from _gunzipped(path, gzip.GzipFile(fileobj=file), min(most, MOST_BYTES))
+            else:
+                yield from iter(lambda: file.read(_CHUNK), b"")
+    except OSError as error:
+        if error.errno == errno.EFBIG:
+            size = f"{most:,} bytes, got {path.stat().st_size:,}"
+            raise TraceError(f"{path}: must have at most {size}: export fewer rows or columns") from None
+        raise TraceError(f"{path}: must be a readable file, got: {error.strerror}") from None
+
+
+def with_line_feeds(chunks: Iterable[bytes]) -> Iterator[bytes]:
+    """Yield chunks of a text with line feeds in place of the line breaks of Windows and old Macs."""
+    after_return = False
+    for chunk in chunks:
+        rest = chunk.removeprefix(b"\n") if after_return else chunk
+        after_return = chunk.endswith(b"\r")
+        yield rest.replace(b"\r\n", b"\n").replace(b"\r", b"\n") if b"\r" in rest else rest
+
+
+def head_of(text: bytes) -> str:
+    """Return the whole lines that a text begins with."""
+    end = len(text) if len(text) <= _HEAD else text.rfind(b"\n", 0, _HEAD) + 1 or _HEAD
+    return text[:end].decode("utf-8", "ignore")
+
+
+def _gunzipped(path: Path, file: gzip.GzipFile, most: int) -> Iterator[bytes]:
+    """Yield at ``most`` so many bytes: a small file can unpack to any amount."""
+    try:
+        while chunk := file.read(_CHUNK):
+            if file.tell() > most:
+                raise TraceError(f"{path}: must have at most {most:,} bytes when it is unpacked, got more")
+            yield chunk
+    except (OSError, EOFError, zlib.error) as error:
+        raise TraceError(f"{path}: must be a whole .gz file, got: {error}") from None
+
+
+def _first_fault(chunks: Iterable[bytes]) -> tuple[int, int] | None:
+    """Return the line and value of the first byte that is not UTF-8; None if there is none."""
+    line = 1
+    try:
+        for text in codecs.iterdecode(chunks, "utf-8"):
+            line += text.count("\n")
+    except UnicodeDecodeError as error:
+        return line + error.object.count(b"\n", 0, error.start), error.object[error.start]
+    return None
+
+
+def _code_page(head: bytes) -> str:
+    """Return the encoding of a text that is not in UTF-8: Western, unless whole words are beyond ASCII."""
+    lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
+    found = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None
+    return found.encoding if found else "cp1252"

@@ -1,0 +1,167 @@
+"""The inputs of scenarios as people save them, and names that match nothing."""
+
+from __future__ import annotations
+
+import csv
+import gzip
+import io
+import random
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.dynamics import make_dynamics
+from camac_dra.environment.dynamics.session_table import read_prices, read_sessions
+from camac_dra.environment.dynamics.trace_files import Trace
+from camac_dra.environment.scenarios.cloud_workload import MODELS, Workload
+from camac_dra.utils.errors import ConfigurationError, TraceError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.traces import SessionsConfig
+from tests.tables.test_workbook import a_workbook
+
+GERMAN = "site;unit_cost\nKöln;1.250,5\nUlm;2,125\n"
+SAVED = {
+    "semicolons": GERMAN.encode(),
+    "tabs": GERMAN.replace(";", "\t").encode(),
+    "bom": GERMAN.replace("\n", "\r\n").encode("utf-8-sig"),
+    "utf-16": GERMAN.encode("utf-16"),
+    "code page": GERMAN.encode("cp1252"),
+    "title": f"Costs, all sites\n;\n{GERMAN}".encode(),
+    "gz": gzip.compress(GERMAN.encode()),
+    "headings": GERMAN.replace("site;unit_cost", " SITE ; Unit Cost").encode(),
+    "thousands": 'site,unit_cost\nKöln,"1,250.5"\nUlm,2.125\n'.encode(),
+    "workbook": a_workbook({"Costs": [["site", "unit_cost"], ["Köln", 1250.5], ["Ulm", 2.125]]}),
+}
+HOSTS = "cpu_milli,memory_mib,gpu,model\n8000,4096,2,A10\n8000,4096,2,L4\n"
+PODS = "cpu_milli,memory_mib,num_gpu,gpu_milli,{}\n"
+SESSIONS = "station_id,arrival,departure,amount\n" + "".join(
+    f"{name},2024-03-01T08:00,2024-03-01T09:00,7\n" for name in ("east", "West")
+)
+
+
+def saved(folder: Path, content: str | bytes, name: str = "file.csv") -> str:
+    (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
+    return str(folder / name)
+
+
+def build(**settings: Any) -> None:
+    problem = EnvironmentConfig(
+        num_resources=1, resource_limits={"saw": 1.0}, max_episode_length=1, **settings
+    )
+    make_dynamics(problem, Constraints.from_config(problem), 1)
+
+
+@pytest.mark.parametrize("form", SAVED)
+def test_files_are_read_as_people_save_them(tmp_path: Path, form: str) -> None:
+    trace = Trace(saved(tmp_path, SAVED[form]), ["site", "unit_cost"])
+    assert trace.text("site").tolist() == ["Köln", "Ulm"]
+    assert trace.numbers("unit_cost").tolist() == [1250.5, 2.125]
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("a;b\nx;1\ny;1,250\n", "line 3: b may mean thousands or decimals"),
+        ("a;b\nx;1\ny;4Gi\n", "line 3: b must be a finite number"),
+        ('Title\n\na;b\n"x\nx";1\ny\n', "line 6: b must be a finite number"),
+        ("a;b\nx;1\ny;1;2\n", "line 3: must have at most 2 cells"),
+        ("x;1\na;b\ny;2\n", "line 1: must be below the header"),
+        ('a;b\nx;1\n"y;2\nz;3\n', "line 3: must close its quotation marks"),
+        ("Title\nA;B;B\nx;1;2\n", "line 2: must have the column b once"),
+    ],
+)
+def test_no_row_is_lost_or_guessed(tmp_path: Path, text: str, message: str) -> None:
+    with pytest.raises(TraceError, match=rf"file\.csv, {message}"):
+        Trace(saved(tmp_path, text), ["a", "b"]).numbers("b")
+
+
+@pytest.mark.parametrize("seed", range(15))
+def test_cells_and_lines_are_those_of_the_csv_module(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
+) -> None:
+    rng = random.Random(seed)
+    sign = rng.choice(",;\t|")
+    cells = ["", "é", " x ", '5" disk', f'"a{sign}b"', '"a\nb"', '"""a"""', '""', '"a"b']
+    rows = [sign.join(rng.choices(cells, k=rng.randrange(3))) for _ in range(12)]
+    text = "\n".join([f"a{sign}b", *rows, "last"])
+    reader = csv.reader(io.StringIO(text), delimiter=sign)
+    expected = [[cell.strip() for cell in [*row, ""][:2]] for row in reader if "".join(row).strip()][1:]
+    content = text.replace("\n", rng.choice(["\n", "\r\n", "\r"])).encode(rng.choice(["utf-8", "utf-16"]))
+    monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", rng.randrange(12, 60))
+    trace = Trace(saved(tmp_path, content), ["a", "b"])
+    found = zip(trace.text("a", optional=True), trace.text("b", optional=True), strict=True)
+    assert list(map(list, found)) == expected
+    with pytest.raises(TraceError, match=f"line {reader.line_num}: a is last"):
+        trace.refuse([row[0] == "last" for row in expected], "a", "is last")
+
+
+def test_an_optional_column_is_found_in_any_case(tmp_path: Path) -> None:
+    hosts = saved(tmp_path, "cpu_milli,memory_mib,gpu,model,COUNT\n8000,4096,2,L4,7\n")
+    assert len(Workload.read(hosts, "builtin:cloud/pods.csv").hosts) == 7
+
+
+@pytest.mark.parametrize(
+    ("columns", "cells", "warning"),
+    [
+        ("gpu_specs", "L4", "'gpu_specs' is ignored. Did you mean 'gpu_spec'"),
+        ("count,Count", "1,2", "column 6, 'Count', is ignored"),
+        ("creation_time", "1", "there is no column deletion_time"),
+        ("count,creation_time,deletion_time", "3,1,2", "count is ignored"),
+    ],
+)
+def test_ignored_columns_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, columns: str, cells: str, warning: str
+) -> None:
+    Workload.read("builtin:cloud/hosts.csv", saved(tmp_path, f"{PODS.format(columns)}1,1,1,1000,{cells}"))
+    assert warning in caplog.text
+
+
+def test_gpu_models_are_a_set_of_names(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    specs = ["A10|A10", "l4", "A10 | L4", "L4|l4", "L40", ""]
+    pods = saved(tmp_path, PODS.format("gpu_spec") + "".join(f"1,1,1,1000,{spec}\n" for spec in specs))
+    assert Workload.read(saved(tmp_path, HOSTS, "hosts.csv"), pods).pods[:, MODELS].tolist() == [
+        1,
+        2,
+        3,
+        2,
+        0,
+        3,
+    ]
+    assert "line 3: gpu_spec 'l4' is read as the hosts' model 'L4'" in caplog.text
+    assert "line 6: gpu_spec 'L40' fits no host" in caplog.text
+
+
+def test_stations_on_one_side_only_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    config = SessionsConfig(sessions=saved(tmp_path, SESSIONS))
+    with pytest.raises(TraceError, match=r"line 3: station_id .* got 'West'. Did you mean 'west'"):
+        read_sessions(config, {"power": 20.0}, 288, ["east", "west"])
+    assert len(read_sessions(config, {"power": 20.0}, 288, ["east", "Wets"]).agent) == 1
+    assert "no session at 'Wets' of environment.agent_names. Did you mean 'West'" in caplog.text
+    assert "line 3: environment.agent_names leaves out 1 of 2 sessions, those at 'West'" in caplog.text
+
+
+def test_forecasts_are_read_in_any_case_or_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    prices = saved(tmp_path, "Time,Price,Forecast_5min,forecast_1h\n2024-03-01T00:00,1,2,3\n", "prices.csv")
+    config = SessionsConfig(sessions=saved(tmp_path, SESSIONS), price=prices)
+    known, leads = read_prices(config, read_sessions(config, {"power": 20.0}, 288).midnights, 1)
+    assert (known.tolist(), leads.tolist()) == ([[[1.0, 2.0]]], [5.0])
+    assert "'forecast_1h' must be named like forecast_60min" in caplog.text
+
+
+def test_idle_agents_and_case_twins_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    demand = saved(tmp_path, "timestamp,agent_id,resource_type,amount\n0,oak,saw,1\n")
+    build(agent_names=["oak", "Oak"], dynamics={"kind": "replay", "replay": {"demand": demand}})
+    assert "no demand, for 'Oak'" in caplog.text
+    assert "agent_names: 'oak' and 'Oak' differ only in case" in caplog.text
+
+
+def test_names_of_orders_and_instances_are_checked(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+    orders = saved(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")
+    build(dynamics={"kind": "manufacturing", "options": {"orders": orders}})
+    assert "line 3: order has 'B7' and 'b7'" in caplog.text
+    build(dynamics={"kind": "manufacturing", "options": {"instances": ["may"]}})
+    assert "instances: has no effect" in caplog.text
+    with pytest.raises(ConfigurationError, match="instances: must be different"):
+        build(dynamics={"kind": "manufacturing", "options": {"orders": orders, "instances": ["may", "may"]}})

@@ -1,0 +1,84 @@
+"""`DataLoader.load_csv` reads files as people save them, and plain ones as pandas does."""
+
+from __future__ import annotations
+
+import gzip
+import random
+from pathlib import Path
+
+import pandas as pd
+import pytest
+
+from camac_dra.utils import DataLoader
+from camac_dra.utils.errors import TraceError
+from tests.tables.test_workbook import a_workbook
+
+GERMAN = "site;seats;cost;open\nKöln;1.200;2,5;True\nUlm;850;;False\n"
+FRAME = pd.DataFrame(
+    {"site": ["Köln", "Ulm"], "seats": [1200, 850], "cost": [2.5, None], "open": [True, False]}
+)
+SAVED = {
+    "semicolons.csv": GERMAN.encode(),
+    "tabs.tsv": GERMAN.replace(";", "\t").encode("utf-16"),
+    "windows.csv": GERMAN.replace(";", " ; ").replace("\n", "\r\n").encode("cp1252"),
+    "title.csv": f"Sites, by cost\n\n{GERMAN}".encode("utf-8-sig"),
+    "padded_title.csv": f"Sites,,,\n,,,\n{FRAME.to_csv(index=False)}".encode(),
+    "packed.csv.gz": gzip.compress(GERMAN.encode()),
+    "book.xlsx": a_workbook({"A": [list(FRAME), ["Köln", 1200, 2.5, "True"], ["Ulm", 850, "", "False"]]}),
+}
+PLAIN = [
+    "a\n1\n\n2\n",
+    "a,b\n",
+    'a\n"2,5"\n',
+    "note\nx;y\nz\n",
+    'a,b\r\n"x\r\ny",1\r\n',
+    "1,2\n3,4\n",
+    ",a\nunit,kg\n1,2\n3,4\n",
+    "a, a,a\nTrue,,NA\n,,\n",
+    'a,b\n"2,5",1.250\n',
+    "a,b\nrow,1,2\nother,3,4\n",
+    "id,tags\nx,a;1;2\ny,b;3;4\nz,c;5;6\n",
+]
+
+
+def load(folder: Path, content: bytes, name: str = "table.csv") -> pd.DataFrame:
+    (folder / name).write_bytes(content)
+    return DataLoader(folder).load_csv(name)
+
+
+@pytest.mark.parametrize("name", SAVED)
+def test_files_are_read_as_people_save_them(tmp_path: Path, name: str) -> None:
+    pd.testing.assert_frame_equal(load(tmp_path, SAVED[name], name), FRAME)
+
+
+def test_a_single_column_may_have_decimal_commas(tmp_path: Path) -> None:
+    assert load(tmp_path, b"cost\n2,5\n3\n")["cost"].tolist() == [2.5, 3.0]
+
+
+@pytest.mark.parametrize("text", PLAIN)
+def test_plain_files_are_read_as_by_pandas(tmp_path: Path, text: str) -> None:
+    pd.testing.assert_frame_equal(load(tmp_path, text.encode()), pd.read_csv(tmp_path / "table.csv"))
+
+
+def test_saved_frames_are_read_as_by_pandas(tmp_path: Path) -> None:
+    rng = random.Random(0)
+    cells = ["", "x", "1", "2.5", "1,5", "a;1", "2;3;4", "a|b", "a\t1", "x\ny", '"', "True", "2024-03-01"]
+    for _ in range(100):
+        names = rng.sample(["a", "b c", "1", "2024-03-01", "d,e", "f"], rng.randrange(1, 5))
+        rows = [rng.choices(cells, k=len(names)) for _ in range(rng.randrange(6))]
+        text = pd.DataFrame(rows, columns=names).to_csv(index=False)
+        pd.testing.assert_frame_equal(
+            load(tmp_path, text.encode()), pd.read_csv(tmp_path / "table.csv"), obj=text
+        )
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("a;b\nx;1\ny;1,250\n", "line 3: b may mean thousands"),
+        ("a;b\nx;1;2\n", "line 2: must have at most 2 cells"),
+    ],
+)
+def test_no_cell_is_lost_or_guessed(tmp_path: Path, text: str, message: str) -> None:
+    with pytest.raises(TraceError, match=rf"table\.csv, {message}"):
+        load(tmp_path, text.encode())
