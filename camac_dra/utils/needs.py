@@ -14,7 +14,7 @@ from itertools import pairwise
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import LARGEST_KEPT, gib, memory_bytes, physical_memory_bytes
 from camac_dra.utils.problem_sizes import ProblemSizes, allocation_sizes, sizes_of
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import TWO_NAMES, Config
 from camac_dra.utils.schema.catalog import settings
 from camac_dra.utils.schema.model import ENTITY_MODELS, REPLAY_MODELS
 from camac_dra.utils.time_limit import duration
@@ -95,7 +95,8 @@ def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
     helpful = [
         path for path in sorted(lowered, key=lowered.__getitem__) if lowered[path] < 0.9 * needs.excess()
     ]
-    needs.refuse_excess(cause, helpful)
+    aliases = [alias for alias, path in TWO_NAMES if path == worst]  # the user may have written only that
+    needs.refuse_excess(cause, [*aliases, *helpful])
 
 
 def to_play(config: Config, copies: int = 1) -> Needs:

@@ -9,7 +9,7 @@ from typing import Any
 
 import numpy as np
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from camac_dra.utils.config_loader import ConfigLoader, apply_overrides
@@ -283,6 +283,8 @@ JUNK = st.recursive(
 
 
 @given(st.sampled_from(sorted(settings())), JUNK)
+@example("model.state_size", 10**12)
+@example("model.action_size", 10**12)
 def test_whatever_is_given_is_accepted_or_refused_with_the_path(path: str, value: Any) -> None:
     try:
         config = validated(nested(path, value))
