@@ -61,7 +61,8 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
         return _typed(formats.from_json(name, text))
     if (jobs := formats.from_workload(name, text)) is not None:
-        return _typed(jobs, {"time": "submit_time", "agent": "user"})
+        unit = "seconds:" if "requested_time" in jobs.column_names else ""  # as the workload format defines
+        return _typed(jobs, {"time": f"{unit}submit_time", "agent": "user"})
     if (readings := formats.from_nem12(name, text)) is not None:
         return _typed(readings)
     for line in text[:_BEGIN].split(b"\n", _TITLE)[:_TITLE]:

@@ -17,8 +17,8 @@ from pyarrow import parquet
 
 from camac_dra.tables.moments import is_moment
 from camac_dra.utils.errors import TraceError
+from camac_dra.utils.tabular.limits import check_size
 
-MOST_COLUMNS, MOST_CELLS = 10_000, 100_000_000
 _MOST_JSON = 2**26  # bytes, which take many times as much in memory
 # Of the Standard Workload Format: Feitelson's Parallel Workloads Archive.
 _SWF = """job submit_time wait_time run_time allocated_processors average_cpu_time used_memory
@@ -32,15 +32,6 @@ _GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_time", 34: "slots"}
 _PBS_RECORD = (
     rb"\d\d/\d\d/\d{4} \d\d:\d\d:\d\d;[A-Za-z];[^;\n]+;(?:[\w.]+[=:]|\r?\n)"  # time;kind;job;key=value
 )
-
-
-def check_size(name: str, rows: int, columns: int) -> None:
-    """Raise `TraceError` if a table has too many columns, or cells."""
-    if columns > MOST_COLUMNS:
-        raise TraceError(f"{name}: must have at most {MOST_COLUMNS:,} columns, got {columns:,}")
-    if rows * columns > MOST_CELLS:
-        size = f"{rows:,} rows x {columns:,} columns"
-        raise TraceError(f"{name}: must have at most {MOST_CELLS:,} cells, got {size}")
 
 
 def from_parquet(name: str, raw: bytes) -> pa.Table:

@@ -10,7 +10,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from camac_dra.tables import Demand, read_demand, read_table
+from camac_dra.tables import Columns, Demand, read_demand, read_table
 from camac_dra.utils.errors import TraceError
 
 FIELDS = ("JobID", "Account", "Submit", "Start", "End", "AllocCPUS")
@@ -132,3 +132,12 @@ def test_an_old_log_has_dates_and_keeps_its_time_limits(tmp_path: Path) -> None:
     assert demand.times[0] == "1996-01-01T00:00:00"
     assert demand.amounts[:4].sum(axis=(1, 2)).tolist() == [2, 5, 7, 6]
     assert read_table(tmp_path / "log.swf").column("requested_time").rows()[:2].tolist() == [9000, 9600]
+
+
+@pytest.mark.parametrize("header", ["; Version: 2.2", "; UnixStartTime: 820454400"])
+@pytest.mark.parametrize("time", [None, "seconds:submit_time"])
+def test_the_times_of_a_workload_are_seconds(tmp_path, header, time) -> None:
+    (tmp_path / "log.swf").write_text("\n".join([header, *map(swf_line, range(60))]))
+    demand = read_demand(tmp_path / "log.swf", Columns(time=time))
+    assert demand.step_seconds == 3600
+    assert not any("names no unit" in note for note in demand.notes)
