@@ -24,7 +24,7 @@ def as_if_clocks_had_not_changed(times: np.ndarray) -> np.ndarray | None:
     Where steps are days, or some hours, those of a summer begin an hour beside those of a winter. Steps that
     fit into an hour stay in place: there, `even_out_clock_changes` is right.
     """
-    seen, row = np.unique(times, return_inverse=True)
+    seen = np.unique(times)
     gaps = np.diff(seen)
     different, number = np.unique(gaps, return_counts=True)
     step = float(different[number.argmax()]) if len(gaps) else 0.0
@@ -34,7 +34,7 @@ def as_if_clocks_had_not_changed(times: np.ndarray) -> np.ndarray | None:
     ahead = np.append(0.0, beside.cumsum())  # of what clocks showed at first
     if not np.isin(beside[beside != 0.0], _CHANGES).all() or len(np.unique(ahead)) != 2:
         return None
-    return times - ahead[row]
+    return times - ahead[np.searchsorted(seen, times)]
 
 
 def even_out_clock_changes(

@@ -79,11 +79,17 @@ def usual_gap(times: np.ndarray) -> tuple[float, float]:
     return (float(gaps[number.argmax()]), number.max() / number.sum()) if len(gaps) else (1.0, 0.0)
 
 
+def repeats(values: np.ndarray) -> np.ndarray:
+    """Return which values (J,) equal the one before, (J - 1,)."""
+    return np.asarray(values[1:] == values[:-1])
+
+
 def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
     """Return the gaps between the different times (J,) of each series (J,)."""
     order = np.lexsort((times, series))
-    gaps = np.diff(times[order])[np.diff(series[order]) == 0]
-    return gaps[gaps > 0]
+    own = repeats(series[order])
+    gaps = np.diff(times[order])
+    return gaps[own & (gaps > 0)]
 
 
 def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:

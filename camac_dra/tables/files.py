@@ -132,7 +132,8 @@ def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened
     try:
         table = pa_csv.read_csv(
             pa.BufferReader(pa.py_buffer(text).slice(begin)),
-            pa_csv.ReadOptions(column_names=layout.names, block_size=2**22),
+            # Each thread would reserve address space of its own, which may be limited.
+            pa_csv.ReadOptions(column_names=layout.names, block_size=2**22, use_threads=False),
             pa_csv.ParseOptions(
                 delimiter=layout.separator, newlines_in_values=layout.several_lines, invalid_row_handler=skip
             ),
@@ -145,7 +146,9 @@ def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened
 
     def lines(*, whole: bool) -> Iterator[int]:
         """Yield the lines that have, or have not, as many cells as there are names."""
-        reader = csv.reader(io.StringIO(text[begin:].decode()), delimiter=layout.separator)
+        stream = io.BytesIO(text)
+        stream.seek(begin)
+        reader = csv.reader(map(bytes.decode, stream), delimiter=layout.separator)
         with suppress(csv.Error):  # a cell is too long for Python's reader, but not for PyArrow's
             yield from (
                 reader.line_num + layout.line - 1 for row in reader if row and (len(row) == width) == whole
@@ -162,4 +165,9 @@ def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened
         if len(odd) > _ODD_LINES * (len(table) + len(odd)):
             raise TraceError(f"{path}: must have as many cells in each line as names, got: {said}")
         notes.append(f"{said}: left out.")
-    return Cells(layout.names, table.columns, layout.separator, [*notes, *layout.notes], place_of=place_of)
+    cells = Cells(layout.names, table.columns, layout.separator, [*notes, *layout.notes], place_of=place_of)
+    if len(table) == text.count(b"\n", begin) + (
+        not text.endswith(b"\n")
+    ):  # the text need not stay in memory
+        cells.place_of = lambda row: f"line {layout.line + row}"
+    return cells

@@ -45,7 +45,9 @@ def from_parquet(name: str, raw: bytes) -> pa.Table:
         check_size(name, facts.num_rows, facts.num_columns)
         words = [one.name for one in facts.schema.to_arrow_schema() if pa.types.is_string(one.type)]
         # Texts that are stored once stay so: unpacked, each row could have a long one.
-        table = _as_texts(parquet.ParquetFile(pa.BufferReader(raw), read_dictionary=words).read())
+        table = _as_texts(
+            parquet.ParquetFile(pa.BufferReader(raw), read_dictionary=words).read(use_threads=False)
+        )
     except (pa.ArrowException, OSError) as error:
         raise TraceError(f"{name}: must be a whole Parquet file, got: {error}") from None
     if not table.num_columns:

@@ -9,6 +9,7 @@ import math
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +43,7 @@ from camac_dra.utils.errors import TraceError
 _MOST_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
 _MAX_STEPS = 2_000_000  # that --step may lead to
 _MOST_AGENTS = 100_000
+_BLOCK = 2**14  # rows that are added up at a time, which keeps temporary arrays small
 _SHEETS = 5  # of a workbook that are tried
 _TAIL = 0.1  # of the steps, that may come after the last row
 _ROUNDED = 1e-3  # relative tolerance of a total
@@ -223,11 +225,11 @@ def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tupl
 def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[str]]:
     """Return which name each row has (J,), and those that are left, in order."""
     alike, names = pd.factorize(np.array(column.names(), object))  # 12 and 12.0 are one name
-    left, code = np.unique(alike[codes], return_inverse=True)
+    left = np.unique(alike[pd.unique(codes)])
     order = sorted(range(len(left)), key=lambda place: names[left[place]].casefold())
-    rank = np.empty(len(left), np.int32)
-    rank[order] = np.arange(len(left))
-    return rank[code], [names[left[place]] for place in order]
+    rank = np.zeros(len(names), np.int32)
+    rank[left[order]] = np.arange(len(left))
+    return rank[alike][codes], [names[left[place]] for place in order]
 
 
 def _count(grid: Grid, rows: Rows) -> int:
@@ -249,16 +251,18 @@ def _added_up(
 
     def add(total: np.ndarray, at: np.ndarray, worth: np.ndarray) -> None:
         """Add worth (J, A) to steps (J,); those after the last one are left out."""
-        for column, (who, what) in enumerate(cells):
-            cell = (at.astype(np.int64) * shape[1] + who) * shape[2] + what
-            here = np.isfinite(rows.amounts[:, column]) & (at < shape[0])
-            np.add.at(total.reshape(-1), cell[here], worth[here, column].astype(total.dtype))
+        for start, (column, indices) in product(range(0, len(at), _BLOCK), enumerate(cells)):
+            block = slice(start, start + _BLOCK)
+            who, what = (np.broadcast_to(index, at.shape)[block] for index in indices)
+            cell = (at[block].astype(np.int64) * shape[1] + who) * shape[2] + what
+            here = np.isfinite(rows.amounts[block, column]) & (at[block] < shape[0])
+            np.add.at(total.reshape(-1), cell[here], worth[block, column][here].astype(total.dtype))
 
     if rows.lasts is None or grid.form not in LASTING:
         add(amounts, place, rows.amounts)
-        counts = np.ones_like(rows.amounts)
+        counts = np.ones(rows.amounts.shape, bool)
         if grid.form is Form.LEVELS:  # parts of an agent that are read at the same time add up
-            counts[pd.Series(combined(pd.factorize(rows.times)[0], rows.series())).duplicated()] = 0.0
+            counts[pd.Series(combined(pd.factorize(rows.times)[0], rows.series())).duplicated()] = False
         add(number, place, counts)
         if grid.form is Form.LEVELS:
             amounts = _means(amounts, number, len(amounts) if rows.written_on_change else _CARRIED)

@@ -14,7 +14,7 @@ import pandas as pd
 from camac_dra.tables.columns import Column, Kind, measure_different_things
 from camac_dra.tables.counters import increases, is_counter
 from camac_dra.tables.durations import durations, limits_in, time_limit
-from camac_dra.tables.evidence import LOOKED_AT, MOST, hardly_repeat
+from camac_dra.tables.evidence import LOOKED_AT, MOST, hardly_repeat, repeats
 from camac_dra.tables.moments import DAY
 from camac_dra.tables.roles import Roles
 from camac_dra.tables.steps import FEWEST
@@ -51,7 +51,8 @@ class Rows:
 
     def series(self) -> np.ndarray:
         """Return a number for each agent and what it asks for (J,)."""
-        return self.who.astype(np.int64) * (int(self.what.max(initial=0)) + 1) + self.what
+        resources = int(self.what.max(initial=0)) + 1
+        return self.who if resources == 1 else self.who.astype(np.int64) * resources + self.what
 
     @property
     def written_on_change(self) -> bool:
@@ -59,7 +60,9 @@ class Rows:
         return self.amounts.shape[1] > _FEW_SIZES and np.isfinite(self.amounts).mean() < 1 - _CHANGED
 
     def only(self, these: np.ndarray) -> Rows:
-        """Return some of the rows."""
+        """Return the rows that a mask (J,) selects; if these are all, they are not copied."""
+        if these.all():
+            return self
         return replace(
             self,
             times=self.times[these],
@@ -146,9 +149,10 @@ def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
     kinds = [np.flatnonzero(rows.what == code) for code in np.unique(rows.what)]
     for place, column in enumerate(roles.amounts):
         for own in kinds:  # some resources may be counters and others not
-            read = rows.amounts[own, place], rows.times[own], rows.who[own]
-            if roles.how or is_counter(*read, likely=column.says("counter")):
-                rows.amounts[own, place] = increases(*read)
+            read = rows.amounts[:, place], rows.times, rows.who
+            sample = (one[own[:LOOKED_AT]] for one in read)
+            if roles.how or is_counter(*sample, likely=column.says("counter")):
+                rows.amounts[own, place] = increases(*(one[own] for one in read))
                 name = roles.what.names()[rows.what[own[0]]] if roles.what else column.name
                 counters.setdefault(place, []).append(name)
     totals = np.nansum(rows.amounts, axis=0)  # (A,)
@@ -191,8 +195,7 @@ def _said_again(rows: Rows) -> np.ndarray:
     """
     again = np.zeros(len(rows.times), bool)
     order = np.lexsort((rows.series(), rows.times))
-    same = np.diff(rows.times[order]) == 0
-    same &= np.diff(rows.series()[order]) == 0
+    same = repeats(rows.times[order]) & repeats(rows.series()[order])
     later = order[1:][same]  # rows, each after one of the same time
     if len(np.unique(rows.times[later] // DAY)) <= _NIGHTS:
         return again

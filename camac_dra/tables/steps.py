@@ -134,12 +134,14 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
     Each agent and resource has its own ``series`` (J,). Uneven ``readings`` get a step about as long as the
     time between them; events get one that leaves a few hundred steps.
     """
-    seen, (usual, share) = np.unique(times), usual_gap(times)
+    seen, rows = np.unique(times, return_counts=True)
+    usual, share = usual_gap(seen)
     phase = pd.Series(((seen - seen[0]) % usual).round(3)).mode()[0]
-    places = (times - seen[0] - phase) / usual
+    places = (seen - seen[0] - phase) / usual
     on, span = np.abs(places - places.round()) < _ROUNDING, np.ptp(seen)
-    if on.mean() >= _EVEN and (len(seen) >= _SPARSE * span / usual or (readings and share > _MOSTLY)):
-        start = times[on].min()
+    even = rows[on].sum() / len(times) >= _EVEN
+    if even and (len(seen) >= _SPARSE * span / usual or (readings and share > _MOSTLY)):
+        start = seen[on].min()
         start -= usual * np.floor((start - seen[0]) / usual)  # a row between steps may be long before
         return Grid(Form.STEPS, start, usual, dates, usual if dates else None)
     if readings and len(gaps := gaps_within(times, series)):

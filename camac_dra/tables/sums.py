@@ -23,7 +23,7 @@ def total_of(amounts: np.ndarray) -> int | None:
 
     Where all are multiples of one another, as where each is always the same, there may be one by chance.
     """
-    amounts = np.nan_to_num(amounts)
+    amounts = amounts if np.isfinite(amounts).all() else np.nan_to_num(amounts)  # no copy of a large table
     place = int(amounts.sum(axis=1).argmax())
     own, others = amounts[place], np.delete(amounts, place, axis=0)
     if len(others) < 2:

@@ -42,7 +42,7 @@ class Table:
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be , or ., got {decimal!r}")
         columns = look_at(cells, decimal, day_first=day_first)
-        lines, notes = np.arange(len(columns[0].codes)), list(cells.notes)
+        lines, notes = np.arange(len(columns[0].codes), dtype=np.int32), list(cells.notes)
         columns = [memory_of_jobs(column, columns, notes) for column in columns]
         table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names)
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
