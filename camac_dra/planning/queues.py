@@ -58,11 +58,6 @@ class Work:
         return np.minimum(steps // self.steps_in_week, last)
 
     @cached_property
-    def members(self) -> np.ndarray:
-        """Which agents are of which team, (N, K)."""
-        return np.equal.outer(self.team, np.arange(len(self.quotas))).astype(float)
-
-    @cached_property
     def classes(self) -> Classes:
         """The classes of the agents."""
         pairs, of_agent = np.unique(np.stack([self.patience, self.worth]), axis=1, return_inverse=True)

@@ -8,20 +8,28 @@ worth half. Scores are what all work in time is worth, in per cent of the optimu
 
 ``--enough FILE=PATIENCE ...`` does something else: what is enough by the first two thirds of each table is
 tried on the last.
+
+``--year [wide|long|parquet]`` measures the whole ``plan`` command on a year of five-minute data for 100 teams,
+and on a tenth of it: seconds and peak memory. Use ``--patience`` to pass a patience.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
+import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
+from concurrent.futures import ProcessPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pandas as pd
 
 from camac_dra.planning.capacity import need_of
 from camac_dra.planning.inputs import EXAMPLES, Source, example_or_file, read_case
@@ -37,6 +45,8 @@ THIRDS = 3
 COMPARED = ("first_come", "least_slack", "worth_first", "learned")
 LEAST, MOST_BELOW = 97.0, 1.0  # per cent of the optimum, and below the best simple rule
 MONTH, AGENTS = 720, 32
+YEAR = 105_120  # steps of five minutes
+TEAMS = 100
 
 WORTHS: dict[str, Callable[[Work], np.ndarray]] = {
     "all alike": lambda work: np.ones(len(work.patience)),
@@ -93,9 +103,60 @@ def seconds(hours: int) -> float:
     return time.process_time() - started
 
 
+def write_table(folder: Path, steps: int, form: str) -> Path:
+    """Write the five-minute demand of teams with daily peaks at different hours, and return the file."""
+    rng = np.random.default_rng(0)
+    days = np.arange(steps)[:, None] / 288 - rng.normal(0.3, 0.15, TEAMS)
+    usual = rng.uniform(2.0, 20.0, TEAMS) * (1.0 + 0.6 * np.sin(2.0 * np.pi * days))
+    table = pd.DataFrame(
+        np.rint(usual * rng.lognormal(0.0, 0.4, usual.shape)).astype(int),
+        pd.date_range("2025-01-01", periods=steps, freq="5min").strftime("%Y-%m-%d %H:%M").rename("time"),
+        pd.Index([f"t{team:02}" for team in range(TEAMS)], name="team"),
+    )
+    rows = (table if form == "wide" else table.stack().rename("gpus")).reset_index()
+    path = folder / ("demand.parquet" if form == "parquet" else "demand.csv")
+    (rows.to_parquet if form == "parquet" else rows.to_csv)(path, index=False)
+    return path
+
+
+def measured_plan(steps: int, form: str, patience: str | None) -> dict[str, float]:
+    """Return the time and peak memory of ``plan``, report included, in a process of its own."""
+    with tempfile.TemporaryDirectory() as folder:
+        with ProcessPoolExecutor(1) as writer:  # a command's peak memory starts at that of its parent
+            table = writer.submit(write_table, Path(folder), steps, form).result()
+        command = [sys.executable, "-m", "camac_dra.run", "plan", str(table), "--output", folder]
+        command += [] if patience is None else ["--patience", patience]
+        started = time.perf_counter()
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+            _, status, usage = os.wait4(process.pid, 0)
+        if status:
+            raise subprocess.CalledProcessError(os.waitstatus_to_exitcode(status), command)
+        return {
+            "seconds": time.perf_counter() - started,
+            "CPU seconds": usage.ru_utime + usage.ru_stime,
+            "peak MB": usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024) / 1e6,
+        }
+
+
+def year_and_tenth(form: str, patience: str | None) -> dict[str, dict[str, float]]:
+    """Print and return the time and memory of ``plan`` for a year and for a tenth of it."""
+    measured_plan(YEAR // 100, form, patience)  # compiles the loops
+    tenth = measured_plan(YEAR // 10, form, patience)
+    year = measured_plan(YEAR, form, patience)
+    print(f"{f'{TEAMS} teams, {form}':20}{'a tenth':>10}{'a year':>10}{'ratio':>10}")
+    for name in year:
+        print(f"{name:20}{tenth[name]:10.1f}{year[name]:10.1f}{year[name] / tenth[name]:10.1f}")
+    return {"tenth": tenth, "year": year}
+
+
 def main() -> int:
     """Compare, print, write."""
     options = _options()
+    if options.year is not None:
+        measured = year_and_tenth(options.year, options.patience)
+        if options.json is not None:
+            options.json.write_text(json.dumps(measured, indent=2) + "\n")
+        return 0
     if options.enough is not None:
         tried = [row for name in options.enough for row in tried_later(name)]
         if options.json is not None:
@@ -150,9 +211,14 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--table", metavar="FILE", help="another table of demand")
     parser.add_argument("--patience", metavar="TIMES", help="how long its work can wait")
     parser.add_argument("--enough", nargs="+", metavar="FILE=PATIENCE", help="only try what was enough")
+    parser.add_argument(
+        "--year", nargs="?", const="wide", choices=("wide", "long", "parquet"), help="only measure plan"
+    )
     options = parser.parse_args(sys.argv[1:])
-    if options.patience and not options.table:
-        parser.error("--patience needs --table")
+    if options.patience and not (options.table or options.year):
+        parser.error("--patience needs --table or --year")
+    if options.year and (options.table or options.quick or options.enough):
+        parser.error("--year takes only --patience and --json")
     if options.enough and (options.table or options.quick):
         parser.error("--enough takes neither --table nor --quick")
     return options
