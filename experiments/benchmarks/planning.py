@@ -9,8 +9,8 @@ worth half. Scores are what all work in time is worth, in per cent of the optimu
 ``--enough FILE=PATIENCE ...`` does something else: what is enough by the first two thirds of each table is
 tried on the last.
 
-``--year [wide|long|parquet]`` measures the whole ``plan`` command on a year of five-minute data for 100 teams,
-and on a tenth of it: seconds and peak memory. Use ``--patience`` to pass a patience.
+``--year [wide|long|parquet]`` measures the whole ``plan`` command on a year of five-minute data for 100
+teams, and on a tenth of it: seconds and peak memory. It passes ``--patience`` on.
 """
 
 from __future__ import annotations
@@ -152,16 +152,20 @@ def year_and_tenth(form: str, patience: str | None) -> dict[str, dict[str, float
 def main() -> int:
     """Compare, print, write."""
     options = _options()
+    figures: Any
     if options.year is not None:
-        measured = year_and_tenth(options.year, options.patience)
-        if options.json is not None:
-            options.json.write_text(json.dumps(measured, indent=2) + "\n")
-        return 0
-    if options.enough is not None:
-        tried = [row for name in options.enough for row in tried_later(name)]
-        if options.json is not None:
-            options.json.write_text(json.dumps(tried, indent=2) + "\n")
-        return 0
+        figures = year_and_tenth(options.year, options.patience)
+    elif options.enough is not None:
+        figures = [row for name in options.enough for row in tried_later(name)]
+    else:
+        figures = _compare(options)
+    if options.json is not None:
+        options.json.write_text(json.dumps(figures, indent=2) + "\n")
+    return 0
+
+
+def _compare(options: argparse.Namespace) -> dict[str, Any]:
+    """Print and return the scores of the rules, and the time it takes to play them."""
     tables = {"invented": invented(504, 12)}
     if not options.quick:
         tables |= read_case(EXAMPLES["gpu_teams"]).work
@@ -191,17 +195,14 @@ def main() -> int:
     print(f"In one third alone it is at most {in_a_third:.1f} less.")
     print(f"A month of hours, {AGENTS} agents, 70 capacities, all rules: {month:.1f} s of one core,")
     print(f"{2 if options.quick else 10} months {longer / month:.1f} times as long.")
-    if options.json is not None:
-        figures = {
-            "scores": found,
-            "worst": worst,
-            "below": below,
-            "in_a_third": in_a_third,
-            "month": month,
-            "longer": longer,
-        }
-        options.json.write_text(json.dumps(figures, indent=2) + "\n")
-    return 0
+    return {
+        "scores": found,
+        "worst": worst,
+        "below": below,
+        "in_a_third": in_a_third,
+        "month": month,
+        "longer": longer,
+    }
 
 
 def _options() -> argparse.Namespace:
