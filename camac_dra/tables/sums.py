@@ -25,18 +25,21 @@ def total_of(amounts: np.ndarray) -> int | None:
     """
     amounts = amounts if np.isfinite(amounts).all() else np.nan_to_num(amounts)  # no copy of a large table
     place = int(amounts.sum(axis=1).argmax())
-    own, others = amounts[place], np.delete(amounts, place, axis=0)
-    if len(others) < 2:
+    if len(amounts) < 3:
         return None
-    total = others.sum(axis=0)
-    rest = total - others.max(axis=0)  # beside the largest: two clocks and a small number are no sum
+    own = amounts[place]
+    others = (np.arange(len(amounts)) != place)[:, None]
+    total = amounts.sum(axis=0, where=others)
+    # Beside the largest: two clocks and a small number are no sum.
+    rest = total - amounts.max(axis=0, where=others, initial=-np.inf)
     wrong = np.abs(own - total) > _ROUNDED * np.abs(rest) + _EXACT * own
     exact = wrong.sum() <= _WRONG * ((own != 0) | (total != 0)).sum()  # 0 = 0 + 0 shows nothing
     # With negative parts, it is more likely a balance, such as production less exports.
-    nearly = others.min() >= 0 and np.abs(own - total).sum() <= _NEARLY * rest.sum()
+    positive = amounts.min(where=others, initial=0.0) >= 0
+    nearly = positive and np.abs(own - total).sum() <= _NEARLY * rest.sum()
     if not rest.any() or not (exact or nearly):
         return None
-    shares = others[:, total > 0] / total[total > 0]
+    shares = np.delete(amounts, place, axis=0)[:, total > 0] / total[total > 0]
     return place if shares.size and np.ptp(shares, axis=1).max() > _ROUNDED else None
 
 
