@@ -85,7 +85,8 @@ def play_steps(
     """
     rows = len(arrivals.totals)
     horizon = arrivals.steps[rows]
-    row = step = count = place = 0
+    row = step = count = 0
+    place = policy.newest.shape[1] - 1  # nothing is cut yet
     while step < horizon:
         if count == 0:
             while row < rows and not policy.fixed and _fits(arrivals.totals[row], units):

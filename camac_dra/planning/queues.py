@@ -24,7 +24,7 @@ from camac_dra.environment.patience import Order
 from camac_dra.planning.queue_loop import QUEUE, Arrivals, Policy, play_steps
 
 TINY = 1e-12
-THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
+_THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
 _THREADED = 100_000  # steps times agents from which threads pay
 
 Result = TypeVar("Result")
@@ -113,10 +113,9 @@ class Work:
     @cached_property
     def _demanded(self) -> np.ndarray:
         """Units that each team asks for in each week, (W, K)."""
-        by_agent = np.add.reduceat(self.amounts, self.steps_in_week * np.arange(self.week[-1] + 1), axis=0)
-        demanded = np.zeros((len(by_agent), len(self.quotas)))
-        np.add.at(demanded.T, self.team, by_agent.T)
-        return demanded
+        starts = np.searchsorted(self._arrivals.weeks[1:], np.arange(1, self.week[-1] + 1))
+        weeks = np.split(self._arrivals.amounts, starts)
+        return np.array([np.bincount(self.team, week.sum(axis=0), len(self.quotas)) for week in weeks])
 
     @cached_property
     def _total_worth(self) -> float:
@@ -263,7 +262,7 @@ def _map(function: Callable[[float], Result], work: Work, capacities: np.ndarray
     if len(capacities) <= 2 or work.amounts.size < _THREADED:
         return [function(units) for units in capacities]
     first = function(capacities[0])  # compiles and fills the caches, in the thread that Ctrl-C interrupts
-    with ThreadPoolExecutor(THREADS) as threads:
+    with ThreadPoolExecutor(_THREADS) as threads:
         return [first, *threads.map(function, capacities[1:])]
 
 

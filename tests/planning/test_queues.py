@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import numpy as np
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from camac_dra.planning import capacity, learning, queues
 from camac_dra.planning.capacity import Standard, need_of
 from camac_dra.planning.inputs import EXAMPLES, read_case
-from camac_dra.planning.queues import Work, play
+from camac_dra.planning.queues import Outcome, Work, play, share_in_time
 from camac_dra.planning.rules import TODAY, WAYS
 from tests.planning.by_age import in_time
 
@@ -23,6 +26,87 @@ def work_of(seed: int, steps: int = 60, agents: int = 5) -> Work:
     team = np.append(np.arange(3), rng.integers(3, size=agents - 3))
     quotas = rng.uniform(2.0, 8.0, 3)
     return Work(amounts, rng.integers(1, 7, agents), rng.integers(1, 3, agents) * 1.0, team, quotas, 20)
+
+
+def sparse_work(seed: int) -> Work:
+    """Return a few large whole amounts with long patiences, some of which arrive together."""
+    rng = np.random.default_rng(seed)
+    arrives = (rng.random((300, 1)) < 0.05) & (rng.random((300, 5)) < 0.4)
+    amounts = rng.integers(1, 60, (300, 5)) * arrives * 1.0
+    return replace(work_of(seed), amounts=amounts, patience=rng.choice([1, 25, 90], 5), steps_in_week=70)
+
+
+def assert_same(one: Outcome, other: Outcome) -> None:
+    for name, values in vars(one).items():
+        np.testing.assert_allclose(values, getattr(other, name), rtol=1e-9, atol=1e-8, err_msg=name)
+
+
+@pytest.mark.parametrize("rule", SIMPLE)
+def test_steady_spans_give_the_outcome_of_single_steps(rule: str) -> None:
+    for seed in range(20):
+        work = sparse_work(seed)
+        way = WAYS[rule].rule(work)
+        capacities = np.array([0.0, 0.3 * work.wanted, work.wanted, 2.0, 5.0, 40.0])
+        outcome = play(work, way, capacities)
+        assert_same(outcome, play(work, way, capacities, seen=[]))  # recording plays every step
+        assert outcome.total_in_time[3] == pytest.approx(in_time(work, rule, 2.0), abs=1e-9)
+
+
+@pytest.mark.parametrize("rule", WAYS)
+def test_agents_played_by_class_have_the_same_share_in_time(rule: str) -> None:
+    for seed in range(5):
+        work = work_of(seed, agents=20)
+        way = WAYS[rule].rule(work)
+        capacities = work.wanted * np.array([0.5, 0.9, 1.2])
+        expected = play(work, way, capacities).total_in_time
+        np.testing.assert_allclose(share_in_time(work, way, capacities), expected, atol=1e-12)
+
+
+def test_threads_keep_the_order_of_capacities(monkeypatch: pytest.MonkeyPatch) -> None:
+    work = work_of(0)
+    rule = WAYS["quotas_lent"].rule(work)
+    capacities = work.wanted * np.linspace(0.5, 1.5, 9)
+    serial = play(work, rule, capacities)
+    monkeypatch.setattr(queues, "_THREADED", 0)
+    assert_same(play(work, rule, capacities), serial)
+
+
+@pytest.mark.parametrize("rule", SIMPLE)
+def test_bisection_finds_the_need_that_a_scan_from_the_top_finds(
+    rule: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cases = [(work, WAYS[rule].rule(work)) for work in map(work_of, range(4))]
+    standard = Standard(0.95, np.array(0.5))
+    bisected = [need_of(*case, standard) for case in cases]
+    first = capacity._first
+    monkeypatch.setattr(capacity, "_first", lambda grid, good, _: first(grid, good, False))
+    assert [need_of(*case, standard) for case in cases] == bisected
+
+
+def test_a_lucky_capacity_of_learned_bids_is_not_the_need() -> None:
+    assert not WAYS["learned"].rule(work_of(0)).static
+    assert capacity._first(np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False) == 7
+
+
+@pytest.mark.parametrize("share", [0.99, 1.0])
+def test_rounding_errors_do_not_decide_a_share_that_is_reached_exactly(share: float) -> None:
+    for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
+        work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
+        for rule in SIMPLE:
+            way = WAYS[rule].rule(work)
+            need = need_of(work, way, Standard(share, np.array(np.inf)))
+            assert need.needed == pytest.approx(share * amounts.sum(), rel=1e-12)
+            assert not play(work, way, np.array([work.today])).waits.any()
+
+
+def test_bids_learned_on_coarser_steps_do_nearly_as_well(monkeypatch: pytest.MonkeyPatch) -> None:
+    work = replace(work_of(0, steps=3_000), patience=np.array([1, 200, 200, 30, 30]))
+    units = work.wanted * np.array([0.7, 0.9, 1.0])
+    exact = WAYS["learned"].rule(work)
+    monkeypatch.setattr(learning, "_MAX_GAINS", 0)
+    coarse = WAYS["learned"].rule(work)
+    assert (exact.hold, coarse.hold) == (1, 5)
+    assert (play(work, coarse, units).worth >= 0.99 * play(work, exact, units).worth).all()
 
 
 @pytest.mark.parametrize("rule", SIMPLE)
