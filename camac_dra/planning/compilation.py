@@ -27,5 +27,5 @@ def inlined(function: Function) -> Function:
 
     It must not allocate arrays: it counts no references, which would take longer than a step of a small loop.
     """
-    options = {"forceinline": True, "no_cpython_wrapper": True, "no_cfunc_wrapper": True, "_nrt": False}
-    return cast(Function, numba.njit(function, error_model="numpy", **options))
+    options: dict[str, Any] = {"no_cpython_wrapper": True, "no_cfunc_wrapper": True, "_nrt": False}
+    return cast(Function, numba.njit(function, error_model="numpy", forceinline=True, **options))

@@ -93,7 +93,7 @@ class Work:
     def _arrivals(self) -> Arrivals:
         steps = np.flatnonzero(self.totals)
         amounts = np.require(
-            self.amounts if len(steps) == len(self.totals) else self.amounts[steps], float, "CW"
+            self.amounts if len(steps) == len(self.totals) else self.amounts[steps], float, ["C", "W"]
         )
         cumulative = np.zeros((len(steps) + 1, len(self.team)))
         np.cumsum(amounts, axis=0, out=cumulative[1:])

@@ -113,7 +113,7 @@ def write_table(folder: Path, steps: int, form: str) -> Path:
         pd.date_range("2025-01-01", periods=steps, freq="5min").strftime("%Y-%m-%d %H:%M").rename("time"),
         pd.Index([f"t{team:02}" for team in range(TEAMS)], name="team"),
     )
-    rows = (table if form == "wide" else table.stack().rename("gpus")).reset_index()
+    rows = (table if form == "wide" else pd.DataFrame({"gpus": table.stack()})).reset_index()
     path = folder / ("demand.parquet" if form == "parquet" else "demand.csv")
     (rows.to_parquet if form == "parquet" else rows.to_csv)(path, index=False)
     return path

@@ -38,3 +38,9 @@ def test_rows_know_their_lines(tmp_path: Path, above: str, between: str, end: st
     cells = read_cells(tmp_path / "demand.csv")
     lines = text.splitlines()
     assert [cells.place_of(row) for row in range(28)] == [f"line {lines.index(row) + 1}" for row in rows]
+
+
+def test_a_row_whose_line_cannot_be_found_is_named_by_its_number(tmp_path: Path) -> None:
+    rows = [f"2025-01-{day:02},{day},{'x' * 200_000 * (day == 20)}\n\n" for day in range(1, 29)]
+    (tmp_path / "demand.csv").write_text("time,gpus,note\n" + "".join(rows))
+    assert read_cells(tmp_path / "demand.csv").place_of(27) == "row 28"
