@@ -283,6 +283,7 @@ JUNK = st.recursive(
 
 
 @given(st.sampled_from(sorted(settings())), JUNK)
+@example("coordination", {-1: None})
 @example("model.state_size", 10**12)
 @example("model.action_size", 10**12)
 def test_whatever_is_given_is_accepted_or_refused_with_the_path(path: str, value: Any) -> None:

@@ -152,7 +152,7 @@ def _bounds(node: Node) -> str:
 def step_into(node: Node, key: int | str) -> Node | None:
     """Return the node under ``key``, or None where the node has no such place (a tag of a union, say)."""
     for option in alternatives(node):
-        if isinstance(key, int) and key < len(option.get("prefixItems", ())):
+        if isinstance(key, int) and 0 <= key < len(option.get("prefixItems", ())):
             return option["prefixItems"][key]
         if isinstance(key, int) and "items" in option:
             return option["items"]
