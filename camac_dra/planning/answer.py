@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 import numpy as np
 
@@ -109,10 +110,21 @@ class Answer:
         return _hardly(self.simulator, self.needs[self.simulator.pool])
 
     @property
+    def compared_weeks(self) -> int:
+        """Whole weeks at each end of the table that show a trend: a quarter of all, or 0 if it is short."""
+        weeks = len(self._totals) // self.work.steps_in_week
+        return max(weeks // 4, int(weeks >= 2))
+
+    @property
     def grew(self) -> float:
-        """Share by which work grew from the first week that has any to the last."""
-        weeks = np.bincount(self.work.week, self.work.amounts.sum(axis=1)) / np.bincount(self.work.week)
-        return float(weeks[-1] / weeks[np.flatnonzero(weeks)[0]] - 1.0)
+        """Share by which work grew from the first `compared_weeks` to the last."""
+        steps = self.compared_weeks * self.work.steps_in_week
+        return float(self._totals[-steps:].sum() / self._totals[:steps].sum() - 1.0) if steps else 0.0
+
+    @cached_property
+    def _totals(self) -> np.ndarray:
+        """Demand in each step, from the first that has any."""
+        return np.trim_zeros(self.work.amounts.sum(axis=1), "f")
 
 
 def stages(case: Case, patient: bool) -> int:

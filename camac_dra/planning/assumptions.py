@@ -17,6 +17,10 @@ def assumptions(case: Case, source: Source, question: Question) -> list[str]:
     found = [_of_patience(case, source)]
     if case.guessed:
         found.append("Each team's current quota is taken to be its peak demand, unless you give --quotas.")
+    else:
+        found.append("Today's waits are simulated, with each team confined to its quota.")
+    if case.sessions and source.patience is not None:
+        found.append("A session's energy can be delivered that much later, even after the session's end.")
     found += _of_costs(case, question)
     if case.jobs:
         return [*found, *_of_jobs(case, source)]
@@ -41,7 +45,7 @@ def _of_patience(case: Case, source: Source) -> str:
     if source.patience is not None:
         return f"How long {'a job can wait to start' if case.jobs else 'work can wait'}: {source.patience}."
     if case.jobs:
-        return "A job must start when it is submitted, unless you give --patience."
+        return "A job must start at once, and pausable work within its step, unless you give --patience."
     return "Work must be done in the step in which it arrives, unless you give --patience."
 
 

@@ -70,6 +70,7 @@ class Case:
     units: Mapping[str, Unit]  # by resource: that of its work and quotas
     jobs: Mapping[str, Jobs]  # by resource; empty: the rows are no jobs
     has_limits: bool  # whether the jobs' time limits are known
+    sessions: bool  # whether the rows are energy sessions, planned as power
     monthly: bool  # whether steps are months, which have no fixed length
     scale: Mapping[str, float]  # by resource: units of its work in an amount of the table's steps
     stepped: bool  # whether the rows can fall into steps of any length, so that `init` needs to be told
@@ -220,6 +221,7 @@ def case_of(demand: Demand, source: Source) -> Case:
         units=dict(zip(demand.resources, units, strict=True)),
         jobs=jobs,
         has_limits=demand.jobs is not None and demand.jobs.limit_column is not None,
+        sessions=demand.sessions,
         monthly=demand.first_month is not None,
         scale=dict(zip(demand.resources, scales.tolist(), strict=True)),
         stepped=demand.irregular,

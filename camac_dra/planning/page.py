@@ -11,9 +11,10 @@ from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import lasting, money, number, unit_name
 from camac_dra.planning.words import TITLES, cautions, headings_of, headline, rows_of
-from camac_dra.utils.page import BEFORE, OURS, Curves, Finding, Line, Section, Table
+from camac_dra.utils.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
 
 _HARDLY = 0.95  # of what fixed shares need
+_FAR = 4.0  # times the units that are enough
 _TRIED = 60  # capacities that a curve is drawn through
 
 
@@ -77,7 +78,14 @@ def _curves(case: Case, found: Answer, picture: str) -> Curves:
     """Return curves of the work on time over units."""
     simulator = found.simulator
     least = min(need.needed or np.inf for need in found.needs.values())
-    units = np.linspace(0.85 * least, 1.05 * max(found.today, found.enough), _TRIED)
+    marks = [(found.enough, f"{number(found.enough)} enough", OURS)]
+    if found.today <= _FAR * found.enough:  # further out, it would squeeze the curves against the left edge
+        marks.append(
+            (found.today, f"{number(found.today)} {'unshared' if case.guessed else 'today'}", BEFORE)
+        )
+    else:
+        marks.append((2.0 * found.enough, number(2.0 * found.enough), OTHER))
+    units = np.linspace(0.85 * least, 1.05 * max(place for place, *_ in marks), _TRIED)
     drawn = [simulator.pool]
     if len(case.teams) > 1:
         drawn += [simulator.fixed] if case.jobs else [simulator.fixed, "first_come"]
@@ -92,14 +100,7 @@ def _curves(case: Case, found: Answer, picture: str) -> Curves:
         f"Work on time. With {enough} {unit_name(case, found.resource)}, {beside}.",
         [Line(TITLES[name], share, units) for name, share in shares.items()],
         down="{:g} %",
-        marks=[
-            (found.enough, f"{enough} enough", OURS),
-            (
-                found.today,
-                f"{number(found.today)} {'if each has its own' if case.guessed else 'today'}",
-                BEFORE,
-            ),
-        ],
+        marks=marks,
     )
 
 

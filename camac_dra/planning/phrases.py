@@ -54,11 +54,16 @@ def amount(case: Case, resource: str, units: float) -> str:
     name = unit_name(case, resource)
     if units == 1.0 and unit.name in (UNITS, ROWS):  # other names are the user's own
         name = name.replace("s", "", 1)
-    said = f"{number(units)} {name}"
+    return f"{number(units)} {name}{level(case, resource, units)}"
+
+
+def level(case: Case, resource: str, units: float) -> str:
+    """Return the kW or GPUs that an amount per step comes to, in brackets; empty for other amounts."""
+    unit = case.units[resource]
     if not unit.level or case.step_seconds is None:
-        return said
-    level = number(units * unit.level_seconds / case.step_seconds)
-    return f"{said} ({level} {unit.level}{' on average' * (case.step_seconds > HOUR)})"
+        return ""
+    held = number(units * unit.level_seconds / case.step_seconds)
+    return f" ({held} {unit.level}{' on average' * (case.step_seconds > HOUR)})"
 
 
 def lasting(steps: float, case: Case) -> str:

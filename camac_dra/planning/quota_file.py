@@ -17,6 +17,9 @@ from camac_dra.tables.headings import is_calendar, says
 from camac_dra.tables.texts import few
 from camac_dra.utils.errors import TraceError, did_you_mean
 
+_OTHER_RESOURCES = (
+    ". If {resource!r} is a kind of work, name its column with --kind; --amount COLUMN plans only that column"
+)
 _NEXT_PREFIX = 30.0  # times more, or less, at which a quota is nearer to the demand in Mi than in Gi
 
 
@@ -80,7 +83,7 @@ def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Sele
     match = match_resource(numeric[0][0], resource, demand.step_seconds) if numeric else Match.OTHER
     if len(numeric) > 1 or len(demand.resources) > 1 or match is Match.OTHER:
         got = ", ".join(heading for heading, _ in numeric) or "no numbers"
-        hint = f". If {resource!r} is a kind of work, name its column with --kind" * (len(named) > 1)
+        hint = _OTHER_RESOURCES.format(resource=resource) * (len(named) > 1)
         rule = f"must have a {sheet.axis} {resource!r} with the units of each team"
         raise TraceError(f"{sheet.path}: {rule}, got {got}{hint}")
     if match is Match.UNKNOWN:

@@ -97,7 +97,8 @@ class Plan:
             lines += [*self.case.notes, *_corrections(self.source), ""]
         assumed = assumptions(self.case, self.source, self.question)
         lines += ["Assumed:", *(fill(f"- {line}", _WIDTH, subsequent_indent="  ") for line in assumed), ""]
-        lines += [_NEXT, *self.next_commands()]
+        for purpose, commands in self._next_steps().items():
+            lines += [purpose, *commands]
         if self.source in EXAMPLES.values():
             own = module_command("camac_dra.run", "plan", "demand.csv")
             train = module_command("camac_dra.run", "--config", "market")
@@ -116,6 +117,11 @@ class Plan:
     def assumptions(self) -> list[str]:
         """Return what was understood and taken for granted."""
         return [*self.case.notes, *assumptions(self.case, self.source, self.question)]
+
+    def _next_steps(self) -> dict[str, list[str]]:
+        """Return commands by their purpose; a budget has no pool to try."""
+        budget = all(is_money(self.case, resource) for resource in self.case.work)
+        return {} if budget else {_NEXT: self.next_commands()}
 
     def next_commands(self) -> list[str]:
         """Return the commands that try one pool without changing anything."""
@@ -152,7 +158,7 @@ class Plan:
         if figures is not None:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
         found = [finding(self.case, one, self.question, n) for n, one in enumerate(self.answers)]
-        commands = {_NEXT: self.next_commands(), "Make this page again:": [command]}
+        commands = {**self._next_steps(), "Make this page again:": [command]}
         page = Page(found, [_in_line(line) for line in self.assumptions()], commands)
         return page.write(Path(folder or f"runs/plan_{self.name}") / "report.html")
 

@@ -9,14 +9,14 @@ import numpy as np
 from camac_dra.planning.answer import Answer, Question
 from camac_dra.planning.budget import budget_cautions, budget_headline, is_money
 from camac_dra.planning.inputs import Case
-from camac_dra.planning.phrases import amount, at_least, lasting, money, number
+from camac_dra.planning.phrases import amount, at_least, lasting, level, money, number, unit_name
 from camac_dra.planning.queues import TINY
 from camac_dra.planning.rules import POOL, WAYS
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
 from camac_dra.tables.moments import HOUR
 from camac_dra.tables.units import POWER
 
-_GREW = 0.05  # from the first week to the last, from which on it is said
+_GREW = 0.05  # from the first weeks to the last, from which on it is said
 _METERED = 0.02  # of the steps in which a team wants just what it has, if none ever wants more
 _MATTERS = 0.001  # of what work is worth, from which on it is said that it matters who goes first
 _NONE = 1e-12  # share of the work that is a rounding error
@@ -45,6 +45,7 @@ def headline(case: Case, found: Answer, question: Question) -> tuple[list[str], 
 
 def _capacity_headline(case: Case, found: Answer) -> tuple[list[str], str]:
     have = number(found.today)
+    enough = f"{number(found.enough)}{level(case, found.resource, found.enough)}"
     verb = "is" if found.enough == 1.0 else "are"
     goes_on = _condition(case, found)
     if case.guessed:
@@ -55,15 +56,15 @@ def _capacity_headline(case: Case, found: Answer) -> tuple[list[str], str]:
     if found.enough >= found.today:
         if found.today < found.work.wanted:
             goes_on += f". Average demand is {number(found.work.wanted)}: with {have}, the queue never ends"
-        need = "You need them all" if found.enough == found.today else f"You need {number(found.enough)}"
+        need = "You need them all" if found.enough == found.today else f"You need {enough}"
         return [you_have, need], goes_on
     if found.never_used > 0.0 and not found.now.waits.any():
-        all_units = amount(case, found.resource, found.today)
+        all_units = f"{have} {unit_name(case, found.resource)}"
         you_have = f"You have more than enough: {number(found.never_used)} of {all_units} are never used."
     less = "" if found.saved is None else f"{money(found.saved)} less a year, and "
     return [
         you_have,
-        f"{number(found.enough)} {verb} enough",
+        f"{enough} {verb} enough",
     ], f"{goes_on}: {less}nobody waits noticeably longer"
 
 
@@ -144,7 +145,8 @@ def cautions(case: Case, found: Answer, question: Question) -> list[str]:
 
 def _about_period(case: Case, found: Answer, subject: str, fewer: str) -> list[str]:
     """Return a warning if demand has a trend, or if the table is short."""
-    change = f"by {100.0 * abs(found.grew):.0f} % from the first week to the last. If that continues,"
+    weeks = "week" if found.compared_weeks == 1 else f"{found.compared_weeks} weeks"
+    change = f"by {100.0 * abs(found.grew):.0f} % from the first {weeks} to the last. If that continues,"
     if found.grew > _GREW:
         return [f"{subject} grew {change} you will need more."]
     if found.grew < -_GREW:

@@ -46,6 +46,7 @@ _TINY = 0.05  # of the median agent, below which a count is probably of somethin
 _RESOURCES = 6  # more columns than these are rarely all resources
 _TOGETHER = 0.8  # correlation of a quantity with what is paid for it, at varying prices
 _AGAIN, _PAID = Rank(LIKELY, "says the same again"), Rank(LIKELY, "price times quantity")
+_GRANTED = Rank(LIKELY, "granted, not requested")
 
 
 class Amounts:
@@ -282,13 +283,22 @@ class Amounts:
             related = [
                 one for one in left if not self.wide or self.ranks[column] == MONEY or _related(column, one)
             ]
-            again = any(_heading(one) == _heading(column) for one in left) or came_of(column.name, names)
+            # Jobs often get so many CPUs per GPU, yet GPUs are a resource of their own.
+            if _names_gpus(column) and self.ranks[column] != MONEY:
+                related = [one for one in related if _names_gpus(one) or not one.says("held")]
+            again = any(_heading(one) == _heading(column) for one in left)
             again = again or any(_are_statistics(column, one) for one in left)
-            if again or any(is_multiple(column.rows(), one.rows()) for one in related):
+            if came_of(column.name, names):
+                self.ranks[column] = _GRANTED
+            elif again or any(is_multiple(column.rows(), one.rows()) for one in related):
                 self.ranks[column] = _AGAIN
             else:
                 left.append(column)
         return left
+
+
+def _names_gpus(column: Column) -> bool:
+    return any(word in ("gpu", "gpus") for word in words(column.name))
 
 
 def _without(column: Column, topic: str) -> tuple[str, ...]:

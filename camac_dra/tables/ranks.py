@@ -144,7 +144,8 @@ def _numbers_events(column: Column) -> bool:
     if not column.whole or column.distinct <= _STATES:
         return False
     steps = np.diff(column.rows())
-    return bool((steps[steps != 0] == 1).mean() >= 0.9)
+    changes = steps[steps != 0]
+    return bool(len(changes) and (changes == 1).mean() >= 0.9)
 
 
 def _are_durations(values: np.ndarray, lasts: np.ndarray | None) -> bool:

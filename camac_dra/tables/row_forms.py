@@ -181,6 +181,7 @@ def _all_ended(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
             "no end, most of them long overdue: they are taken as cancelled and hold no units. "
             f"--amount {ROWS} counts every request instead",
         ),
+        (lasts == 0.0, "no runtime, like a job that never started: no units are held"),
         (unknown, "a missing or negative duration: no units are held"),
     ):
         if number := int(wrong.sum()):

@@ -187,3 +187,17 @@ def test_each_resource_of_the_jobs_is_replayed(tmp_path):
         "cpus": 32,
     }
     assert "Each resource is replayed on its own" in said(plan)
+
+
+def test_gpus_stay_a_resource_beside_proportional_cpus(tmp_path):
+    log = random_log()
+    log.insert(2, "cpus", 8 * log["gpus"])
+    assert read_demand(write(tmp_path, log)).resources == ["cpus", "gpus"]
+
+
+def test_jobs_that_never_started_are_counted(tmp_path):
+    log = random_log()
+    log.loc[:6, "run_time"] = 0
+    assert any(
+        note.startswith("7 of 600 rows have no runtime") for note in read_demand(write(tmp_path, log)).notes
+    )

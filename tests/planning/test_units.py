@@ -206,3 +206,17 @@ def test_a_column_of_quotas_must_have_units(tmp_path, cell):
     write(tmp_path, pd.read_csv(path).assign(has=["240"] * 95 + [cell]))
     with pytest.raises(TraceError, match="must have 0 units or more"):
         make_plan(path, quotas="has")
+
+
+def test_the_figure_to_buy_is_given_as_a_level(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpu_hours": [240, 240]}), "quotas.csv")
+    plan = make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas, in_time=100.0)
+    assert "240 of 480 gpu_hours a day are never used. 240 (10 gpus on average) are enough" in said(plan)
+
+
+def test_a_last_week_without_its_weekend_is_no_growth(tmp_path):
+    days = pd.date_range("2025-03-03", periods=40)
+    plan = make_plan(
+        write(tmp_path, pd.DataFrame({"date": days, "gpus": np.where(days.day_of_week < 5, 20, 2)}))
+    )
+    assert plan.answers[0].grew == 0.0
