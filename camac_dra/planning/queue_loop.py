@@ -17,6 +17,7 @@ import numpy as np
 from camac_dra.planning.compilation import compiled, inlined
 
 _ROUNDING = 1e-13  # share of the units by which work may exceed them and still fit
+_VISITS = 1_000_000  # of queues in one call, at most: Ctrl-C takes effect only between calls
 
 QUEUE = np.dtype(
     [
@@ -60,6 +61,15 @@ class Policy(NamedTuple):
     max_span: int  # steps for which waiting work keeps its order
 
 
+class Cursor(NamedTuple):
+    """How far the loop has come."""
+
+    step: int  # the next one
+    row: int  # of the next arrivals
+    busy: int  # queues with a backlog
+    place: int  # the last marginal one
+
+
 @compiled
 def play_steps(
     arrivals: Arrivals,
@@ -70,30 +80,31 @@ def play_steps(
     overdue: np.ndarray,
     waits: np.ndarray,
     margins: np.ndarray,
-) -> None:
-    """Play all steps, and add the results to the last three arrays.
+    cursor: Cursor,
+) -> Cursor:
+    """Play steps for a fraction of a second, add up their results, and return where to resume.
 
     Args:
         arrivals: the work.
         policy: the rule.
         units: the capacity.
-        queues: (N,) empty, sorted by team.
+        queues: (N,) empty at first, sorted by team.
         active: (N,) room for the indices of the queues with a backlog.
         overdue: (W, K) by the week of arrival.
         waits: (W, K).
         margins: (H, 2) gets the load and the marginal place of each played step; may have no rows.
+        cursor: where to begin.
     """
     rows = len(arrivals.totals)
     horizon = arrivals.steps[rows]
-    row = step = count = 0
-    place = policy.newest.shape[1] - 1  # nothing is cut yet
-    while step < horizon:
+    step, row, count, place = cursor
+    for _ in range(1 + _VISITS // len(queues)):
         if count == 0:
             while row < rows and not policy.fixed and _fits(arrivals.totals[row], units):
                 row += 1
-            if row == rows:
-                break
             step = arrivals.steps[row]
+        if step == horizon:
+            break
         if step == arrivals.steps[row]:
             count = _admit(queues, active, arrivals.amounts[row], arrivals.cumulative[row + 1])
             row += 1
@@ -120,6 +131,7 @@ def play_steps(
         ago = arrivals.rows_until[horizon - step :]
         this_week = waits[min(week, len(waits) - 1)]
         count = _advance(queues, busy, span, ago, arrivals.cumulative, arrivals.weeks, overdue, this_week)
+    return Cursor(step, row, count, place)
 
 
 @inlined

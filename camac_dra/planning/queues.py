@@ -13,15 +13,16 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import CancelledError, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
+from threading import Event
 from typing import TypeVar
 
 import numpy as np
 
 from camac_dra.environment.patience import Order
-from camac_dra.planning.queue_loop import QUEUE, Arrivals, Policy, play_steps
+from camac_dra.planning.queue_loop import QUEUE, Arrivals, Cursor, Policy, play_steps
 
 TINY = 1e-12
 _THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
@@ -254,19 +255,33 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
     """
     if rule.ignores_teams:
         work = work._by_class
-    return np.array(_map(lambda units: _play_at(work, rule, units)[0].total_in_time[0], work, capacities))
+
+    def share(capacity: float, stop: Event) -> float:
+        outcome, _ = _play_at(work, rule, capacity, stop)
+        return float(outcome.total_in_time[0])
+
+    return np.array(_map(share, work, capacities))
 
 
-def _map(function: Callable[[float], Result], work: Work, capacities: np.ndarray) -> list[Result]:
-    """Return the function's result at each capacity, from several threads if the work is large."""
+def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray) -> list[Result]:
+    """Return the function's result at each capacity, from several threads if the work is large.
+
+    The function's event is set after an error or Ctrl-C, so that the threads end soon.
+    """
+    stop = Event()
     if len(capacities) <= 2 or work.amounts.size < _THREADED:
-        return [function(units) for units in capacities]
-    first = function(capacities[0])  # compiles and fills the caches, in the thread that Ctrl-C interrupts
+        return [function(units, stop) for units in capacities]
+    first = function(capacities[0], stop)  # compiles and fills the caches, once
     with ThreadPoolExecutor(_THREADS) as threads:
-        return [first, *threads.map(function, capacities[1:])]
+        try:
+            return [first, *threads.map(lambda units: function(units, stop), capacities[1:])]
+        finally:
+            stop.set()
 
 
-def _play_at(work: Work, rule: Rule, capacity: float, record: bool = False) -> tuple[Outcome, np.ndarray]:
+def _play_at(
+    work: Work, rule: Rule, capacity: float, stop: Event, record: bool = False
+) -> tuple[Outcome, np.ndarray]:
     """Return the outcome at one capacity and, if recorded, each step's load and marginal place (steps, 2)."""
     quotas = work.quotas * (capacity / max(work.today, TINY))  # (K,)
     queues = work._queues.copy()
@@ -275,7 +290,13 @@ def _play_at(work: Work, rule: Rule, capacity: float, record: bool = False) -> t
     overdue, waits = np.zeros((2, *work._demanded.shape))
     margins = _margins_if_all_fits(work, rule.order, capacity) if record else np.zeros((0, 2), int)
     policy = rule._policy._replace(max_span=1) if record else rule._policy
-    play_steps(work._arrivals, policy, float(capacity), queues, active, overdue, waits, margins)
+    cursor = Cursor(0, 0, 0, 0)
+    while cursor.step < work._arrivals.steps[-1]:
+        if stop.is_set():
+            raise CancelledError
+        cursor = play_steps(
+            work._arrivals, policy, float(capacity), queues, active, overdue, waits, margins, cursor
+        )
     outcome = Outcome(
         work._demanded,
         overdue[None],

@@ -55,11 +55,29 @@ def test_steady_spans_give_the_outcome_of_single_steps(rule: str) -> None:
 @pytest.mark.parametrize("rule", WAYS)
 def test_agents_played_by_class_have_the_same_share_in_time(rule: str) -> None:
     for seed in range(5):
-        work = work_of(seed, agents=20)
+        work = work_of(seed, steps=150, agents=20)
+        work = replace(work, patience=np.where(work.patience > 2, 30, 2))
         way = WAYS[rule].rule(work)
         capacities = work.wanted * np.array([0.5, 0.9, 1.2])
         expected = play(work, way, capacities).total_in_time
         np.testing.assert_allclose(share_in_time(work, way, capacities), expected, atol=1e-12)
+
+
+def test_the_loop_resumes_where_it_stopped() -> None:
+    """With so many agents, one call of the loop plays only some of the steps."""
+    work = work_of(0, steps=400)
+    copies = 1_000
+    many = replace(
+        work,
+        amounts=np.tile(work.amounts, copies),
+        patience=np.tile(work.patience, copies),
+        worth=np.tile(work.worth, copies),
+        team=np.tile(work.team, copies),
+    )
+    few = play(work, WAYS["least_slack"].rule(work), np.array([work.wanted]))
+    outcome = play(many, WAYS["least_slack"].rule(many), np.array([many.wanted]))
+    np.testing.assert_allclose(outcome.waits / copies, few.waits, atol=1e-6)
+    np.testing.assert_allclose(outcome.overdue / copies, few.overdue, atol=1e-6)
 
 
 def test_threads_keep_the_order_of_capacities(monkeypatch: pytest.MonkeyPatch) -> None:
