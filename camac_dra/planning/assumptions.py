@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from camac_dra.planning.answer import Question
 from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case, Source
-from camac_dra.tables.units import Measure
 
 
 def assumptions(case: Case, source: Source, question: Question) -> list[str]:
@@ -57,8 +56,6 @@ def _of_costs(case: Case, question: Question) -> Iterator[str]:
         yield f"Each unit of {' or '.join(used_up)} in a step's quota costs {question.cost:g}, used or not."
     if len(used_up) < len(units):
         yield f"A unit costs {question.cost:g} an hour, used or not."
-    if any(unit.measure is Measure.UNKNOWN for unit in units):
-        yield "Units are held, like machines. If they are used up, like energy, say --amount sum:COLUMN."
     if question.late_cost is not None:
         yield (
             f"A {'unit' if len(used_up) == len(units) else 'unit-hour'} of late work costs "

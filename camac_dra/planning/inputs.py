@@ -133,7 +133,7 @@ def known_of(demand: Demand, source: Source) -> Known:
     names = [{name, *part} - {""} for name, part in zip(demand.agents, parts, strict=True)]
     patience = _said("--patience", source.patience, names, partial(_steps, demand))
     worth = _said("--worth", source.worth, names, _positive)
-    steps = np.maximum(patience + 1e-9, 1.0).astype(int)
+    steps = np.clip(patience + 1e-9, 1.0, len(demand.times)).astype(int)
     deadline = patience * (source.patience is not None)
     return Known(teams, team, steps, deadline, worth, quotas.units, quotas.notes)
 
@@ -331,13 +331,14 @@ def _steps(demand: Demand, text: str) -> float:
     """Return how many steps a time lasts: whole ones, except for jobs, which keep their own times."""
     seconds = in_seconds(text)
     if demand.jobs is not None and demand.step_seconds is not None and seconds is not None:
-        steps = seconds / demand.step_seconds
-    else:
-        try:
-            steps = in_steps(text, demand.step_seconds)
-        except ValueError as error:
-            settable = seconds and (demand.irregular or (demand.step_seconds or demand.first_month) is None)
-            raise ConfigurationError(f"{error}{'. --step sets its length' * bool(settable)}") from None
+        return seconds / demand.step_seconds
+    try:
+        steps = in_steps(text, demand.step_seconds)
+    except ValueError as error:
+        settable = seconds and (
+            demand.irregular or (demand.step_seconds is None and demand.first_month is None)
+        )
+        raise ConfigurationError(f"{error}{'. --step sets its length' * bool(settable)}") from None
     if steps > len(demand.times):
         raise ConfigurationError(
             f"must be no longer than the table ({len(demand.times)} steps), got {text!r}"

@@ -75,6 +75,7 @@ def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Sele
     numeric = numeric or [field for field in sheet.fields if has_numbers(field[1])]
     named = [_named(sheet, resource, demand) for resource in demand.resources]
     if all(named):
+        _check_no_rival(sheet, named[0][0][0], numeric, demand)
         return [_Selection(*fields[0], every_row) for fields in named]
     if (kinds := _resource_cells(sheet, demand)) is not None:
         amounts = _amounts(sheet, [field for field in numeric if field[1] is not kinds], demand)
@@ -89,6 +90,16 @@ def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Sele
     if match is Match.UNKNOWN:
         remarks.append(f"{numeric[0][0]!r} is assumed to count {resource}.")
     return [_Selection(*numeric[0], every_row)]
+
+
+def _check_no_rival(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
+    """Refuse a column "quota" beside one named after the only resource, which may then be its usage."""
+    rivals = [name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading]
+    if rivals and len(demand.resources) == 1:
+        raise TraceError(
+            f"{sheet.path}: must have only one {sheet.axis} that may be the quota, got {heading!r} and "
+            f"{rivals[0]!r}: remove the other"
+        )
 
 
 def _best_names(names: Sequence[str], resource: str, demand: Demand) -> set[str]:

@@ -62,7 +62,9 @@ def without_totals(
         remarks += [f"{row} equals the sum of other rows: left out. {advice}" for row in unnamed]
     for total in named:
         _check_total(source, total, rows, kept, named)
-    return kept, remarks + _check_largest(source, kept, teams) * (not named)
+    if not named:
+        _check_largest(source, kept, teams)
+    return kept, remarks
 
 
 def _except(rows: Sequence[QuotaRow], others: Collection[QuotaRow]) -> list[QuotaRow]:
@@ -151,8 +153,8 @@ def _check_total(
     )
 
 
-def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> list[str]:
-    """Refuse a total that passes for a team of the demand; warn of an idle row that outweighs all others."""
+def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> None:
+    """Refuse a total that passes for a team of the demand, and an idle row that outweighs all others."""
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])
     if is_named_total(largest.name) and _is_sum_of(largest, others, least=2):
@@ -161,5 +163,10 @@ def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]
             "remove it from the demand too"
         )
     if largest.name in teams or len(others) < 2 or np.nansum(largest.units) <= _units(others).sum():
-        return []
-    return [f"{largest} has more than all other rows together. If it is a total, remove it."]
+        return
+    if not says(largest.name, "spare"):
+        raise TraceError(
+            f"{source}: {largest} asks for nothing and has more than all other rows together. If "
+            "it is a total "
+            "or a parent, remove it; if these are units beside the others, call the row 'spare'"
+        )

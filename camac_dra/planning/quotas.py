@@ -14,6 +14,7 @@ from camac_dra.planning.quota_sheet import arrange
 from camac_dra.planning.quota_totals import QuotaRow, without_totals
 from camac_dra.tables import Demand
 from camac_dra.tables.files import Cells, read_cells
+from camac_dra.tables.headings import unit_time
 from camac_dra.tables.texts import few
 from camac_dra.utils.errors import TraceError
 
@@ -40,40 +41,53 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     """
     cells = _cells_of(Path(source)) if Path(source).exists() else None
     headings = [source] if cells is None else cells.names
-    scale = _level_scale(demand, headings)
-    if scale is not None:
-        demand = _as_level(demand, scale)
-    quotas = (
-        _from_column(source, demand, teams)
-        if cells is None
-        else _from_file(Path(source), cells, demand, teams)
+    names, scales = _quota_units(demand, headings)
+    renamed = dict(zip(demand.resources, names, strict=True))
+    as_quotas = replace(
+        demand,
+        resources=names,
+        amounts=demand.amounts if (scales == 1.0).all() else scales * demand.amounts,
+        step_seconds=demand.step_seconds and demand.step_seconds / demand.merged,
+        quotas={
+            team: {renamed.get(one, one): has[one] for one in has} for team, has in demand.quotas.items()
+        },
     )
-    if scale is None:
-        return quotas
-    return replace(quotas, units={team: units / scale for team, units in quotas.units.items()})
+    if cells is None:
+        quotas = _from_column(source, as_quotas, teams)
+    else:
+        quotas = _from_file(Path(source), cells, as_quotas, teams)
+    return replace(quotas, units={team: units / scales for team, units in quotas.units.items()})
 
 
-def _level_scale(demand: Demand, headings: Sequence[str]) -> float | None:
-    """Return the level in an amount per step if the quotas are a level, such as kW for kWh; otherwise None.
+def _quota_units(demand: Demand, headings: Sequence[str]) -> tuple[list[str], np.ndarray]:
+    """Return the name of each resource among the quotas, and its quota per amount of the demand (R,).
 
-    The quotas of sessions always are, since the length of their steps is a choice.
+    Quotas are per step of the table itself, or a level such as kW for kWh. Those of sessions and jobs are
+    always a level, since the length of their steps is a choice.
     """
-    if len(demand.units) != 1 or not demand.units[0].level or demand.step_seconds is None:
-        return None
-    unit = demand.units[0]
+    names = []
+    scales = []
+    for resource, unit in zip(demand.resources, demand.units, strict=True):
+        if (
+            unit.level
+            and demand.step_seconds
+            and (demand.sessions or _name_level(headings, resource, demand))
+        ):
+            names.append(unit.level if len(demand.resources) == 1 else resource)
+            scales.append(unit.level_seconds / demand.step_seconds)
+        else:
+            names.append(unit.name if demand.jobs is not None and unit_time(resource) else resource)
+            scales.append(1.0 / demand.merged if unit.adds_up else 1.0)
+    return names, np.array(scales)
+
+
+def _name_level(headings: Sequence[str], resource: str, demand: Demand) -> bool:
+    """Whether the headings name the level of the only resource, and not the resource itself."""
     as_level, as_amount = (
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
-        for name in (unit.level, demand.resources[0])
+        for name in (demand.units[0].level, resource)
     )
-    named = as_level >= Match.SIMILAR > as_amount
-    return unit.level_seconds / demand.step_seconds if named or demand.sessions else None
-
-
-def _as_level(demand: Demand, scale: float) -> Demand:
-    """Return the demand for one resource as a level, such as kW."""
-    level = demand.units[0].level
-    quotas = {team: {level: has[demand.resources[0]]} for team, has in demand.quotas.items()}
-    return replace(demand, resources=[level], amounts=scale * demand.amounts, quotas=quotas)
+    return len(demand.resources) == 1 and as_level >= Match.SIMILAR > as_amount
 
 
 def _cells_of(path: Path) -> Cells:

@@ -14,7 +14,7 @@ from camac_dra.planning.queues import TINY
 from camac_dra.planning.rules import POOL, WAYS
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
 from camac_dra.tables.moments import HOUR
-from camac_dra.tables.units import POWER
+from camac_dra.tables.units import POWER, Measure
 
 _GREW = 0.05  # from the first weeks to the last, from which on it is said
 _METERED = 0.02  # of the steps in which a team wants just what it has, if none ever wants more
@@ -91,7 +91,20 @@ def proviso(case: Case, found: Answer) -> list[str]:
             "Power peaks higher within a step: finer readings, or sessions with their start and end, "
             "give the peak."
         ]
-    return [] if is_money(case, found.resource) or POWER in (unit.level, unit.name) else [_PAUSABLE]
+    if is_money(case, found.resource) or POWER in (unit.level, unit.name):
+        return []
+    return [_PAUSABLE, *_about_unknown_unit(case, found)]
+
+
+def _about_unknown_unit(case: Case, found: Answer) -> list[str]:
+    """Return a warning if the costs depend on whether units are held, which the table does not say."""
+    unknown = case.units[found.resource].measure is Measure.UNKNOWN
+    if not unknown or found.saved is None or case.step_seconds == HOUR:
+        return []
+    return [
+        "Costs assume that units are held, like machines, and paid for every hour. If they are used up, like "
+        "energy, say --amount sum:COLUMN."
+    ]
 
 
 def _about_large_jobs(simulator: WholeJobs, enough: float) -> list[str]:

@@ -42,8 +42,13 @@ class Demand:
     utc_offset: float | None = None  # seconds by which dates are ahead of UTC; None: the table does not say
     units: Sequence[Unit] = ()  # (R,)
     jobs: JobLog | None = None  # None: the rows are no jobs
+    merged: int = 1  # of the table's own steps in each step
     irregular: bool = False  # whether the rows come at any time, so that the steps are a choice
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
+
+    def __post_init__(self) -> None:
+        """Give resources an unknown unit by default."""
+        self.units = self.units or [Unit(name) for name in self.resources]
 
     def trace(self) -> pd.DataFrame:
         """Return the rows of a demand trace; of each step at least one, so that there are no gaps."""

@@ -9,6 +9,7 @@ import re
 from collections.abc import Sequence
 
 import numpy as np
+import pandas as pd
 
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.headings import is_submission, unit_of_time
@@ -22,6 +23,7 @@ _WITHIN = 0.8  # least share of the jobs that end within their time limit
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
 _CPU_TIME = r"(?i)CPUTime(RAW)?"  # sacct(1): the elapsed time multiplied by the number of CPUs
 _CPUS = (r"(?i)(Alloc|N)CPUS", r"(?i)ReqCPUS")
+_SLURM_LENGTH = "Elapsed|CPUTime|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
@@ -34,6 +36,7 @@ def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | Non
     if not (are_held(roles) or roles.sessions):
         return (when.lasts, when.end) if roles.ends else (None, ())
     lengths = [one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _KNOWN]
+    waits = [one for one in lengths if one.says("waiting")]
     lengths = [
         one
         for one in lengths
@@ -45,6 +48,9 @@ def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | Non
         clocks = when.end[:1] == when.names[:1]  # two times of day do not say how many days lie between them
         queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
         lengths = run if clocks or (queued and not roles.ends) else []
+        if queued and waits and not run:
+            ran = when.lasts - np.nan_to_num(_in_seconds(waits[0], when.unit)) / when.unit
+            return np.where(ran < 0.0, np.nan, ran), [f"{when.end[0]} - {when.names[0]} - {waits[0].name}"]
     elif roles.readings:
         lengths = [one for one in run if not one.says("statistic")]  # not the average length of stay
     if lengths:
@@ -93,6 +99,9 @@ def _is_held(column: Column) -> bool:
 
 def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
     """Return lengths of time (J,); plain numbers have the unit in their heading, or the default."""
+    if column.kind is Kind.CLOCK and re.fullmatch(_SLURM_LENGTH, column.name):
+        parts = pd.Series(column.texts.to_pylist()).str.extract(r"^(\d+):(\d\d)$").to_numpy(float)
+        return column.rows(np.where(np.isnan(parts[:, 0]), column.values, parts @ [60.0, 1.0]))
     return column.rows() * (unit_of_time(column.name, default_unit) if column.kind is Kind.NUMBER else 1.0)
 
 
@@ -112,7 +121,7 @@ def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]
     counts = [one for heading in _CPUS for one in numeric if re.fullmatch(heading, one.name)]
     if not (times and counts):
         return None
-    seconds = times[0].rows() / np.maximum(counts[0].rows(), 1.0)
+    seconds = _in_seconds(times[0], 1.0) / np.maximum(counts[0].rows(), 1.0)
     return seconds, [times[0].name, counts[0].name]
 
 

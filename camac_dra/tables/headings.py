@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 import unicodedata
 from collections.abc import Iterable, Sequence
@@ -18,7 +19,7 @@ _RATE = re.compile(
 # Something held for a time is an amount, not a duration: slot_ms, cpu-seconds, GPU hours.
 _HELD = re.compile(
     r"(?i)((?:[cgt]pu|core|slot|node|machine|processor|gb)s?)"
-    r"([ _-]s|[ _-]?(?:ms|secs?|seconds?|h|hrs?|hours?|minutes?))(?![a-z])"
+    r"([ _-]s|[ _-]?(?:ms|secs?|seconds?|h|hrs?|hours?|minutes?|days?))(?![a-z])"
 )
 _CAPITAL = r"(?<=[a-z])(?=[A-Z](?!_|\W|$))|(?<=[A-Z]{2})(?=[A-Z][a-z]{2})"  # begins a word: CPUCoreUsage
 _SECONDS = {
@@ -126,9 +127,13 @@ def is_submission(name: str) -> bool:
     return any(word.startswith("submi") for word in words(name))
 
 
-def is_rate(name: str) -> bool:
-    """Whether a heading names its own period, as "requests per second" does."""
-    return _RATE.search(name) is not None
+def rate(name: str) -> tuple[str, float] | None:
+    """Return the quantity and the seconds in a heading such as "requests per minute"; None for others."""
+    if (found := _RATE.search(name)) is None:
+        return None
+    period = re.sub(r"(?i)^(/|per[ _]?)", "", found[0])
+    seconds = unit_of_time(period, math.nan) / (2.0 if "half" in period.lower() else 1.0)
+    return (name[: found.start()] + name[found.end() :]).strip(" _"), seconds
 
 
 def unit_time(name: str) -> tuple[str, float] | None:

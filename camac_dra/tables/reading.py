@@ -31,6 +31,7 @@ from camac_dra.tables.options import ROWS, Columns, Told, day_first
 from camac_dra.tables.roles import Roles, give_out
 from camac_dra.tables.row_forms import steps_of
 from camac_dra.tables.rows import Rows, largest, usable_rows
+from camac_dra.tables.slurm import cut_note
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.steps import FEWEST, LASTING, Form, Grid
 from camac_dra.tables.summary import summary
@@ -79,17 +80,36 @@ def read_demand(
         raise
 
 
-def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
-    cells, order = read_cells(Path(path), columns.sheet), day_first(columns)
+def _table_of(path: str | Path, columns: Columns) -> Table:
+    """Return the table with a row for each time."""
+    cells = read_cells(Path(path), columns.sheet)
+    order = day_first(columns)
     table = with_times_in_rows(Table.of(str(path), cells, columns.decimal, day_first=order), day_first=order)
     del cells
     pa.default_memory_pool().release_unused()  # the cells took more memory than all that follows
-    told = Told.of(table, columns)
+    return table
+
+
+def _roles_of(table: Table, told: Told) -> Roles:
+    """Return the roles of the columns.
+
+    Raises:
+        TraceError: there are too many agents, or the only amounts were cut short.
+    """
     if told.agent is None:
         _check_agents(
             table.name, [one for one in table.columns if one.kind is Kind.NAME and names_agents(one)]
         )
     roles = give_out(table, told)
+    if table.cut_amounts and roles.counts_rows and not told.amounts:
+        raise TraceError(f"{table.name}: must have whole cells, got: {cut_note(table.cut_amounts[0])}")
+    return roles
+
+
+def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
+    table = _table_of(path, columns)
+    told = Told.of(table, columns)
+    roles = _roles_of(table, told)
     quotas, parts = _apply_kind_and_quota(roles, table, told)
     roles.sessions = choice.made and _are_sessions(roles, told)
     rows = usable_rows(roles, table)
@@ -121,7 +141,7 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
     demand.first_month = grid.first_month
     demand.utc_offset = roles.when.utc_offset if grid.dates and not roles.when.local else None
-    demand.units = units_of(resources, roles, grid.form, metered=rows.counted)
+    demand.units = units_of(resources, roles, grid, metered=rows.counted)
     demand.irregular = grid.form is not Form.STEPS
     demand.sessions = grid.form is Form.SPREAD and rows.sessions and grid.seconds is not None
     if grid.form is Form.JOBS and rows.end:
@@ -138,11 +158,10 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
 
 def _are_sessions(roles: Roles, told: Told) -> bool:
     """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
-    energy = roles.what is None and len(roles.amounts) == 1 and is_energy(roles.amounts[0].name)
+    energy = all(map(is_energy, roles.amounts))
     ends = roles.ends or any(says(name, "end") for name in roles.when.end)
-    return (
-        energy and (not told.how or roles.ends) and (ends or roles.when.says("start") or not roles.readings)
-    )
+    used_up = not told.how or (told.how == "sum" and roles.ends)
+    return energy and used_up and (ends or roles.when.says("start") or not roles.readings)
 
 
 def _renumbered(

@@ -65,6 +65,7 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
     used_up = rows.counted or any(
         column.says("consumed") and not column.says("gauge") for column in roles.amounts
     )
+    grid.readings = grid.form is Form.LEVELS or roles.how == "mean" or rows.counted
     if roles.how == "mean":
         grid.form = Form.LEVELS
     elif grid.form is Form.LEVELS and (used_up or roles.how or _are_regular_jobs(rows, roles)):
@@ -82,12 +83,18 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
 
 
 def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
-    """Whether rows that come as evenly as readings have a start and a duration that is not their interval."""
-    if rows.lasts is None or not roles.when.says("start") or not np.isfinite(rows.lasts).any():
+    """Whether rows that come as evenly as readings have a duration that is not just their interval."""
+    if rows.lasts is None or not np.isfinite(rows.lasts).any():
         return False
     gaps = gaps_within(rows.times, rows.series())
+    gap = np.median(gaps) if len(gaps) else 0.0
+    if not roles.when.says("start"):  # then only a runtime tells, and not one that counts up between readings
+        lasts = rows.lasts[np.lexsort((rows.times, rows.series()))]
+        counts_up = np.isclose(np.diff(lasts), gap, rtol=_ONE_STEP).mean() > 0.5
+        if counts_up or rows.end == roles.when.end or not _names_held_units(roles):
+            return False
     usual = np.median(rows.lasts[np.isfinite(rows.lasts)])
-    back_to_back = len(gaps) and np.isclose(usual, np.median(gaps), rtol=_ONE_STEP)
+    back_to_back = np.isclose(usual, gap, rtol=_ONE_STEP)
     return bool(usual > 0.0 and (is_submission(roles.when.names[0]) or not back_to_back))
 
 

@@ -14,6 +14,7 @@ from camac_dra.tables.demand import Demand
 from camac_dra.tables.moments import DAY
 from camac_dra.tables.rows import Rows
 from camac_dra.tables.steps import FEWEST, LASTING, USUAL, Form, Grid, spoken
+from camac_dra.tables.units import Measure
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import in_seconds
 
@@ -63,7 +64,7 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, unit: float, series: in
         series: number of agents times resources.
 
     Raises:
-        TraceError: the step is shorter than a day, and the table has only dates.
+        TraceError: the step is finer than the table's dates or readings.
     """
     if grid.form is Form.STEPS or grid.seconds is None:
         return
@@ -73,7 +74,13 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, unit: float, series: in
         raise TraceError(
             f"--step: must be whole days, since the table has no times of day, got {_said(seconds)}"
         )
-    if choice.automatic and grid.form is not Form.LEVELS and not only_dates:
+    readings = grid.readings and grid.form not in LASTING
+    if seconds is not None and readings and not _is_multiple(seconds, grid.seconds):
+        raise TraceError(
+            f"--step: must be a multiple of the time between readings, {_said(grid.seconds)}, got "
+            f"{_said(seconds)}"
+        )
+    if choice.automatic and not (readings or only_dates):
         seconds = _automatic(grid, rows, choice.deadlines, unit, series)
     if seconds is not None and seconds != grid.seconds:
         grid.seconds = seconds
@@ -116,6 +123,12 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     steps, rest = divmod(len(demand.times), parts)
     if steps < FEWEST:
         raise TraceError(f"--step: must leave at least {FEWEST} steps, got {steps} of {_said(seconds)}")
+    if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
+        raise TraceError(
+            f"--step: must know how to merge steps of {unknown[0]!r}: say --amount sum:COLUMN if "
+            "it is used up, "
+            "or --amount mean:COLUMN if it is held"
+        )
     if rest:
         notes.append(f"The last {rest:,} of the table's own steps do not fill {_said(seconds)}: left out.")
     known = (~demand.gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)
@@ -123,7 +136,7 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     means = totals / np.maximum(known, 1)[:, None, None]
     amounts = means * np.array([parts if unit.adds_up else 1 for unit in demand.units])
     times = demand.times[: steps * parts : parts]
-    return replace(demand, times=times, amounts=amounts, step_seconds=seconds, gaps=known == 0)
+    return replace(demand, times=times, amounts=amounts, step_seconds=seconds, gaps=known == 0, merged=parts)
 
 
 def _is_multiple(length: float, step: float) -> bool:

@@ -72,6 +72,8 @@ class Grid:
     seconds: float | None  # length of a step; None where nobody knows
     first_month: np.datetime64 | None = None  # where times are months since this one
 
+    readings: bool = False  # whether each row stands for the time since the last, which steps cannot divide
+
     def divide(self, parts: int) -> None:
         """Make so many steps of each."""
         self.step /= parts

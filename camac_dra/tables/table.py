@@ -16,7 +16,7 @@ from camac_dra.tables.columns import Column, Kind, look_at
 from camac_dra.tables.files import Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.moments import in_both_orders
-from camac_dra.tables.slurm import memory_of_jobs
+from camac_dra.tables.slurm import memory_of_jobs, without_cut_amounts
 from camac_dra.utils.errors import TraceError, check_one_of
 
 _LEFT_OUT = 0.2  # of all rows, that may be of no use
@@ -33,6 +33,7 @@ class Table:
     notes: list[str] = field(default_factory=list)
     roles: Mapping[str, str] = field(default_factory=dict)  # columns by what they say, where the format does
     in_file: Sequence[str] = ()  # names of the columns as the file has them; others may come of them
+    cut_amounts: Sequence[str] = ()  # columns that were emptied, since sacct cut their cells short
 
     @classmethod
     def of(
@@ -41,10 +42,11 @@ class Table:
         """Return what cells say, without empty lines and without those that have no time, such as totals."""
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be , or ., got {decimal!r}")
+        cells, cut = without_cut_amounts(cells)
         columns = look_at(cells, decimal, day_first=day_first)
         lines, notes = np.arange(len(columns[0].codes), dtype=np.int32), list(cells.notes)
         columns = [memory_of_jobs(column, columns, notes) for column in columns]
-        table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names)
+        table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names, cut)
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
         if (parts := find_job_steps(name, table.columns)).any():
             table.notes.append(f"{parts.sum():,} of {len(parts):,} rows are parts of other jobs: left out.")

@@ -2,17 +2,33 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
+from functools import partial
 
-from camac_dra.tables.headings import is_rate, says, unit_time, words
+from camac_dra.tables.columns import Column
+from camac_dra.tables.headings import rate, says, unit_time, words
 from camac_dra.tables.moments import HOUR
 from camac_dra.tables.options import ROWS
 from camac_dra.tables.roles import Roles
-from camac_dra.tables.steps import Form
+from camac_dra.tables.steps import Form, Grid
 
-_KILOWATT_HOURS = {"wh": 1e-3, "kwh": 1.0, "mwh": 1e3, "gwh": 1e6}
+_KILOWATT_HOURS = {"k": 1.0, "m": 1e3, "g": 1e6}  # by the prefix of Wh
+_PREFIXED_ENERGY = re.compile(
+    r"(?i)[kmg]wh|(?<![a-z])[kmg]w[ _·*-]h(?![a-z])|(?:kilo|mega|giga)watt[ _-]?hour"
+)
+_USED_UP = {
+    "energy",
+    "hours",
+    "hrs",
+    "minutes",
+    "requests",
+    "credits",
+    "su",
+    "sus",
+}  # beside the vocabulary's
 POWER = "kW"
 UNITS = "units"  # the resource of a table whose columns are agents
 
@@ -44,58 +60,86 @@ class Unit:
         return self.measure in (Measure.USED_UP, Measure.MONEY)
 
 
-def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: bool) -> list[Unit]:
+def units_of(resources: Sequence[str], roles: Roles, grid: Grid, *, metered: bool) -> list[Unit]:
     """Return the unit of each resource; ``metered`` amounts are the increases of a counter."""
-    headings = [one.name for one in roles.amounts]
+    headings = [_with_cell_unit(one) for one in roles.amounts]
     measure = Measure.UNKNOWN
-    if form in (Form.JOBS, Form.LEVELS):
+    if grid.form in (Form.JOBS, Form.LEVELS):
         measure = Measure.HELD
-    elif form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
+    elif grid.form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
         measure = Measure.USED_UP
-    if roles.counts_rows and measure is Measure.USED_UP and roles.what is None:
-        return [Unit(ROWS, measure)]
+    unit = partial(_unit, measure=measure, step_seconds=grid.seconds)
     if roles.what is not None:
-        return [_unit(name, [*headings, name], measure) for name in resources]
+        return [unit(name, [*headings, name]) for name in resources]
+    if roles.counts_rows and measure is Measure.USED_UP:
+        return [Unit(ROWS, measure)]
     if len(headings) > 1 and list(resources) == [UNITS]:  # an agent called "Sales" says nothing of the others
-        units = {_unit(UNITS, [heading], measure) for heading in headings}
+        units = {unit(UNITS, [heading]) for heading in headings}
         return [units.pop() if len(units) == 1 else Unit(UNITS, measure)]
-    names = headings if len(headings) == 1 else resources
-    if form is Form.JOBS:  # GPU-hours were divided by the runtime
+    names = headings if len(headings) == len(resources) == 1 else resources
+    if grid.form is Form.JOBS:  # GPU-hours were divided by the runtime
         return [Unit((unit_time(name) or (name,))[0], measure) for name in names]
-    return [_unit(name, [name], measure) for name in names]
+    return [unit(name, [name]) for name in names]
 
 
-def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
+def adds_up(heading: str) -> bool:
+    """Whether a heading names an amount that is used up, or money."""
+    return rate(heading) is None and _by_quantity(heading, heading).adds_up
+
+
+def is_energy(column: Column) -> bool:
+    """Whether a column's heading or cells name a unit of energy, such as kWh."""
+    heading = _with_cell_unit(column)
+    return rate(heading) is None and _by_quantity(heading, heading).level == POWER
+
+
+def _with_cell_unit(column: Column) -> str:
+    """Return a column's heading, with the unit of energy that all its cells are written in, if any."""
+    if column.unit is None or _kilowatt_hours(column.name):
+        return column.name
+    units = {re.sub(r"[^a-zA-Z]", "", text) for text in column.texts.to_pylist()}
+    unit = units.pop()
+    return f"{column.name} ({unit})" if not units and _kilowatt_hours(unit) else column.name
+
+
+def _unit(name: str, headings: Sequence[str], measure: Measure, step_seconds: float | None) -> Unit:
     """Return the unit that the first telling heading names, unless the rows' form fixes the ``measure``."""
-    named = (_by_heading(name, heading) for heading in headings)
+    named = (_by_heading(name, heading, step_seconds) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
     if measure is Measure.UNKNOWN or (measure is Measure.USED_UP and unit.adds_up):
         return unit
     return Unit(name, measure)
 
 
-def adds_up(heading: str) -> bool:
-    """Whether a heading names an amount that is used up, or money."""
-    return _by_heading(heading, heading).adds_up
-
-
-def is_energy(heading: str) -> bool:
-    """Whether a heading names a unit of energy, such as kWh."""
-    return _by_heading(heading, heading).level == POWER
-
-
-def _by_heading(name: str, heading: str) -> Unit:
-    """Return the unit that a heading names."""
-    if is_rate(heading):
+def _by_heading(name: str, heading: str, step_seconds: float | None) -> Unit:
+    """Return the unit that a heading names. A rate is a level, unless its period is the step."""
+    if (per := rate(heading)) is None:
+        return _by_quantity(name, heading)
+    quantity, seconds = per
+    if seconds != step_seconds:
         return Unit(name, Measure.HELD)
-    if says(heading, "money"):
+    unit = _by_quantity(quantity if name == heading else name, quantity)
+    return replace(unit, measure=Measure.USED_UP) if unit.measure is Measure.UNKNOWN else unit
+
+
+def _by_quantity(name: str, heading: str) -> Unit:
+    """Return the unit of a heading without a period."""
+    if says(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are no money
         return Unit(name, Measure.MONEY)
-    if energy := next((_KILOWATT_HOURS[word] for word in words(heading) if word in _KILOWATT_HOURS), 0.0):
+    if energy := _kilowatt_hours(heading):
         return Unit(name, Measure.USED_UP, POWER, energy * HOUR)
     if (held := unit_time(heading)) is not None:
         return Unit(name, Measure.USED_UP, *held)
     if says(heading, "held") or says(heading, "gauge"):
         return Unit(name, Measure.HELD)
-    if says(heading, "consumed") or says(heading, "energy") or "energy" in words(heading):
-        return Unit(name, Measure.USED_UP)
-    return Unit(name)
+    if says(heading, "money"):
+        return Unit(name, Measure.MONEY)
+    used_up = says(heading, "consumed") or not _USED_UP.isdisjoint(words(heading))
+    return Unit(name, Measure.USED_UP if used_up else Measure.UNKNOWN)
+
+
+def _kilowatt_hours(heading: str) -> float:
+    """Return the kWh in the unit of energy that a heading names; 0 if it names none."""
+    if found := _PREFIXED_ENERGY.search(heading):
+        return _KILOWATT_HOURS[found[0][0].lower()]
+    return 1e-3 * ("wh" in words(heading))

@@ -11,6 +11,7 @@ import pytest
 
 from camac_dra.planning import make_plan
 from camac_dra.tables import read_demand
+from camac_dra.utils.errors import TraceError
 
 START = pd.Timestamp("2025-03-03 00:10")
 
@@ -146,9 +147,18 @@ def test_a_job_without_a_limit_gets_the_longest_and_none_is_cut_off(tmp_path):
         {"ReqCPUS": 8, "CPUTimeRAW": 86_400},
         {"AllocCPUS": 8, "CPUTime": "1-00:00:00"},
         {"AllocCPUS": 8, "End": lambda log: log["Submit"] + pd.Timedelta("9h"), "Elapsed": "03:00:00"},
+        {"AllocCPUS": 8, "End": lambda log: log["Submit"] + pd.Timedelta("9h"), "wait_hours": 6},
+        {"AllocCPUS": 8, "Elapsed": ["180:00", "03:00:00"] * 28},
         {"cpu_hours": 24, "Elapsed": "03:00:00"},
     ],
-    ids=["raw CPU time", "CPU time", "an end after a wait", "CPU-hours"],
+    ids=[
+        "raw CPU time",
+        "CPU time",
+        "an end and a runtime",
+        "an end and a wait",
+        "minutes and seconds",
+        "CPU-hours",
+    ],
 )
 def test_a_job_holds_the_same_however_its_log_says_so(tmp_path, columns):
     log = pairs()[["submit", "team"]].set_axis(["Submit", "Account"], axis=1).assign(**columns)
@@ -201,3 +211,27 @@ def test_jobs_that_never_started_are_counted(tmp_path):
     assert any(
         note.startswith("7 of 600 rows have no runtime") for note in read_demand(write(tmp_path, log)).notes
     )
+
+
+def test_jobs_at_nearly_even_times_are_no_readings(tmp_path):
+    times = START + pd.to_timedelta(3_600 * np.arange(200) + np.arange(200) * 7 % 50, unit="s")
+    log = pd.DataFrame({"timestamp": times, "duration": 9.5 * 3_600, "gpus": 8})
+    assert figures(write(tmp_path, log))["enough"] == 80
+
+
+def test_a_patience_may_be_longer_than_the_log(tmp_path):
+    assert figures(write(tmp_path, pairs()), patience="60d")["needed"]["whole_jobs"] == 8
+
+
+def test_quotas_of_jobs_cannot_be_gpu_hours(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpu_hours": 24}), "quotas.csv")
+    with pytest.raises(TraceError, match="must have a column 'gpus'"):
+        make_plan(write(tmp_path, pairs().drop(columns="gpus").assign(gpu_hours=24)), quotas=quotas)
+
+
+def test_cells_that_sacct_cut_short_are_named(tmp_path):
+    log = random_log().drop(columns="gpus").assign(AllocTRES="billing=1+")
+    with pytest.raises(TraceError, match=r"sacct cut cells of 'AllocTRES' short.*--parsable2"):
+        make_plan(write(tmp_path, log))
+    log = random_log().rename(columns={"team": "Account"}).replace({"maps": "research+"})
+    assert any("names may have become one" in note for note in read_demand(write(tmp_path, log)).notes)

@@ -220,3 +220,65 @@ def test_a_last_week_without_its_weekend_is_no_growth(tmp_path):
         write(tmp_path, pd.DataFrame({"date": days, "gpus": np.where(days.day_of_week < 5, 20, 2)}))
     )
     assert plan.answers[0].grew == 0.0
+
+
+@pytest.mark.parametrize(
+    "heading",
+    ["gpu_days", "man_hours", "requests", "credits", "gpu_hours_per_day", "billed_gpu_hours", "kWh/day"],
+)
+def test_daily_amounts_are_paid_for_once_a_day(tmp_path, heading):
+    plan = make_plan(by_turns(tmp_path, heading, "D"), cost=1.0, in_time=100.0, columns={"amount": heading})
+    assert plan.answers[0].saved == 240 * 365
+
+
+@pytest.mark.parametrize(
+    ("heading", "cell"),
+    [("kWhDelivered", 50), ("Energy (kW-h)", 50), ("totalMWh", 0.05), ("Energy", "50 kWh")],
+)
+def test_energy_is_known_in_other_spellings(tmp_path, heading, cell):
+    assert (
+        make_plan(write(tmp_path, sessions(heading, cell)), in_time=100.0)
+        .text()
+        .startswith("200 kW are enough")
+    )
+
+
+def test_sessions_of_several_resources_keep_their_ends(tmp_path):
+    path = write(tmp_path, sessions().assign(plug=["AC", "DC", "DC", "AC"] * 15))
+    found = make_plan(path, columns={"resource": "plug"}, in_time=100.0).to_dict()["resources"]
+    assert {name: one["enough"] for name, one in found.items()} == {"AC": 100.0, "DC": 100.0}
+
+
+def test_quotas_are_merged_with_the_steps(tmp_path):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpu_hours": [240, 240]}), "quotas.csv")
+    assert make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas, step="2d").answers[0].today == 960.0
+
+
+def test_steps_of_an_unknown_unit_are_not_merged_by_guess(tmp_path):
+    with pytest.raises(TraceError, match="must know how to merge steps of 'demand'"):
+        make_plan(by_turns(tmp_path, "demand", "D"), step="2d")
+
+
+def test_steps_are_never_finer_than_the_readings_of_a_meter(tmp_path):
+    rng = np.random.default_rng(0)
+    times = pd.to_datetime(1.7e9 // 900 * 900 + 900 * np.arange(400) + rng.integers(1, 20, 400), unit="s")
+    path = write(
+        tmp_path, pd.DataFrame({"time": times, "meter_kwh": rng.uniform(5, 9, 400).cumsum().round(2)})
+    )
+    with pytest.raises(ConfigurationError, match="must be at least a step"):
+        make_plan(path, patience="10min")
+    with pytest.raises(TraceError, match="multiple of the time between readings, 15 minutes"):
+        make_plan(path, step="5min")
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("team,gpus,quota\na,300,100\nb,300,100", "only one column that may be the quota"),
+        ("team,gpus\nroot,640\na,100\nb,100", "'root' asks for nothing and has more than all other rows"),
+    ],
+)
+def test_quotas_that_could_hide_a_shortage_are_refused(tmp_path, text, message):
+    (tmp_path / "quotas.csv").write_text(text)
+    with pytest.raises(TraceError, match=message):
+        make_plan(by_turns(tmp_path, "gpus", "h"), quotas=str(tmp_path / "quotas.csv"))

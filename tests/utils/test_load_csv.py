@@ -82,3 +82,9 @@ def test_saved_frames_are_read_as_by_pandas(tmp_path: Path) -> None:
 def test_no_cell_is_lost_or_guessed(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(TraceError, match=rf"table\.csv, {message}"):
         load(tmp_path, text.encode())
+
+
+def test_addresses_are_not_numbers_with_thousands(tmp_path) -> None:
+    (tmp_path / "hosts.csv").write_text("host;cost\n192.168.100.200;2,5\n10.200.100.101;3\n")
+    frame = DataLoader(tmp_path).load_csv("hosts.csv")
+    assert frame["host"].tolist() == ["192.168.100.200", "10.200.100.101"]

@@ -20,6 +20,8 @@ from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 
 logger = logging.getLogger(__name__)
 
+_IP_ADDRESS = r"(?:(?:25[0-5]|2[0-4]\d|1?\d?\d)\.){3}(?:25[0-5]|2[0-4]\d|1?\d?\d)"  # no thousands
+
 
 def read_frame(path: Path) -> pd.DataFrame:
     """Return a table; that of a plain comma-separated file is what ``pandas.read_csv`` returns.
@@ -58,6 +60,8 @@ def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
 
 def _has_numbers(cells: pd.Series) -> bool:
     """Whether all cells are numbers, or what pandas takes for missing or infinite."""
+    if cells[cells != ""].str.fullmatch(_IP_ADDRESS).all():
+        return False
     others = cells[~cells.str.fullmatch(decimals.NUMBER)].drop_duplicates()
     parsed = pd.read_csv(io.StringIO(others.to_csv(index=False))).iloc[:, 0]
     return parsed.empty or parsed.dtype.kind == "f"
