@@ -130,6 +130,8 @@ def _init(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _plan(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     refuse_settings(known, overrides)
+    # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.
+    os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     from camac_dra.planning.progress import Screen
     from camac_dra.planning.report import Plan
 

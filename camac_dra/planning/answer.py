@@ -242,7 +242,7 @@ def _cheapest(simulator: Simulator, wanted: float, question: Question, yearly: f
     units = np.linspace(0.5 * wanted, max(simulator.peak, simulator.today), _TRIED)
     if isinstance(simulator, WholeJobs) and simulator.whole:
         units = np.unique(np.ceil(units))
-    late = 1.0 - simulator.outcome(simulator.pool, units).total_in_time  # (B,)
+    late = 1.0 - simulator.in_time(simulator.pool, units)  # (B,)
     costs = question.cost * units + question.late_cost * wanted * late
     late_today = float(1.0 - simulator.now.total_in_time[0])
     today = question.cost * simulator.today + question.late_cost * wanted * late_today

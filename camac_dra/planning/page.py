@@ -16,6 +16,7 @@ from camac_dra.utils.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Sec
 _HARDLY = 0.95  # of what fixed shares need
 _FAR = 4.0  # times the units that are enough
 _TRIED = 60  # capacities that a curve is drawn through
+_LARGE = 2_000_000  # steps times agents from which a third of them must do
 
 
 def finding(case: Case, found: Answer, question: Question, number_of: int = 0) -> Finding:
@@ -85,13 +86,14 @@ def _curves(case: Case, found: Answer, picture: str) -> Curves:
         )
     else:
         marks.append((2.0 * found.enough, number(2.0 * found.enough), OTHER))
-    units = np.linspace(0.85 * least, 1.05 * max(place for place, *_ in marks), _TRIED)
+    tried = _TRIED if found.work.amounts.size < _LARGE else _TRIED // 3
+    units = np.linspace(0.85 * least, 1.05 * max(place for place, *_ in marks), tried)
     drawn = [simulator.pool]
     if len(case.teams) > 1:
         drawn += [simulator.fixed] if case.jobs else [simulator.fixed, "first_come"]
     at = int(np.searchsorted(units, found.enough))
     units = np.insert(units, at, found.enough)
-    shares = {name: 100.0 * simulator.outcome(name, units).total_in_time for name in drawn}
+    shares = {name: 100.0 * simulator.in_time(name, units) for name in drawn}
     pool, *fixed = (f"{share[at]:.{int(99.0 < share[at] < 99.95)}f} %" for share in shares.values())
     enough = number(found.enough)
     beside = f"fixed shares do {fixed[0]}, one pool {pool}" if fixed else f"it is {pool}"

@@ -9,7 +9,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.planning.capacity import Need, Standard, need_of
-from camac_dra.planning.queues import Outcome, Rule, Work, play
+from camac_dra.planning.queues import Outcome, Rule, Work, play, share_in_time
 from camac_dra.planning.rules import POOL, TODAY, WAYS
 from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
 from camac_dra.tables.moments import HOUR
@@ -58,6 +58,10 @@ class PausableWork:
     def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
         """Return the outcome of a rule at each capacity."""
         return play(self.work, self.rule(rule), capacities)
+
+    def in_time(self, rule: str, capacities: np.ndarray) -> np.ndarray:
+        """Return the share of all work that is on time at each capacity."""
+        return share_in_time(self.work, self.rule(rule), capacities)
 
     def standard(self, in_time: float) -> Standard:
         """Return the target: ``in_time`` per cent on time, and no team waits noticeably longer than today."""
@@ -127,6 +131,10 @@ class WholeJobs:
     def outcome(self, rule: str, capacities: np.ndarray) -> Outcome:
         """Return the outcome of a rule at each capacity."""
         return replay(self.jobs, capacities, fixed=rule == self.fixed)
+
+    def in_time(self, rule: str, capacities: np.ndarray) -> np.ndarray:
+        """Return the share of all work that is on time at each capacity."""
+        return self.outcome(rule, capacities).total_in_time
 
     def standard(self, in_time: float) -> Standard:
         """Return the target: ``in_time`` per cent on time, and no team waits noticeably longer than today."""
