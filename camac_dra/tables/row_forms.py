@@ -5,7 +5,6 @@ J rows.
 
 from __future__ import annotations
 
-import math
 import shlex
 
 import numpy as np
@@ -38,8 +37,7 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
     """
     grid = _grid_of(rows, roles, notes)
     _set_form(grid, rows, roles, choice, notes)
-    named = [column.distinct for column in (roles.who, roles.what) if column is not None]
-    set_step(grid, rows, choice, roles.when.unit, math.prod(named) * len(roles.amounts))
+    set_step(grid, rows, choice, roles, notes)
     if grid.form is Form.SPREAD:
         _spread(grid, rows, notes)
     if grid.form in LASTING:

@@ -5,6 +5,7 @@ J rows, T steps, N agents, R resources.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -12,6 +13,7 @@ import numpy as np
 
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.moments import DAY
+from camac_dra.tables.roles import Roles
 from camac_dra.tables.rows import Rows
 from camac_dra.tables.steps import FEWEST, LASTING, USUAL, Form, Grid, spoken
 from camac_dra.tables.units import Measure
@@ -19,7 +21,9 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import in_seconds
 
 AUTO = "auto"  # for --step
-_MAX_STEPS, _MAX_CELLS = 200_000, 12_000_000  # that an automatic step may lead to
+_MAX_STEPS = 200_000  # of all resources together, that an automatic step may lead to
+_MAX_JOB_STEPS = 50_000  # fewer, since jobs are replayed at their own times
+_MAX_CELLS = 12_000_000
 _DEADLINE_STEPS = 4  # in a deadline of jobs; with fewer, the figures depend on where steps begin
 _SHORT = 0.1  # quantile of the sessions' lengths that spans two steps, so that it fills one
 
@@ -53,15 +57,15 @@ class StepChoice:
         return self.automatic or self.seconds is not None
 
 
-def set_step(grid: Grid, rows: Rows, choice: StepChoice, unit: float, series: int) -> None:
+def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: list[str]) -> None:
     """Give the chosen step to a grid whose rows come at any time; `with_step` handles tables of steps.
 
     Args:
         grid: with the form of its rows.
         rows: of the table.
         choice: what the user asks for.
-        unit: seconds in one unit of the rows' times.
-        series: number of agents times resources.
+        roles: of the columns.
+        notes: gets a warning if a step that is short enough would be too many.
 
     Raises:
         TraceError: the step is finer than the table's dates or readings.
@@ -81,27 +85,40 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, unit: float, series: in
             f"{_said(seconds)}"
         )
     if choice.automatic and not (readings or only_dates):
-        seconds = _automatic(grid, rows, choice.deadlines, unit, series)
+        seconds = _automatic(grid, rows, choice.deadlines, roles, notes)
     if seconds is not None and seconds != grid.seconds:
         grid.seconds = seconds
-        grid.step = seconds / unit
+        grid.step = seconds / roles.when.unit
         grid.start = np.floor(rows.times.min() / grid.step) * grid.step
 
 
-def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], unit: float, series: int) -> float:
+def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
     """Return the longest step that divides the deadlines and resolves the sessions, within the limits."""
+    unit = roles.when.unit
     current = longest = grid.step * unit
     if grid.form is Form.SPREAD and rows.sessions and rows.lasts is not None:
         lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
         longest = max(unit * float(np.quantile(lasts, _SHORT)) / 2.0, 60.0)
     if grid.form is Form.JOBS and deadlines:
-        longest = min(deadlines) / _DEADLINE_STEPS
-    finest = unit * np.ptp(rows.times) / min(_MAX_STEPS, _MAX_CELLS / series)
+        longest = max(min(deadlines) / _DEADLINE_STEPS, USUAL[-1])
+    finest = unit * np.ptp(rows.times) / _max_steps(grid.form, roles)
     steps = [current, *(one for one in USUAL if finest <= one < current)]
-    resolving = [one for one in steps if one <= longest] or steps[-1:]
+    resolving = [one for one in steps if one <= longest]
+    if not resolving:
+        affected = "the figures for pausable work" if grid.form is Form.JOBS else "peaks"
+        notes.append(f"Shorter steps would be too many, so {affected} are rough. --step sets their length.")
+        return steps[-1]
     dividing = (one for one in resolving if all(_is_multiple(deadline, one) for deadline in deadlines))
     within = (one for one in resolving if one <= min(deadlines, default=one))
     return next(dividing, None) or next(within, resolving[-1])
+
+
+def _max_steps(form: Form, roles: Roles) -> float:
+    """Return the most steps that keep a plan quick; each resource is simulated on its own."""
+    resources = roles.what.distinct if roles.what else len(roles.amounts) if roles.who else 1
+    series = math.prod(one.distinct for one in (roles.who, roles.what) if one) * len(roles.amounts)
+    steps = _MAX_JOB_STEPS if form is Form.JOBS else _MAX_STEPS
+    return min(steps / resources, _MAX_CELLS / series)
 
 
 def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:

@@ -235,3 +235,10 @@ def test_cells_that_sacct_cut_short_are_named(tmp_path):
         make_plan(write(tmp_path, log))
     log = random_log().rename(columns={"team": "Account"}).replace({"maps": "research+"})
     assert any("names may have become one" in note for note in read_demand(write(tmp_path, log)).notes)
+
+
+def test_a_very_short_patience_is_exact_for_jobs_and_rough_for_pausable_work(tmp_path):
+    plan = make_plan(write(tmp_path, random_log()), patience="10s")
+    assert plan.case.step_seconds == 900
+    assert set(plan.case.jobs["gpus"].deadline.round(6)) == {10.0}
+    assert "the figures for pausable work are rough" in said(plan)
