@@ -72,7 +72,7 @@ setup(
         "ray[rllib,default]>=2.59,<2.62",
         "torch>=2.9",
         "numpy>=2.3",
-        "numba>=0.63",
+        "numba>=0.68,<0.69",  # planning/compilation.py uses a private option
         "scipy>=1.16",
         "pandas>=3.0",
         "pyarrow>=22",

@@ -10,7 +10,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.planning.capacity import Need
-from camac_dra.planning.inputs import Case
+from camac_dra.planning.inputs import YEAR, Case
 from camac_dra.planning.learning import PAST
 from camac_dra.planning.progress import Progress
 from camac_dra.planning.queues import TINY, Outcome, Work, play
@@ -123,7 +123,10 @@ class Answer:
 
     @cached_property
     def _totals(self) -> np.ndarray:
-        """Demand in each step, from the first that has any."""
+        """Demand in each step, from the first that has any; jobs count at their submission."""
+        if isinstance(self.simulator, WholeJobs):
+            jobs = self.simulator.jobs
+            return np.bincount((jobs.submit // jobs.step).astype(int), jobs.work)
         return np.trim_zeros(self.work.amounts.sum(axis=1), "f")
 
 
@@ -158,7 +161,7 @@ def answer(case: Case, resource: str, question: Question, patient: bool, progres
         needs,
         enough,
         more,
-        simulator.rounded((need.enough or math.inf) * (1.0 + more / 100.0)),  # queues and units grow alike
+        _with_growth(simulator, need, enough, more),
         if_patient,
         short=_recent(pausable.work).wanted,
         if_short=if_short,
@@ -173,13 +176,15 @@ def answer(case: Case, resource: str, question: Question, patient: bool, progres
 def _priced_periods(case: Case, resource: str, question: Question) -> float:
     """Return how often a year a unit is paid for: each hour if it is held, each step if it is used up."""
     unit = case.units[resource]
-    if question.cost is None or not unit.adds_up:
+    if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
         return _HOURS_A_YEAR
     if unit.measure is Measure.MONEY:
         raise ConfigurationError(
             f"--cost: must be left out, since {unit.name!r} is money already; --amount COLUMN plans "
             "another column"
         )
+    if unit.period is not None:
+        return YEAR / unit.period
     if case.steps_a_year is None:
         raise ConfigurationError(
             f"--cost: needs the length of a step, since {unit.name!r} is used up: give it with --step, "
@@ -227,6 +232,15 @@ def _by_patience(
             standard = other.standard(question.in_time)
             found[name] = other.recommended(other.need(other.pool, standard), standard)
     return found
+
+
+def _with_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
+    """Return the units for more or less work: queues and units grow alike, but jobs do not shrink."""
+    units = (need.enough or math.inf) * (1.0 + percent / 100.0)
+    if isinstance(simulator, WholeJobs):
+        sizes = simulator.jobs.size
+        units = max(units, float(sizes.max(where=sizes <= enough, initial=0.0)))
+    return simulator.rounded(units)
 
 
 def _hardly(simulator: Simulator, need: Need) -> float:

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from camac_dra.planning.answer import Question
 from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case, Source
+from camac_dra.tables.units import Measure
 
 
 def assumptions(case: Case, source: Source, question: Question) -> list[str]:
@@ -52,8 +53,8 @@ def _of_costs(case: Case, question: Question) -> Iterator[str]:
     if question.cost is None:
         return
     units = [case.units[resource] for resource in case.work]
-    if used_up := [unit.name for unit in units if unit.adds_up]:
-        yield f"Each unit of {' or '.join(used_up)} in a step's quota costs {question.cost:g}, used or not."
+    if used_up := [unit.name for unit in units if unit.measure is Measure.USED_UP]:
+        yield f"Each unit that can be used up costs {question.cost:g}, used or not: {', '.join(used_up)}."
     if len(used_up) < len(units):
         yield f"A unit costs {question.cost:g} an hour, used or not."
     if question.late_cost is not None:

@@ -19,13 +19,13 @@ from camac_dra.planning.whole_jobs import Jobs
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.jobs import JobLog
 from camac_dra.tables.step_length import AUTO
+from camac_dra.tables.steps import spoken
 from camac_dra.tables.units import POWER, Measure, Unit
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
 from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 
 _GPU_TEAMS = Path(__file__).parents[1] / "environment" / "data" / "gpu_teams"
-_YEAR = 365 * SECONDS["d"]
-_GAPS = 0.1  # largest share of steps without any demand that are taken for gaps in the table
+YEAR = 365 * SECONDS["d"]
 _DIGITS = 6  # decimals of a kW
 _OTHER_UNITS = 30.0  # times more, or fewer, than can be meant
 
@@ -80,7 +80,7 @@ class Case:
         """Number of steps in a year; None if their length is unknown."""
         if self.step_seconds is None:
             return 12.0 if self.monthly else None
-        return _YEAR / self.step_seconds
+        return YEAR / self.step_seconds
 
 
 def example_or_file(source: Source) -> Source:
@@ -103,7 +103,7 @@ class Known:
     deadline: np.ndarray  # (N,) steps that a job may wait, with their fraction
     worth: np.ndarray  # (N,)
     quotas: Mapping[str, np.ndarray]  # (R,) units by team; empty: nobody said
-    notes: Sequence[str]  # the quotas as they were read
+    notes: Sequence[str]  # the quotas and the patience as they were read
 
 
 def columns_of(source: Source) -> Columns:
@@ -131,11 +131,13 @@ def known_of(demand: Demand, source: Source) -> Known:
     team = np.array([index[one] for one, _ in parts])  # (N,)
     quotas = Quotas() if source.quotas is None else read_quotas(source.quotas, demand, teams)
     names = [{name, *part} - {""} for name, part in zip(demand.agents, parts, strict=True)]
-    patience = _said("--patience", source.patience, names, partial(_steps, demand))
+    exact = demand.jobs is not None and source.columns.step is not None
+    patience = _said("--patience", source.patience, names, partial(_steps, demand, exact=exact))
     worth = _said("--worth", source.worth, names, _positive)
     steps = np.clip(patience + 1e-9, 1.0, len(demand.times)).astype(int)
     deadline = patience * (source.patience is not None)
-    return Known(teams, team, steps, deadline, worth, quotas.units, quotas.notes)
+    notes = [*quotas.notes, *_about_patience(demand, source.patience, patience, steps)]
+    return Known(teams, team, steps, deadline, worth, quotas.units, notes)
 
 
 def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
@@ -176,8 +178,7 @@ def demand_of(source: Source) -> Demand:
     Raises:
         TraceError: the table cannot be read.
     """
-    columns = replace(columns_of(source), step=source.columns.step or AUTO)
-    demand = read_demand(source.file, columns, deadlines=deadlines_of(source))
+    demand = read_demand(source.file, columns_of(_with_step(source)), deadlines=deadlines_of(source))
     demand.notes += _reading_notes(demand)
     return demand
 
@@ -189,9 +190,9 @@ def case_of(demand: Demand, source: Source) -> Case:
         TraceError: the quotas cannot be read, or do not fit the demand.
         ConfigurationError: what is said of patience or worth makes no sense.
     """
-    known = known_of(demand, source)
+    known = known_of(demand, _with_step(source))
     teams = list(dict.fromkeys([*known.teams, *known.quotas]))
-    amounts = demand.amounts[~demand.gaps] if _has_gaps(demand) else demand.amounts
+    amounts = demand.amounts[~demand.gaps] if demand.has_gaps else demand.amounts
     scales = _scales(demand)
     work = dict[str, Work]()
     jobs = dict[str, Jobs]()
@@ -228,6 +229,24 @@ def case_of(demand: Demand, source: Source) -> Case:
     )
 
 
+def _with_step(source: Source) -> Source:
+    """Return a source whose step is automatic, unless the user gave one."""
+    return replace(source, columns=replace(source.columns, step=source.columns.step or AUTO))
+
+
+def _about_patience(
+    demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
+) -> Iterator[str]:
+    """Yield a note where a patience depends on the step; agents' ``deadline`` (N,) became ``steps`` (N,)."""
+    if text is None or not demand.irregular or demand.step_seconds is None:
+        return
+    step = spoken(demand.step_seconds)
+    if any(in_seconds(part.rpartition("=")[2].strip()) is None for part in text.split(",")):
+        yield f"A patience without a unit counts steps, and there is one every {step}."
+    if (np.abs(deadline - steps) >= 1.0).any() or (deadline < 1.0).any():
+        yield f"For pausable work, a patience is at least one step ({step}), and at most the whole table."
+
+
 def _reading_notes(demand: Demand) -> Iterator[str]:
     """Yield the remarks on a reading that only concern a plan."""
     if demand.jobs is not None:
@@ -241,12 +260,8 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
         )
     for role, columns in demand.close.items():
         yield f"A close call: {role} may be {' or '.join(map(repr, columns))}. Say it with --{role}."
-    if _has_gaps(demand):
+    if demand.has_gaps:
         yield "Steps without rows are left out: in a table where nearly all have some, they are gaps."
-
-
-def _has_gaps(demand: Demand) -> bool:
-    return bool(0.0 < np.mean(demand.gaps) <= _GAPS)
 
 
 def _scales(demand: Demand) -> np.ndarray:
@@ -327,10 +342,10 @@ def _positive(text: str) -> float:
     return value
 
 
-def _steps(demand: Demand, text: str) -> float:
-    """Return how many steps a time lasts: whole ones, except for jobs, which keep their own times."""
+def _steps(demand: Demand, text: str, *, exact: bool) -> float:
+    """Return how many whole steps a time lasts; ``exact``: with their fraction, and however long it is."""
     seconds = in_seconds(text)
-    if demand.jobs is not None and demand.step_seconds is not None and seconds is not None:
+    if exact and demand.step_seconds is not None and seconds is not None:
         return seconds / demand.step_seconds
     try:
         steps = in_steps(text, demand.step_seconds)

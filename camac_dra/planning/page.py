@@ -11,6 +11,7 @@ from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import lasting, money, number, unit_name
 from camac_dra.planning.words import TITLES, cautions, headings_of, headline, rows_of
+from camac_dra.tables.units import Measure
 from camac_dra.utils.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
 
 _HARDLY = 0.95  # of what fixed shares need
@@ -46,7 +47,7 @@ def _facts(case: Case, found: Answer, question: Question) -> Iterator[tuple[str,
     else:
         yield number(saved), f"fewer {name}, {100.0 * saved / found.today:.0f} % of what you have"
         if found.saved is not None:
-            period = "" if case.units[found.resource].adds_up else " an hour"
+            period = "" if case.units[found.resource].measure is Measure.USED_UP else " an hour"
             yield money(found.saved), f"less a year, if one costs {question.cost:g}{period}"
     yield number(found.with_more), f"are enough with {found.more:g} % more work"
 

@@ -45,7 +45,7 @@ def period(case: Case) -> str:
 def unit_name(case: Case, resource: str) -> str:
     """Return a resource's unit, with its period unless it is held: "gpus", "kWh a day"."""
     unit = case.units[resource]
-    return unit.name if unit.measure is Measure.HELD else f"{unit.name} {period(case)}"
+    return unit.name if unit.measure is Measure.HELD or unit.period else f"{unit.name} {period(case)}"
 
 
 def amount(case: Case, resource: str, units: float) -> str:
@@ -60,10 +60,11 @@ def amount(case: Case, resource: str, units: float) -> str:
 def level(case: Case, resource: str, units: float) -> str:
     """Return the kW or GPUs that an amount per step comes to, in brackets; empty for other amounts."""
     unit = case.units[resource]
-    if not unit.level or case.step_seconds is None:
+    seconds = unit.period or case.step_seconds
+    if not unit.level or seconds is None:
         return ""
-    held = number(units * unit.level_seconds / case.step_seconds)
-    return f" ({held} {unit.level}{' on average' * (case.step_seconds > HOUR)})"
+    held = number(units * unit.level_seconds / seconds)
+    return f" ({held} {unit.level}{' on average' * ((case.step_seconds or math.inf) > HOUR)})"
 
 
 def lasting(steps: float, case: Case) -> str:

@@ -12,9 +12,9 @@ from camac_dra.planning.quota_file import read_rows
 from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import arrange
 from camac_dra.planning.quota_totals import QuotaRow, without_totals
+from camac_dra.planning.quota_units import quota_unit
 from camac_dra.tables import Demand
 from camac_dra.tables.files import Cells, read_cells
-from camac_dra.tables.headings import unit_time
 from camac_dra.tables.texts import few
 from camac_dra.utils.errors import TraceError
 
@@ -41,53 +41,13 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     """
     cells = _cells_of(Path(source)) if Path(source).exists() else None
     headings = [source] if cells is None else cells.names
-    names, scales = _quota_units(demand, headings)
-    renamed = dict(zip(demand.resources, names, strict=True))
-    as_quotas = replace(
-        demand,
-        resources=names,
-        amounts=demand.amounts if (scales == 1.0).all() else scales * demand.amounts,
-        step_seconds=demand.step_seconds and demand.step_seconds / demand.merged,
-        quotas={
-            team: {renamed.get(one, one): has[one] for one in has} for team, has in demand.quotas.items()
-        },
-    )
+    unit = quota_unit(source, demand, headings)
     if cells is None:
-        quotas = _from_column(source, as_quotas, teams)
+        quotas = _from_column(unit.headings[0], unit.demand, teams)
     else:
-        quotas = _from_file(Path(source), cells, as_quotas, teams)
-    return replace(quotas, units={team: units / scales for team, units in quotas.units.items()})
-
-
-def _quota_units(demand: Demand, headings: Sequence[str]) -> tuple[list[str], np.ndarray]:
-    """Return the name of each resource among the quotas, and its quota per amount of the demand (R,).
-
-    Quotas are per step of the table itself, or a level such as kW for kWh. Those of sessions and jobs are
-    always a level, since the length of their steps is a choice.
-    """
-    names = []
-    scales = []
-    for resource, unit in zip(demand.resources, demand.units, strict=True):
-        if (
-            unit.level
-            and demand.step_seconds
-            and (demand.sessions or _name_level(headings, resource, demand))
-        ):
-            names.append(unit.level if len(demand.resources) == 1 else resource)
-            scales.append(unit.level_seconds / demand.step_seconds)
-        else:
-            names.append(unit.name if demand.jobs is not None and unit_time(resource) else resource)
-            scales.append(1.0 / demand.merged if unit.adds_up else 1.0)
-    return names, np.array(scales)
-
-
-def _name_level(headings: Sequence[str], resource: str, demand: Demand) -> bool:
-    """Whether the headings name the level of the only resource, and not the resource itself."""
-    as_level, as_amount = (
-        max(match_resource(heading, name, demand.step_seconds) for heading in headings)
-        for name in (demand.units[0].level, resource)
-    )
-    return len(demand.resources) == 1 and as_level >= Match.SIMILAR > as_amount
+        quotas = _from_file(Path(source), replace(cells, names=unit.headings), unit.demand, teams)
+    units = {team: has / unit.scales for team, has in quotas.units.items()}
+    return Quotas(units, [*quotas.notes, *unit.notes])
 
 
 def _cells_of(path: Path) -> Cells:

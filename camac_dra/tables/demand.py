@@ -17,6 +17,7 @@ from camac_dra.tables.units import Unit
 
 # Things that cannot be divided.
 _COUNTED = re.compile(r"gpu|machine|server|node|vehicle|truck|licen[cs]e|seat|room|dock|slot", re.IGNORECASE)
+_GAPS = 0.1  # largest share of steps without any demand that are taken for gaps in the table
 _HELD_OUT = 0.2  # of the trace, for the evaluation
 _DAY, _WEEK = 86_400, 604_800  # seconds
 
@@ -42,7 +43,7 @@ class Demand:
     utc_offset: float | None = None  # seconds by which dates are ahead of UTC; None: the table does not say
     units: Sequence[Unit] = ()  # (R,)
     jobs: JobLog | None = None  # None: the rows are no jobs
-    merged: int = 1  # of the table's own steps in each step
+    own_step: float | None = None  # seconds in the table's own step, if it was merged or shortened
     irregular: bool = False  # whether the rows come at any time, so that the steps are a choice
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
 
@@ -69,6 +70,11 @@ class Demand:
                 "amount": self.amounts[step, agent, resource],
             }
         )
+
+    @property
+    def has_gaps(self) -> bool:
+        """Whether the steps without rows are so few that they are unknown, rather than idle."""
+        return bool(self.gaps.any() and self.gaps.mean() <= _GAPS)
 
     @property
     def dated(self) -> bool:

@@ -85,6 +85,7 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
             f"{_said(seconds)}"
         )
     if choice.automatic and not (readings or only_dates):
+        grid.own_seconds = grid.seconds
         seconds = _automatic(grid, rows, choice.deadlines, roles, notes)
     if seconds is not None and seconds != grid.seconds:
         grid.seconds = seconds
@@ -148,12 +149,20 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
         )
     if rest:
         notes.append(f"The last {rest:,} of the table's own steps do not fill {_said(seconds)}: left out.")
-    known = (~demand.gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)
+    gaps = demand.gaps & demand.has_gaps
+    known = (~gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)
     totals = demand.amounts[: steps * parts].reshape(steps, parts, *demand.amounts.shape[1:]).sum(axis=1)
     means = totals / np.maximum(known, 1)[:, None, None]
     amounts = means * np.array([parts if unit.adds_up else 1 for unit in demand.units])
     times = demand.times[: steps * parts : parts]
-    return replace(demand, times=times, amounts=amounts, step_seconds=seconds, gaps=known == 0, merged=parts)
+    return replace(
+        demand,
+        times=times,
+        amounts=amounts,
+        step_seconds=seconds,
+        gaps=known == 0,
+        own_step=demand.step_seconds,
+    )
 
 
 def _is_multiple(length: float, step: float) -> bool:

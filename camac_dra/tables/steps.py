@@ -72,6 +72,7 @@ class Grid:
     seconds: float | None  # length of a step; None where nobody knows
     first_month: np.datetime64 | None = None  # where times are months since this one
 
+    own_seconds: float | None = None  # of the step that suits the rows alone, if deadlines shortened it
     readings: bool = False  # whether each row stands for the time since the last, which steps cannot divide
 
     def divide(self, parts: int) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
@@ -13,7 +14,7 @@ from camac_dra.tables.headings import rate, says, unit_time, words
 from camac_dra.tables.moments import HOUR
 from camac_dra.tables.options import ROWS
 from camac_dra.tables.roles import Roles
-from camac_dra.tables.steps import Form, Grid
+from camac_dra.tables.steps import Form
 
 _KILOWATT_HOURS = {"k": 1.0, "m": 1e3, "g": 1e6}  # by the prefix of Wh
 _PREFIXED_ENERGY = re.compile(
@@ -53,22 +54,23 @@ class Unit:
     measure: Measure = Measure.UNKNOWN
     level: str = ""  # such as kW or GPUs; empty: there is none
     level_seconds: float = 0.0  # for which one of the level is held to use up an amount of 1
+    period: float | None = None  # seconds, if the heading names its own, as "kWh per day" does
 
     @property
     def adds_up(self) -> bool:
         """Whether the amount of a long step is the sum of its parts, rather than their mean."""
-        return self.measure in (Measure.USED_UP, Measure.MONEY)
+        return self.measure in (Measure.USED_UP, Measure.MONEY) and self.period is None
 
 
-def units_of(resources: Sequence[str], roles: Roles, grid: Grid, *, metered: bool) -> list[Unit]:
+def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: bool) -> list[Unit]:
     """Return the unit of each resource; ``metered`` amounts are the increases of a counter."""
     headings = [_with_cell_unit(one) for one in roles.amounts]
     measure = Measure.UNKNOWN
-    if grid.form in (Form.JOBS, Form.LEVELS):
+    if form in (Form.JOBS, Form.LEVELS):
         measure = Measure.HELD
-    elif grid.form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
+    elif form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
         measure = Measure.USED_UP
-    unit = partial(_unit, measure=measure, step_seconds=grid.seconds)
+    unit = partial(_unit, measure=measure)
     if roles.what is not None:
         return [unit(name, [*headings, name]) for name in resources]
     if roles.counts_rows and measure is Measure.USED_UP:
@@ -77,14 +79,14 @@ def units_of(resources: Sequence[str], roles: Roles, grid: Grid, *, metered: boo
         units = {unit(UNITS, [heading]) for heading in headings}
         return [units.pop() if len(units) == 1 else Unit(UNITS, measure)]
     names = headings if len(headings) == len(resources) == 1 else resources
-    if grid.form is Form.JOBS:  # GPU-hours were divided by the runtime
+    if form is Form.JOBS:  # GPU-hours were divided by the runtime
         return [Unit((unit_time(name) or (name,))[0], measure) for name in names]
     return [unit(name, [name]) for name in names]
 
 
 def adds_up(heading: str) -> bool:
     """Whether a heading names an amount that is used up, or money."""
-    return rate(heading) is None and _by_quantity(heading, heading).adds_up
+    return _by_heading(heading, heading).adds_up
 
 
 def is_energy(column: Column) -> bool:
@@ -102,24 +104,28 @@ def _with_cell_unit(column: Column) -> str:
     return f"{column.name} ({unit})" if not units and _kilowatt_hours(unit) else column.name
 
 
-def _unit(name: str, headings: Sequence[str], measure: Measure, step_seconds: float | None) -> Unit:
+def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
     """Return the unit that the first telling heading names, unless the rows' form fixes the ``measure``."""
-    named = (_by_heading(name, heading, step_seconds) for heading in headings)
+    named = (_by_heading(name, heading) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
-    if measure is Measure.UNKNOWN or (measure is Measure.USED_UP and unit.adds_up):
+    agrees = unit.adds_up if measure is Measure.USED_UP else unit.period is not None
+    if measure is Measure.UNKNOWN or agrees:
         return unit
     return Unit(name, measure)
 
 
-def _by_heading(name: str, heading: str, step_seconds: float | None) -> Unit:
-    """Return the unit that a heading names. A rate is a level, unless its period is the step."""
+def _by_heading(name: str, heading: str) -> Unit:
+    """Return the unit that a heading names. Throughput, such as tokens per second, is held."""
     if (per := rate(heading)) is None:
         return _by_quantity(name, heading)
     quantity, seconds = per
-    if seconds != step_seconds:
+    unit = _by_quantity(name, quantity)
+    if unit.measure is Measure.HELD or (
+        seconds < HOUR and not unit.level and unit.measure is not Measure.MONEY
+    ):
         return Unit(name, Measure.HELD)
-    unit = _by_quantity(quantity if name == heading else name, quantity)
-    return replace(unit, measure=Measure.USED_UP) if unit.measure is Measure.UNKNOWN else unit
+    measure = Measure.USED_UP if unit.measure is Measure.UNKNOWN else unit.measure
+    return replace(unit, measure=measure, period=None if math.isnan(seconds) else seconds)
 
 
 def _by_quantity(name: str, heading: str) -> Unit:

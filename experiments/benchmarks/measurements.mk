@@ -13,7 +13,7 @@ JOB_LOGS ?=
 # These measure results, not time, and run two at a time.
 shared := online_summer online_shifts online_faults online_memory memory rllib_learning smart_grid cloud iot edge market manufacturing supply_chain planning enough consensus
 # These measure time, and need the machine to themselves.
-alone := training_cost online_actors rllib_speed tables whole_jobs messaging sizes chaos cluster scaling days miscounts namespaces cgroups
+alone := training_cost online_actors rllib_speed tables whole_jobs year_wide year_long messaging sizes chaos cluster scaling days miscounts namespaces cgroups
 
 online_summer := online_learning.py --only summer
 online_shifts := online_learning.py --only shifts
@@ -32,6 +32,8 @@ rllib_learning := rllib.py --only learning
 rllib_speed := rllib.py --only speed
 enough := planning.py --enough gpu_teams
 planning := planning.py
+year_wide := planning.py --year wide
+year_long := planning.py --year long
 tables := tables.py
 whole_jobs := whole_jobs.py $(JOB_LOGS)
 messaging := messaging.py

@@ -10,6 +10,7 @@ import pandas as pd
 import pytest
 
 from camac_dra.planning import make_plan
+from camac_dra.run import main
 from camac_dra.tables import read_demand
 from camac_dra.utils.errors import TraceError
 
@@ -242,3 +243,25 @@ def test_a_very_short_patience_is_exact_for_jobs_and_rough_for_pausable_work(tmp
     assert plan.case.step_seconds == 900
     assert set(plan.case.jobs["gpus"].deadline.round(6)) == {10.0}
     assert "the figures for pausable work are rough" in said(plan)
+
+
+def test_init_does_not_stretch_a_patience_to_a_step(tmp_path, capsys):
+    words = ["init", write(tmp_path, random_log()), "--patience", "4h", "--output", str(tmp_path / "my.yaml")]
+    assert main(words) != 0
+    assert "--step" in capsys.readouterr().err
+    assert main([*words, "--step", "auto"]) == 0
+    assert "patience: 4" in (tmp_path / "my.yaml").read_text()
+
+
+def test_a_bare_patience_is_explained(tmp_path):
+    assert "counts steps, and there is one every day" in said(
+        make_plan(write(tmp_path, random_log()), patience="4")
+    )
+
+
+def test_the_tail_of_long_jobs_is_no_trend(tmp_path):
+    assert make_plan(write(tmp_path, pairs(35).assign(run_time=3 * 86_400))).answers[0].grew == 0.0
+
+
+def test_less_work_needs_room_for_the_same_jobs(tmp_path):
+    assert figures(write(tmp_path, pairs()), patience="1d", growth=-50.0)["with_more_work"]["enough"] == 8

@@ -282,3 +282,40 @@ def test_quotas_that_could_hide_a_shortage_are_refused(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         make_plan(by_turns(tmp_path, "gpus", "h"), quotas=str(tmp_path / "quotas.csv"))
+
+
+@pytest.mark.parametrize(
+    ("heading", "each"),
+    [("kWh per day", 7_200), ("weekly kWh", 50_400), ("quota/day", 7_200), ("kWh/h", 300)],
+)
+def test_a_quota_counts_per_the_period_in_its_heading(tmp_path, heading, each):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], heading: each}), "quotas.csv")
+    assert make_plan(by_turns(tmp_path, "kWh", "h"), quotas=quotas).answers[0].today == pytest.approx(600.0)
+
+
+def test_the_patience_does_not_change_the_meaning_of_quotas(tmp_path):
+    seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
+    table = pd.DataFrame(
+        {"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "team": ["a", "b"] * 500, "tokens": 5}
+    )
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "tokens": 48}), "quotas.csv")
+    plan = make_plan(write(tmp_path, table), quotas=quotas, patience="4h")
+    assert (plan.case.step_seconds, plan.answers[0].today) == (3_600, pytest.approx(4.0))
+    assert "Quotas of tokens are taken to be per day" in plan.text()
+
+
+def test_a_rate_is_priced_by_its_own_period(tmp_path):
+    plan = make_plan(by_turns(tmp_path, "gpu_hours_per_day", "7D"), cost=1.0, in_time=100.0)
+    assert said(plan).startswith("240 gpu_hours_per_day (10 gpus on average) are enough")
+    assert plan.answers[0].saved == 240 * 365
+    assert said(make_plan(by_turns(tmp_path, "cost_per_day", "7D"))).startswith("A budget of")
+
+
+def test_merged_steps_invent_nothing_for_many_missing_rows(tmp_path):
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame(
+        {"time": pd.date_range("2025-03-03", periods=720, freq="h"), "gpu_hours": 9 + rng.random(720)}
+    )
+    table = table[(rng.random(720) < 0.75) | table.index.isin([0, 719])]
+    demand = read_demand(write(tmp_path, table), Columns(step="1d"))
+    assert demand.amounts.sum() == pytest.approx(table["gpu_hours"].sum())

@@ -37,6 +37,7 @@ PLAIN = [
     "a, a,a\nTrue,,NA\n,,\n",
     'a,b\n"2,5",1.250\n',
     "a,b\nrow,1,2\nother,3,4\n",
+    "name,age\nbob,x,y\nal,1,2\nz,5,6\n",
     "id,tags\nx,a;1;2\ny,b;3;4\nz,c;5;6\n",
 ]
 

@@ -91,6 +91,9 @@ def _below_title(head: str, first: Header) -> Header | None:
         return None
     width = len(layout.names)
     filled = sum(map(bool, first.names))
+    adjacent = layout.header == first.line + 1 and layout.separator == first.separator == ","
+    if adjacent and 1 < filled == len(first.names) == width - 1:  # pandas takes the extra column for labels
+        return None
     if first.names[0] and (len(first.names) < width or 2 * filled <= width):
         return Header(layout.separator, layout.names, layout.header)
     return None

@@ -1,0 +1,117 @@
+"""The unit and period of quotas, which may differ from those of the demand's steps. R resources."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from camac_dra.planning.quota_headings import Match, match_resource
+from camac_dra.tables import Demand
+from camac_dra.tables.headings import unit_time
+from camac_dra.tables.moments import DAY, HOUR
+from camac_dra.tables.steps import spoken
+from camac_dra.utils.errors import TraceError
+
+_MONTH = 365 * DAY / 12
+_PERIODS = {"sec": 1.0, "min": 60.0, "hou": HOUR, "day": DAY, "dai": DAY, "wee": 7 * DAY, "mon": _MONTH}
+_PERIODS |= {"yea": 365 * DAY, "ann": 365 * DAY, "h": HOUR, "s": 1.0}  # seconds, by a word's first letters
+_PERIOD = re.compile(
+    r"(?i)(?:/\s*|(?<![a-z])(?:per|an?)[ _])(sec(?:ond)?|s|min(?:ute)?|hour|h|day|week|month|year)(?![a-z])"
+    r"|(?<![a-z])(hourly|daily|weekly|monthly|yearly|annual)(?![a-z])"
+)
+
+
+@dataclass(frozen=True)
+class QuotaUnit:
+    """The demand restated in the unit of the quotas, so that their headings match it."""
+
+    demand: Demand
+    scales: np.ndarray  # (R,) quota per amount in a step of the original demand
+    headings: list[str]  # of the quotas, without the period that was converted
+    notes: list[str]
+
+
+def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUnit:
+    """Return the unit of quotas with these headings.
+
+    Amounts that are used up count per the period in their heading, or else per step of the table itself.
+    A heading may name a level instead, such as kW for kWh. The quotas of sessions and jobs are always one.
+
+    Raises:
+        TraceError: a heading names a period, and the length of a step is unknown.
+    """
+    step = _MONTH if demand.first_month is not None else demand.step_seconds
+    bare = list(headings)
+    names = []
+    scales = []
+    notes = []
+    for resource, unit in zip(demand.resources, demand.units, strict=True):
+        name = unit.name if demand.jobs is not None and unit_time(resource) else resource
+        scale = 1.0
+        if unit.level and step and (demand.sessions or _name_level(headings, demand)):
+            name = unit.level if len(demand.resources) == 1 else resource
+            scale = unit.level_seconds / (unit.period or step)
+        elif unit.adds_up and (named := _named_period(headings, resource)) is not None:
+            place, found = named
+            if step is None:
+                raise TraceError(
+                    f"{source}: {headings[place]!r} needs the length of a step: give it with --step"
+                )
+            bare[place] = _without(found)
+            scale = _PERIODS[(found[1] or found[2]).lower()[:3]] / step
+            notes.append(f"The quotas are given as {headings[place]!r}.")
+        elif unit.adds_up and step and (demand.irregular or demand.own_step):
+            scale = (demand.own_step or step) / step
+            notes.append(
+                f"Quotas of {resource} are taken to be per {spoken(demand.own_step or step)}. A "
+                "heading such as "
+                f"'{resource} per week' gives another period."
+            )
+        names.append(name)
+        scales.append(scale)
+    return QuotaUnit(_restated(demand, names, np.array(scales)), np.array(scales), bare, notes)
+
+
+def _restated(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
+    """Return the demand with other names and scales (R,) for its resources."""
+    renamed = dict(zip(demand.resources, names, strict=True))
+    return replace(
+        demand,
+        resources=names,
+        amounts=demand.amounts if (scales == 1.0).all() else scales * demand.amounts,
+        quotas={
+            team: {renamed.get(one, one): has[one] for one in has} for team, has in demand.quotas.items()
+        },
+    )
+
+
+def _name_level(headings: Sequence[str], demand: Demand) -> bool:
+    """Whether the headings name the level of the only resource, and not the resource itself."""
+    as_level, as_amount = (
+        max(match_resource(heading, name, demand.step_seconds) for heading in headings)
+        for name in (demand.units[0].level, demand.resources[0])
+    )
+    return len(demand.resources) == 1 and as_level >= Match.SIMILAR > as_amount
+
+
+def _named_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:
+    """Return the index of the heading that gives a resource's quota per some period, and that period."""
+    periods = [_PERIOD.search(heading) for heading in headings]
+    matches = [
+        match_resource(_without(found) if found else heading, resource, None)
+        for heading, found in zip(headings, periods, strict=True)
+    ]
+    best = max(Match.UNKNOWN, *matches)
+    if best < Match.SIMILAR:  # the column of teams fits as well as any, but has no period
+        best = max([Match.UNKNOWN, *(match for match, found in zip(matches, periods, strict=True) if found)])
+    return next(
+        ((place, found) for place, found in enumerate(periods) if found and matches[place] is best), None
+    )
+
+
+def _without(period: re.Match[str]) -> str:
+    """Return a heading without its period."""
+    return (period.string[: period.start()] + period.string[period.end() :]).strip(" _()") or "quota"
