@@ -75,7 +75,9 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
             f"Capacities in {new.path} are guessed: put what there really is. Then train and compare:"
         )
     else:
-        limits = ", ".join(f"{units:g} {name}" for name, units in settings["resource_limits"].items())
+        periods = [f" per {spoken(demand.step_seconds)}" * unit.adds_up for unit in demand.units]
+        totals = zip(settings["resource_limits"].items(), periods, strict=True)
+        limits = ", ".join(f"{units:g} {name}{period}" for (name, units), period in totals)
         lines.append(f"Wrote {new.path}. The quotas add up to a capacity of {limits}. Train and compare:")
     lines.append(module_command("camac_dra.run", "--config", new.path))
     if source.patience is not None:

@@ -10,18 +10,31 @@ import numpy as np
 
 from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.tables import Demand
-from camac_dra.tables.headings import unit_time
+from camac_dra.tables.files import Cells
+from camac_dra.tables.headings import says, unit_time
 from camac_dra.tables.moments import DAY, HOUR
 from camac_dra.tables.steps import spoken
+from camac_dra.tables.units import POWER
 from camac_dra.utils.errors import TraceError
 
 _MONTH = 365 * DAY / 12
-_PERIODS = {"sec": 1.0, "min": 60.0, "hou": HOUR, "day": DAY, "dai": DAY, "wee": 7 * DAY, "mon": _MONTH}
-_PERIODS |= {"yea": 365 * DAY, "ann": 365 * DAY, "h": HOUR, "s": 1.0}  # seconds, by a word's first letters
+_SECONDS = {  # by the spellings of a period
+    "s|secs?|seconds?": 1.0,
+    "mins?|minutes?": 60.0,
+    "h|hrs?|hours?|hourly": HOUR,
+    "d|days?|daily": DAY,
+    "w|wks?|weeks?|weekly": 7 * DAY,
+    "mo|mth|months?|monthly": _MONTH,
+    "q|qtr|quarters?|quarterly": 3 * _MONTH,
+    "a|y|yrs?|years?|yearly|annum|annual(?:ly)?": 12 * _MONTH,
+}
+_WORD = "|".join(_SECONDS)
 _PERIOD = re.compile(
-    r"(?i)(?:/\s*|(?<![a-z])(?:per|an?)[ _])(sec(?:ond)?|s|min(?:ute)?|hour|h|day|week|month|year)(?![a-z])"
-    r"|(?<![a-z])(hourly|daily|weekly|monthly|yearly|annual)(?![a-z])"
+    rf"(?i)(?:(?:/\s*|(?<![a-z])(?:per|an?)[ _])(?:(?P<count>[1-9]\d*)[ _]?)?|(?<![a-z])(?=[a-z]+(?:ly|ual)))"
+    rf"(?P<word>{_WORD})(?![a-z])"
 )
+_OTHER_PERIOD = re.compile(r"(?i)(?<![a-z])per[ _](?P<word>[a-z]+)")
+_POWER = re.compile(r"(?i)(?<![a-z])(power|kva)(?![a-z])")
 
 
 @dataclass(frozen=True)
@@ -41,9 +54,11 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
     A heading may name a level instead, such as kW for kWh. The quotas of sessions and jobs are always one.
 
     Raises:
-        TraceError: a heading names a period, and the length of a step is unknown.
+        TraceError: a heading names a period that is unknown, or the length of a step is.
     """
     step = _MONTH if demand.first_month is not None else demand.step_seconds
+    if any(unit.adds_up for unit in demand.units):
+        _check_known_periods(source, headings)
     bare = list(headings)
     names = []
     scales = []
@@ -61,7 +76,7 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
                     f"{source}: {headings[place]!r} needs the length of a step: give it with --step"
                 )
             bare[place] = _without(found)
-            scale = _PERIODS[(found[1] or found[2]).lower()[:3]] / step
+            scale = _seconds(found) / step
             notes.append(f"The quotas are given as {headings[place]!r}.")
         elif unit.adds_up and step and (demand.irregular or demand.own_step):
             scale = (demand.own_step or step) / step
@@ -73,6 +88,44 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
         names.append(name)
         scales.append(scale)
     return QuotaUnit(_restated(demand, names, np.array(scales)), np.array(scales), bare, notes)
+
+
+def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
+    """Refuse quotas of amounts that are used up if a column gives them another period than the step."""
+    if not any(unit.adds_up for unit in demand.units):
+        return
+    step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
+    for heading, column in zip(cells.names, cells.columns, strict=True):
+        texts = {text.strip() for text in column.to_pylist() if text and len(text.strip()) > 2}
+        periods = [_PERIOD.search(text if _PERIOD.search(text) else f"per {text}") for text in texts]
+        if periods and all(periods) and any(found and _seconds(found) != step for found in periods):
+            raise TraceError(
+                f"{source}: must name the period in the heading of the quotas, as in "
+                f"'{demand.resources[0]} per "
+                f"week', and not in a column, got {heading!r}"
+            )
+
+
+def _check_known_periods(source: str, headings: Sequence[str]) -> None:
+    """Refuse a heading such as "hours per term"; "hours per team" names no period."""
+    for heading in headings:
+        found = _OTHER_PERIOD.search(heading)
+        if (
+            found
+            and not _PERIOD.search(heading)
+            and not says(found["word"], "who")
+            and not says(heading, "money")
+        ):
+            raise TraceError(
+                f"{source}: must count per hour, day, week, month, quarter or year, or name no period, "
+                f"got {heading!r}"
+            )
+
+
+def _seconds(period: re.Match[str]) -> float:
+    """Return the length of a period in a heading."""
+    unit = next(seconds for word, seconds in _SECONDS.items() if re.fullmatch(word, period["word"].lower()))
+    return unit * int(period["count"] or 1)
 
 
 def _restated(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
@@ -94,7 +147,8 @@ def _name_level(headings: Sequence[str], demand: Demand) -> bool:
         max(match_resource(heading, name, demand.step_seconds) for heading in headings)
         for name in (demand.units[0].level, demand.resources[0])
     )
-    return len(demand.resources) == 1 and as_level >= Match.SIMILAR > as_amount
+    power = demand.units[0].level == POWER and any(map(_POWER.search, headings))
+    return len(demand.resources) == 1 and (power or as_level >= Match.SIMILAR) and as_amount < Match.SIMILAR
 
 
 def _named_period(headings: Sequence[str], resource: str) -> tuple[int, re.Match[str]] | None:

@@ -12,7 +12,7 @@ from camac_dra.planning.quota_file import read_rows
 from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import arrange
 from camac_dra.planning.quota_totals import QuotaRow, without_totals
-from camac_dra.planning.quota_units import quota_unit
+from camac_dra.planning.quota_units import check_no_period_column, quota_unit
 from camac_dra.tables import Demand
 from camac_dra.tables.files import Cells, read_cells
 from camac_dra.tables.texts import few
@@ -45,6 +45,7 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     if cells is None:
         quotas = _from_column(unit.headings[0], unit.demand, teams)
     else:
+        check_no_period_column(source, cells, demand)
         quotas = _from_file(Path(source), replace(cells, names=unit.headings), unit.demand, teams)
     units = {team: has / unit.scales for team, has in quotas.units.items()}
     return Quotas(units, [*quotas.notes, *unit.notes])

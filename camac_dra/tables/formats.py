@@ -25,10 +25,13 @@ _SWF = """job submit_time wait_time run_time allocated_processors average_cpu_ti
     requested_processors requested_time requested_memory status user group executable queue partition
     preceding_job think_time"""
 _SWF_USED = "submit_time run_time allocated_processors requested_processors user requested_time"
+_SWF_LINE = rb"^\s*\d+(\s+-?[\d.]+){17}\s*$"
 _SWF_PARTIAL = (2, 3, 4)  # statuses of the parts of a preempted job
 _YEAR_2100 = 4_102_444_800  # seconds since 1970
 # Of Grid Engine's accounting files: the fields that count, by their places.
 _GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_time", 34: "slots"}
+# A task of a parallel job runs on the job's slots. Its pe_taskid is such as 1.node7, and not NONE.
+_GRID_ENGINE_TASK = rb"(?m)^(?:[^:\n]*:){41}\d+\.[a-zA-Z].*"
 _PBS_RECORD = (
     rb"\d\d/\d\d/\d{4} \d\d:\d\d:\d\d;[A-Za-z];[^;\n]+;(?:[\w.]+[=:]|\r?\n)"  # time;kind;job;key=value
 )
@@ -132,11 +135,10 @@ def from_workload(name: str, text: bytes) -> pa.Table | None:
     """Return the jobs in a file of the Standard Workload Format, Grid Engine or PBS; None for others."""
     if re.match(_PBS_RECORD, text):
         return _from_pbs(name, text)
-    if not re.match(rb"\s*;", text) or not re.search(
-        rb"^\s*\d+(\s+-?[\d.]+){17}\s*$", text[: 2**20], re.MULTILINE
-    ):
-        return _from_grid_engine(text)
-    return _from_swf(text)
+    commented = re.match(rb"\s*;", text) and re.search(_SWF_LINE, text[: 2**20], re.MULTILINE)
+    first_line = text[: 2**10].partition(b"\n")[0]
+    bare = re.match(_SWF_LINE, first_line) and b"-1" in first_line.split()  # some field is always unknown
+    return _from_swf(text) if commented or bare else _from_grid_engine(text)
 
 
 def _from_swf(text: bytes) -> pa.Table:
@@ -182,7 +184,8 @@ def _from_grid_engine(text: bytes) -> pa.Table | None:
     """Return the jobs in a file of Grid Engine's accounting(5), as texts; None if it is none."""
     if not re.match(rb"(#.*\n)*[^:\n]+(:[^:\n]*){7}:\d{9,}:\d+:\d+(:[^:\n]*){24}", text):
         return None
-    lines = io.BytesIO(re.sub(rb"(?m)^#.*", b"", text))  # elsewhere, a # is part of the name of a job
+    records = re.sub(rb"(?m)^#.*", b"", text)  # elsewhere, a # is part of the name of a job
+    lines = io.BytesIO(re.sub(_GRID_ENGINE_TASK, b"", records))
     frame = pd.read_csv(
         lines, sep=":", header=None, usecols=[*_GRID_ENGINE], dtype=str, quoting=csv.QUOTE_NONE
     )
@@ -196,8 +199,11 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
         TraceError: there are none, or none says how many processors it had.
     """
     jobs = []
-    for record in re.finditer(rb"(?m)^[^;\n]+;E;[^;\n]+;(.*)", text):
-        job = dict(pair.partition("=")[::2] for pair in record[1].decode().split())
+    arrays = set(re.findall(rb";E;(\d+)\[\d+\]", text))
+    for record in re.finditer(rb"(?m)^[^;\n]+;E;([^;\n]+);(.*)", text):
+        if record[1].partition(b"[]")[0] in arrays:  # the array as a whole, beside its subjobs
+            continue
+        job = dict(pair.partition("=")[::2] for pair in record[2].decode().split())
         start, end = job.get("start", ""), job.get("end", "")
         ran = start.isdecimal() and end.isdecimal() and start != "0"
         slots = job.get("total_execution_slots") or job.get("Resource_List.ncpus")

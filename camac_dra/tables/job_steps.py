@@ -22,6 +22,9 @@ _STEP = rf"{_JOB}\.({_NAMES}|\d+(\+\d+)?|[\w+]*\+)$"
 _NAMED_STEP = rf"{_JOB}\.{_NAMES}$"
 _CUT_BEFORE_DOT = rf"{_JOB}\+$"
 _BLANK_IN_STEPS = ("user", "uid", "group", "partition", "timelimit")
+_SACCT_AMOUNT = "(Alloc|Req|N)(CPUS|Nodes|TRES)"
+_EXTERN_DELAY = 5.0  # seconds by which the extern step may end after its job
+_MANY_BATCHES = 0.2  # of the rows; fewer may be jobs that are called batch
 _MANY_COPIES = 0.4  # of the cut ids; if each job has a batch step, half of the rows are copies
 _ADVICE = "run sacct with --allocations, or with --parsable2"
 
@@ -40,7 +43,7 @@ def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
         elif column.says("code") and column.distinct > 0.5 * len(steps):
             steps |= _steps_of_listed_jobs(column)
     if not ids:
-        return steps
+        return steps | _steps_without_ids(name, columns)
     if steps[ids[0].codes >= 0].all():
         _check_one_row_per_job(name, ids[0])
         return np.zeros_like(steps)
@@ -64,6 +67,19 @@ def _steps_of_listed_jobs(column: Column) -> np.ndarray:
     jobs = pc.replace_substring_regex(column.texts, r"\.[^.]*$", "")
     listed = pc.is_in(jobs, column.texts).to_numpy(zero_copy_only=False)
     return _matches(column, _STEP) & np.append(listed, False)[column.codes]
+
+
+def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
+    """Return the steps (J,) in the output of sacct without JobID, by the fields that they leave blank."""
+    fields = {column.name: column for column in columns if column.kind is not Kind.NOTHING}
+    if any(re.match(_SACCT_AMOUNT, heading) for heading in fields):
+        if blank := [fields[heading].codes < 0 for heading in ("User", "Partition") if heading in fields]:
+            return np.all(blank, axis=0)
+        if "JobName" in fields and _matches(fields["JobName"], "^(batch|extern)$").mean() >= _MANY_BATCHES:
+            raise TraceError(
+                f"{name}: must have a JobID to tell jobs from their steps: add it, or --allocations"
+            )
+    return np.zeros(len(columns[0].codes), bool)
 
 
 def _check_one_row_per_job(name: str, ids: Column) -> None:
@@ -117,7 +133,7 @@ def _classify_by_times(
             job = int(row)
         elif not cut[job] or (submit[row] > submit[job] and ("_" in texts[row] or start[row] == start[job])):
             steps[row] = True  # the tasks of an array would have been submitted together
-        elif np.array_equal([start[row], end[row]], [start[job], end[job]], equal_nan=True):
+        elif not (start[row] > start[job] or abs(end[row] - end[job]) > _EXTERN_DELAY):
             copies[row] = True
         else:
             unclear[row] = True

@@ -84,6 +84,8 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
             f"--step: must be a multiple of the time between readings, {_said(grid.seconds)}, got "
             f"{_said(seconds)}"
         )
+    if seconds is not None and seconds > 2.0 * _session_step(grid, rows, roles.when.unit):
+        notes.append("Steps are longer than many sessions, so power peaks higher than in any step.")
     if choice.automatic and not (readings or only_dates):
         grid.own_seconds = grid.seconds
         seconds = _automatic(grid, rows, choice.deadlines, roles, notes)
@@ -96,10 +98,8 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
 def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
     """Return the longest step that divides the deadlines and resolves the sessions, within the limits."""
     unit = roles.when.unit
-    current = longest = grid.step * unit
-    if grid.form is Form.SPREAD and rows.sessions and rows.lasts is not None:
-        lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
-        longest = max(unit * float(np.quantile(lasts, _SHORT)) / 2.0, 60.0)
+    current = grid.step * unit
+    longest = min(current, _session_step(grid, rows, unit))
     if grid.form is Form.JOBS and deadlines:
         longest = max(min(deadlines) / _DEADLINE_STEPS, USUAL[-1])
     finest = unit * np.ptp(rows.times) / _max_steps(grid.form, roles)
@@ -112,6 +112,14 @@ def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles,
     dividing = (one for one in resolving if all(_is_multiple(deadline, one) for deadline in deadlines))
     within = (one for one in resolving if one <= min(deadlines, default=one))
     return next(dividing, None) or next(within, resolving[-1])
+
+
+def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
+    """Return the seconds of the longest step that nearly all sessions fill; infinite for other rows."""
+    if grid.form is not Form.SPREAD or not rows.sessions or rows.lasts is None:
+        return math.inf
+    lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
+    return max(unit * float(np.quantile(lasts, _SHORT)) / 2.0, 60.0)
 
 
 def _max_steps(form: Form, roles: Roles) -> float:

@@ -286,7 +286,17 @@ def test_quotas_that_could_hide_a_shortage_are_refused(tmp_path, text, message):
 
 @pytest.mark.parametrize(
     ("heading", "each"),
-    [("kWh per day", 7_200), ("weekly kWh", 50_400), ("quota/day", 7_200), ("kWh/h", 300)],
+    [
+        ("kWh per day", 7_200),
+        ("weekly kWh", 50_400),
+        ("quota/day", 7_200),
+        ("kWh/h", 300),
+        ("kWh/wk", 50_400),
+        ("kWh per 15 minutes", 75),
+        ("kWh per quarter", 657_000),
+        ("power", 300),
+        ("kWh per team", 300),
+    ],
 )
 def test_a_quota_counts_per_the_period_in_its_heading(tmp_path, heading, each):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], heading: each}), "quotas.csv")
@@ -319,3 +329,20 @@ def test_merged_steps_invent_nothing_for_many_missing_rows(tmp_path):
     table = table[(rng.random(720) < 0.75) | table.index.isin([0, 719])]
     demand = read_demand(write(tmp_path, table), Columns(step="1d"))
     assert demand.amounts.sum() == pytest.approx(table["gpu_hours"].sum())
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("team,kWh per term\na,9\nb,9", "or name no period"),
+        ("team,kWh,period\na,9,week\nb,9,week", "not in a column"),
+    ],
+)
+def test_a_period_of_quotas_is_never_ignored(tmp_path, text, message):
+    (tmp_path / "quotas.csv").write_text(text)
+    with pytest.raises(TraceError, match=message):
+        make_plan(by_turns(tmp_path, "kWh", "h"), quotas=str(tmp_path / "quotas.csv"))
+
+
+def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
+    assert "Steps are longer than many sessions" in make_plan(write(tmp_path, sessions()), step="1d").text()

@@ -141,3 +141,41 @@ def test_the_times_of_a_workload_are_seconds(tmp_path, header, time) -> None:
     demand = read_demand(tmp_path / "log.swf", Columns(time=time))
     assert demand.step_seconds == 3600
     assert not any("names no unit" in note for note in demand.notes)
+
+
+def sizes_in(folder: Path, lines: Sequence[str]) -> list[float]:
+    (folder / "log").write_text("\n".join(lines) + "\n")
+    return read_demand(folder / "log").jobs.size.tolist()
+
+
+def test_a_workload_needs_no_comments(tmp_path) -> None:
+    assert sizes_in(tmp_path, [swf_line(n) for n in range(60)]) == [2, 3, 4] * 20
+
+
+def test_steps_without_job_ids_are_left_out_or_refused(tmp_path) -> None:
+    def log(field, of_step):
+        names = [(n, name) for n in range(60) for name in (f"u{n % 3}", of_step)]
+        rows = [f"{name}|t{n % 2}|{1_740_000_000 + 3_700 * n}|02:00:00|4" for n, name in names]
+        return [f"{field}|Account|Submit|Elapsed|AllocCPUS", *rows]
+
+    assert sizes_in(tmp_path, log("User", "")) == [4] * 60
+    with pytest.raises(TraceError, match="must have a JobID"):
+        sizes_in(tmp_path, log("JobName", "batch"))
+
+
+def test_the_tasks_of_a_parallel_job_add_nothing_in_grid_engine(tmp_path) -> None:
+    lines = []
+    for n in range(60):
+        for task in ("NONE", "1.node7"):
+            fields = {3: f"u{n % 2}", 8: 1_740_000_000 + 3_700 * n, 13: 7_200 + n % 7, 34: 4, 41: task}
+            lines.append(":".join(str(fields.get(place, 0)) for place in range(45)))
+    assert sizes_in(tmp_path, lines) == [4] * 60
+
+
+def test_an_array_counts_by_its_subjobs_in_pbs(tmp_path) -> None:
+    lines = []
+    for n in range(30):
+        start = 1_740_000_000 + 3_700 * n
+        job = f"user=u{n % 2} qtime={start} start={start} end={start + 7_200 + n} Resource_List.ncpus=4"
+        lines += [f"03/03/2025 10:00:00;E;{n}[{index}].server;{job}" for index in ("1", "2", "")]
+    assert sizes_in(tmp_path, lines) == [4] * 60

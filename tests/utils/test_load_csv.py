@@ -23,6 +23,7 @@ SAVED = {
     "windows.csv": GERMAN.replace(";", " ; ").replace("\n", "\r\n").encode("cp1252"),
     "title.csv": f"Sites, by cost\n\n{GERMAN}".encode("utf-8-sig"),
     "padded_title.csv": f"Sites,,,\n,,,\n{FRAME.to_csv(index=False)}".encode(),
+    "declared.csv": f"sep=;\n{GERMAN}".encode(),
     "packed.csv.gz": gzip.compress(GERMAN.encode()),
     "book.xlsx": a_workbook({"A": [list(FRAME), ["Köln", 1200, 2.5, "True"], ["Ulm", 850, "", "False"]]}),
 }
@@ -38,6 +39,7 @@ PLAIN = [
     'a,b\n"2,5",1.250\n',
     "a,b\nrow,1,2\nother,3,4\n",
     "name,age\nbob,x,y\nal,1,2\nz,5,6\n",
+    "id,tags (a;b;c)\n1,x;y;z\n2,u;v;w\n",
     "id,tags\nx,a;1;2\ny,b;3;4\nz,c;5;6\n",
 ]
 

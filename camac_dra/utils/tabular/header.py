@@ -54,10 +54,14 @@ def first_header(head: str) -> Header | None:
     rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
     if not all(rows.values()):
         return None
+    if declared := re.match(r"sep=([;\t,|])\n", head):  # as Excel reads it
+        return next(iter(rows[declared[1]][1:]), None)
+    if _is_even(rows[","]):  # other separators then need their commas to be decimal signs
+        rows = {sign: found for sign, found in rows.items() if sign == "," or _commas_are_decimal(found)}
     even = [found[0] for found in rows.values() if _is_even(found)]
     first = max(even, key=lambda row: len(row.names), default=rows[","][0])
     is_split = any(len(row.names) > 1 for row in rows[","])  # by commas outside quotation marks
-    if len(first.names) == 1 and is_split and _is_column_of_numbers(rows[";"]):
+    if len(first.names) == 1 and is_split and ";" in rows and _is_column_of_numbers(rows[";"]):
         return rows[";"][0]
     return _below_title(head, first) or (None if first.separator == "," else first)
 
@@ -78,6 +82,10 @@ def _is_even(rows: Sequence[Header]) -> bool:
     if rows[0].separator != "," and not any("," in name for name in rows[0].names):
         return width > 1 and (not below or max(below) > 1)  # commas cannot be meant, whatever follows
     return width > 1 and 2 * below.count(width) >= len(below)
+
+
+def _commas_are_decimal(rows: Sequence[Header]) -> bool:
+    return all(re.fullmatch(NUMBER, cell.strip()) for row in rows[1:] for cell in row.names if "," in cell)
 
 
 def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
