@@ -28,11 +28,9 @@ _SECONDS = {  # by the spellings of a period
     "q|qtr|quarters?|quarterly": 3 * _MONTH,
     "a|y|yrs?|years?|yearly|annum|annual(?:ly)?": 12 * _MONTH,
 }
-_WORD = "|".join(_SECONDS)
-_PERIOD = re.compile(
-    rf"(?i)(?:(?:/\s*|(?<![a-z])(?:per|an?)[ _])(?:(?P<count>[1-9]\d*)[ _]?)?|(?<![a-z])(?=[a-z]+(?:ly|ual)))"
-    rf"(?P<word>{_WORD})(?![a-z])"
-)
+_PER = r"(?:/\s*|(?<![a-z])(?:per|an?)[ _])(?:(?P<count>[1-9]\d*)[ _]?)?"  # before "day" or "15 minutes"
+_ADJECTIVE = r"(?<![a-z])(?=[a-z]+(?:ly|ual))"  # before "daily" or "annual"
+_PERIOD = re.compile(rf"(?i)(?:{_PER}|{_ADJECTIVE})(?P<word>{'|'.join(_SECONDS)})(?![a-z])")
 _OTHER_PERIOD = re.compile(r"(?i)(?<![a-z])per[ _](?P<word>[a-z]+)")
 _POWER = re.compile(r"(?i)(?<![a-z])(power|kva)(?![a-z])")
 
