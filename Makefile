@@ -36,6 +36,7 @@ $(installed): requirements.txt setup.py | $(bin)/python
 	@echo "Installing into $(VENV); once, this takes a few minutes"
 	@$(pip) -r requirements.txt
 	@$(pip) --no-deps --no-build-isolation --editable .
+	@$(bin)/python -m camac_dra.planning.precompile
 	@touch $@
 
 $(installed_dev): requirements-dev.txt $(installed)
