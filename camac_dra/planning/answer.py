@@ -33,9 +33,7 @@ class Question:
     """What is asked of a plan."""
 
     in_time: float = 99.0  # per cent of the work
-    cost: float | None = (
-        None  # of a held unit for an hour, or of a unit that is used up; whether it is used or not
-    )
+    cost: float | None = None  # of a held unit for an hour, or of one unit that is used up
     growth: float | None = None  # per cent a year
     late_cost: float | None = None  # of late work, in the same unit
 
@@ -136,7 +134,7 @@ def stages(case: Case, patient: bool) -> int:
 
 
 def answer(case: Case, resource: str, question: Question, patient: bool, progress: Progress) -> Answer:
-    """Return what is enough of a resource; ``patient``: somebody said how long work can wait.
+    """Return the capacity that a resource needs; ``patient``: the user gave a patience.
 
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.

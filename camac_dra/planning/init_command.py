@@ -10,6 +10,7 @@ from typing import Any
 from camac_dra.planning.derived_settings import costs_for, schedule_for
 from camac_dra.planning.inputs import (
     EXAMPLE_ZONES,
+    Known,
     Source,
     columns_of,
     deadlines_of,
@@ -60,13 +61,14 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
         demand.notes.append(f"The example's times are assumed to be in {zone}; --timezone ZONE changes that.")
     if zone is not None:
         demand = in_zone(demand, zone)
-    settings = settings_of(demand, source)
-    derived = _derive(demand, source, options, zone)
+    known = known_of(demand, source)
+    settings = settings_of(demand, source, known)
+    derived = _derive(demand, source, known, options, zone)
     new.write(demand, path, settings, derived)
     words = source.said()
     for name in (*_PRICE_OPTIONS, "timezone"):
         words += [] if options[name] is None else [f"--{name}", options[name]]
-    lines = [*demand.notes, *known_of(demand, source).notes]
+    lines = [*demand.notes, *known.notes]
     lines += [*close_calls(demand, path, source.columns, words), CORRECTIONS]
     if derived.prices is not None:
         lines += derived.prices.notes
@@ -99,11 +101,12 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
         raise ConfigurationError(_NO_PATIENCE)
 
 
-def _derive(demand: Demand, source: Source, options: Mapping[str, Any], zone: str | None) -> Derived:
+def _derive(
+    demand: Demand, source: Source, known: Known, options: Mapping[str, Any], zone: str | None
+) -> Derived:
     """Return the prices and the settings that follow from the options."""
     if source.patience is None:
         return Derived(timezone=zone)
-    known = known_of(demand, source)
     patience = int(known.patience.max())
     schedule = schedule_for(demand, patience)
     trace_zone = zone or fixed_zone(demand.utc_offset)  # the trace itself has no offsets

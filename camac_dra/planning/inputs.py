@@ -140,9 +140,9 @@ def known_of(demand: Demand, source: Source) -> Known:
     return Known(teams, team, steps, deadline, worth, quotas.units, notes)
 
 
-def settings_of(demand: Demand, source: Source) -> dict[str, Any]:
+def settings_of(demand: Demand, source: Source, known: Known) -> dict[str, Any]:
     """Return the settings of ``environment`` that say what is known of the agents, see `known_of`."""
-    known, found = known_of(demand, source), dict[str, Any]()
+    found = dict[str, Any]()
     if source.patience is not None:
         alike = len(set(known.patience)) == 1
         by_agent = dict(zip(demand.agents, map(int, known.patience), strict=True))
@@ -250,7 +250,7 @@ def _about_patience(
 def _reading_notes(demand: Demand) -> Iterator[str]:
     """Yield the remarks on a reading that only concern a plan."""
     if demand.jobs is not None:
-        yield ("Jobs are replayed at their own times; the steps only serve the figures for pausable work.")
+        yield "Jobs are replayed at their own times; the steps only serve the figures for pausable work."
     if demand.sessions:
         yield f"Each session's energy is spread evenly over its time, and planned as power in {POWER}."
     if demand.step_seconds is None and demand.first_month is None:

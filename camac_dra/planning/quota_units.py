@@ -55,7 +55,7 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
         TraceError: a heading names a period that is unknown, or the length of a step is.
     """
     step = _MONTH if demand.first_month is not None else demand.step_seconds
-    if any(unit.adds_up for unit in demand.units):
+    if any(unit.is_consumed for unit in demand.units):
         _check_known_periods(source, headings)
     bare = list(headings)
     names = []
@@ -63,25 +63,27 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
     notes = []
     for resource, unit in zip(demand.resources, demand.units, strict=True):
         name = unit.name if demand.jobs is not None and unit_time(resource) else resource
+        quantity = _without(own) if unit.period and (own := _PERIOD.search(resource)) else resource
+        period = unit.period or step
         scale = 1.0
-        if unit.level and step and (demand.sessions or _name_level(headings, demand)):
+        if unit.level and period and (demand.sessions or _name_level(headings, demand)):
             name = unit.level if len(demand.resources) == 1 else resource
-            scale = unit.level_seconds / (unit.period or step)
-        elif unit.adds_up and (named := _named_period(headings, resource)) is not None:
+            scale = unit.level_seconds / period
+        elif unit.is_consumed and (named := _named_period(headings, quantity)) is not None:
             place, found = named
-            if step is None:
+            if period is None:
                 raise TraceError(
                     f"{source}: {headings[place]!r} needs the length of a step: give it with --step"
                 )
             bare[place] = _without(found)
-            scale = _seconds(found) / step
+            name = quantity
+            scale = _seconds(found) / period
             notes.append(f"The quotas are given as {headings[place]!r}.")
         elif unit.adds_up and step and (demand.irregular or demand.own_step):
             scale = (demand.own_step or step) / step
             notes.append(
-                f"Quotas of {resource} are taken to be per {spoken(demand.own_step or step)}. A "
-                "heading such as "
-                f"'{resource} per week' gives another period."
+                f"Quotas of {resource} are taken to be per {spoken(demand.own_step or step)}. "
+                f"A heading such as '{resource} per week' gives another period."
             )
         names.append(name)
         scales.append(scale)
@@ -89,18 +91,18 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
-    """Refuse quotas of amounts that are used up if a column gives them another period than the step."""
-    if not any(unit.adds_up for unit in demand.units):
+    """Refuse quotas of amounts that are used up if a column gives them another period than theirs."""
+    if not any(unit.is_consumed for unit in demand.units):
         return
     step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
+    own = {unit.period or step for unit in demand.units if unit.is_consumed}
     for heading, column in zip(cells.names, cells.columns, strict=True):
         texts = {text.strip() for text in column.to_pylist() if text and len(text.strip()) > 2}
         periods = [_PERIOD.search(text if _PERIOD.search(text) else f"per {text}") for text in texts]
-        if periods and all(periods) and any(found and _seconds(found) != step for found in periods):
+        if periods and all(periods) and any(found and {_seconds(found)} != own for found in periods):
             raise TraceError(
                 f"{source}: must name the period in the heading of the quotas, as in "
-                f"'{demand.resources[0]} per "
-                f"week', and not in a column, got {heading!r}"
+                f"'{demand.resources[0]} per week', and not in a column, got {heading!r}"
             )
 
 

@@ -82,7 +82,7 @@ class Plan:
         return " ".join([*title, goes_on])
 
     def text(self, *, reading: bool = True) -> str:
-        """Return the answer for the screen: sentences, a table, what was assumed, and what to do next.
+        """Return the answer for the screen: sentences, a table, the assumptions and the next steps.
 
         Args:
             reading: whether to include the reading of the table, which a screen has shown already.

@@ -158,7 +158,7 @@ def _are_spread(grid: Grid, rows: Rows) -> bool:
 
 
 def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
-    """Spread what each row uses up evenly from its start to its end."""
+    """Spread each row's consumption evenly from its start to its end."""
     steps = np.zeros(0) if rows.lasts is None else rows.lasts / grid.step
     if unknown := int((~np.isfinite(steps)).sum()):
         end = few(map(repr, rows.end), " and ")

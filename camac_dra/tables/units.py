@@ -57,9 +57,14 @@ class Unit:
     period: float | None = None  # seconds, if the heading names its own, as "kWh per day" does
 
     @property
+    def is_consumed(self) -> bool:
+        """Whether amounts count per some period: the heading's own, or else the step."""
+        return self.measure in (Measure.USED_UP, Measure.MONEY)
+
+    @property
     def adds_up(self) -> bool:
         """Whether the amount of a long step is the sum of its parts, rather than their mean."""
-        return self.measure in (Measure.USED_UP, Measure.MONEY) and self.period is None
+        return self.is_consumed and self.period is None
 
 
 def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: bool) -> list[Unit]:

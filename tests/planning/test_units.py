@@ -346,3 +346,26 @@ def test_a_period_of_quotas_is_never_ignored(tmp_path, text, message):
 
 def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
     assert "Steps are longer than many sessions" in make_plan(write(tmp_path, sessions()), step="1d").text()
+
+
+@pytest.mark.parametrize(
+    ("demand", "quota", "each"),
+    [
+        ("kWh_per_day", "kWh per week", 2_100),
+        ("requests per day", "requests/wk", 2_100),
+        ("gpu_hours_per_day", "gpu_hours per quarter", 27_375),
+        ("gpu_hours_per_day", "gpu_hours_per_day", 300),
+    ],
+)
+@pytest.mark.parametrize("every", ["D", "7D"])
+def test_quotas_are_converted_to_the_period_of_a_rate(tmp_path, demand, quota, each, every):
+    quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], quota: each}), "quotas.csv")
+    assert make_plan(by_turns(tmp_path, demand, every), quotas=quotas).answers[0].today == pytest.approx(
+        600.0
+    )
+
+
+def test_a_column_of_periods_is_refused_for_a_rate(tmp_path):
+    (tmp_path / "quotas.csv").write_text("team,kWh,period\na,900,week\nb,900,week")
+    with pytest.raises(TraceError, match="not in a column"):
+        make_plan(by_turns(tmp_path, "kWh_per_day", "7D"), quotas=str(tmp_path / "quotas.csv"))

@@ -1,4 +1,4 @@
-"""Read traces strictly: every error names the file, the line, the rule and what was found. J rows."""
+"""Read traces strictly: every error names the file, the line, the rule and the faulty value. J rows."""
 
 from __future__ import annotations
 

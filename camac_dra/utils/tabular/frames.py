@@ -24,7 +24,7 @@ _IP_ADDRESS = r"(?:(?:25[0-5]|2[0-4]\d|1?\d?\d)\.){3}(?:25[0-5]|2[0-4]\d|1?\d?\d
 
 
 def read_frame(path: Path) -> pd.DataFrame:
-    """Return a table; that of a plain comma-separated file is what ``pandas.read_csv`` returns.
+    """Return a table; for a plain comma-separated file, the result of ``pandas.read_csv``.
 
     Raises:
         TraceError: the file cannot be read, a row is too wide, or a number is ambiguous.
@@ -59,7 +59,7 @@ def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
 
 
 def _has_numbers(cells: pd.Series) -> bool:
-    """Whether all cells are numbers, or what pandas takes for missing or infinite."""
+    """Whether all cells are numbers, or pandas's markers for missing and infinite values."""
     if cells[cells != ""].str.fullmatch(_IP_ADDRESS).all():
         return False
     others = cells[~cells.str.fullmatch(decimals.NUMBER)].drop_duplicates()
