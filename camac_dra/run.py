@@ -24,7 +24,9 @@ if __name__ == "__main__":
     signal.signal(signal.SIGINT, signal.SIG_DFL)  # while it loads, Ctrl-C ends it without a traceback
 
 from camac_dra import __version__
-from camac_dra.utils import doctor
+from camac_dra.cli import checks as doctor
+from camac_dra.training.runs.stores import is_url, refuse_password, working_copy
+from camac_dra.utils.cluster.ray_settings import job_address, lasting
 from camac_dra.utils.command_line import (
     BENCHMARK,
     CLEAN,
@@ -48,18 +50,16 @@ from camac_dra.utils.command_line import (
     run_command,
     run_one_of,
 )
-from camac_dra.utils.config_loader import as_yaml, build_config, scenarios
+from camac_dra.utils.config.config_loader import as_yaml, build_config, scenarios
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
-from camac_dra.utils.ray_settings import job_address, lasting
-from camac_dra.utils.stores import is_url, refuse_password, working_copy
 
 if TYPE_CHECKING:
     from camac_dra.deployment.runtime.deploy import Request
     from camac_dra.deployment.runtime.report import Deployed
     from camac_dra.environment.heuristic import RequestPolicy
     from camac_dra.training.experiment import Experiment
-    from camac_dra.training.progress import Display
+    from camac_dra.utils.reporting.progress import Display
     from camac_dra.utils.schema import Config
 
 # Torch, Ray and SciPy take seconds to load: commands import what they need.
@@ -73,7 +73,7 @@ def _train(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     config = build_config(known.config, overrides, known.size)
     display = _prepare(quiet=known.quiet)
     from camac_dra.training.experiment import Experiment, SessionOptions
-    from camac_dra.training.storage import stored
+    from camac_dra.training.runs.storage import stored
 
     options = SessionOptions(display, address=_address(known))
     if known.storage is not None and not is_url(known.storage) and "training.output_dir" in overrides:
@@ -111,7 +111,7 @@ def _local(path: str) -> str:
     """Return the path of a run or checkpoint to read; one at a URL is fetched first."""
     if not is_url(path):
         return path if os.path.exists(path) else lasting(path)
-    from camac_dra.training.mirror import fetch
+    from camac_dra.training.runs.mirror import fetch
 
     refuse_password(path, "--checkpoint")
     folder = working_copy(path, lasting("runs/fetched"))
@@ -188,7 +188,7 @@ def _work(experiment: Experiment, display: Display, resume: str | None = None) -
     if code := _train_to_the_end(experiment, display, resume):
         return code
     from camac_dra.training.evaluation.comparison import heuristics_for, rivals_of
-    from camac_dra.training.progress import show
+    from camac_dra.utils.reporting.progress import show
 
     config = experiment.config
     names = heuristics_for(config)
@@ -252,8 +252,8 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.comparison import heuristics_for, judge
-    from camac_dra.training.progress import show
-    from camac_dra.training.run_directory import REPORT
+    from camac_dra.training.runs.run_directory import REPORT
+    from camac_dra.utils.reporting.progress import show
 
     if known.record is not None and Path(known.record).suffix != ".hdf5":
         raise ConfigurationError(f"--record: must end in .hdf5, got {known.record!r}")
@@ -294,7 +294,7 @@ def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.deployment.trial import compare_trial
-    from camac_dra.training.progress import show
+    from camac_dra.utils.reporting.progress import show
 
     config, request = _deployment_request(known, overrides)
     log = Path(str(request.log_dir))
@@ -376,7 +376,7 @@ def _main_job() -> int:
     from camac_dra.deployment.trial import RecordedGrants, assumptions, rivals_in_background
     from camac_dra.training.evaluation.comparison import heuristics_for
     from camac_dra.training.experiment import Experiment, SessionOptions
-    from camac_dra.training.progress import show
+    from camac_dra.utils.reporting.progress import show
 
     print(*assumptions(config), "", sep="\n", flush=True)
     names = heuristics_for(config)
@@ -449,9 +449,9 @@ def _doctor(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 def _benchmark(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = _prepare(quiet=known.quiet)
-    from camac_dra.training.progress import WIDTH, show
     from camac_dra.training.studies.benchmark import carry_out, grid, loggers_of
     from camac_dra.training.studies.benchmark_report import NOTES, Findings
+    from camac_dra.utils.reporting.progress import WIDTH, show
 
     folder, address = Path(lasting(known.output)), _address(known)
     scenarios, algorithms, loggers = (
@@ -489,15 +489,15 @@ def _prepare(*, quiet: bool) -> Display:
     os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that wait leave the processor to others
     if not quiet:
         sys.stderr.write(f"camac-dra {__version__}: loading torch\n")
-    from camac_dra.training.progress import make_display
-    from camac_dra.training.ray_session import quiet_ray
+    from camac_dra.utils.cluster.ray_session import quiet_ray
+    from camac_dra.utils.reporting.progress import make_display
 
     quiet_ray()
     return make_display(quiet=quiet)
 
 
 def _whereabouts(experiment: Experiment) -> str:
-    from camac_dra.training.run_directory import COMPARISON, REPORT
+    from camac_dra.training.runs.run_directory import COMPARISON, REPORT
 
     run = experiment.run.path
     return "\n".join(

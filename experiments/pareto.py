@@ -44,11 +44,11 @@ import matplotlib.pyplot as plt
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 from trade_offs import CONDITIONED, SWEEP, Box, ParetoStudy, Point
 
-from camac_dra.environment.reward import checked_weights
+from camac_dra.environment.rewards.reward import checked_weights
 from camac_dra.models.heuristics import HEURISTICS
-from camac_dra.training.ray_session import quiet_ray
+from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import parse_arguments, place, run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.schema.environment import OBJECTIVES
 

@@ -26,13 +26,13 @@ from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.run_directory import METRICS, kept_settings, refuse_other_settings
+from camac_dra.training.runs.run_directory import METRICS, kept_settings, refuse_other_settings
 from camac_dra.training.training_loop import Status
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
-from camac_dra.utils.validation import validated
 
 STUDY, RUNS, POINTS = "study.json", "runs", "points"
 SWEEP, CONDITIONED = "sweep", "conditioned"

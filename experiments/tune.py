@@ -24,10 +24,10 @@ from pathlib import Path
 
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-from camac_dra.training.ray_session import quiet_ray, ray_session
 from camac_dra.training.studies.search import BEST, RESULTS, Search, Trial, num_grid_points, read_space
+from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.command_line import parse_arguments, place, run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import available_cores
 

@@ -123,7 +123,7 @@ def ray_session() -> Iterator[Any]:
     """Start one Ray for the whole run with a fixed size; at the end no actor may be left."""
     import ray
 
-    from camac_dra.utils.ray_settings import start_ray
+    from camac_dra.utils.cluster.ray_settings import start_ray
 
     start_ray(num_cpus=RAY_CPUS, num_gpus=0, object_store_memory=OBJECT_STORE_BYTES)
     # It polls the logs of every worker that ever ran, though none is printed: up to 5 % of a core.

@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy as np
 
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config_loader import as_dict, build_config
+from camac_dra.utils.config.config_loader import as_dict, build_config
 from camac_dra.utils.schema import Config
 from tests.priced import priced
 

@@ -324,7 +324,9 @@ TRACES = [
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """Return the folder in which a command is given, with files of all kinds."""
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("camac_dra.utils.needs.memory_bytes", lambda: 16 * 2**30)  # whatever machine this is
+    monkeypatch.setattr(
+        "camac_dra.utils.config.requirements.memory_bytes", lambda: 16 * 2**30
+    )  # whatever machine this is
     monkeypatch.setattr("ray.is_initialized", lambda: False)  # as in a process of its own
     for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
         monkeypatch.setenv(name, os.environ.get(name, "0"))  # commands set them
@@ -399,7 +401,7 @@ def test_bad_traces(folder: Path, capsys: pytest.CaptureFixture[str], text: str,
 def test_packed_traces_are_not_unpacked_without_end(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, *, cut: bool
 ) -> None:
-    monkeypatch.setattr("camac_dra.environment.dynamics.trace_files.MOST_BYTES", 2**24 + 2**20)
+    monkeypatch.setattr("camac_dra.tables.strict_csv.MOST_BYTES", 2**24 + 2**20)
     block = gzip.compress((DEMAND + ROW).encode() + bytes(2**24))
     (folder / "trace.csv.gz").write_bytes(block[:-1000] if cut else block * 640)  # 10 GB out of 10 MB
     (folder / "replay.yaml").write_text(REPLAY.replace("FILE", "trace.csv.gz"))

@@ -10,6 +10,7 @@ import pytest
 
 LAYERS = (
     "run",
+    "cli",
     "deployment",
     "rllib",
     "training",
@@ -93,5 +94,5 @@ def test_few_folders_know_rllib(root: Path) -> None:
     files = [path for path in (root / "camac_dra").rglob("*.py") if "from ray.rllib" in path.read_text()]
     assert {str(path.parent.relative_to(root)) for path in files} <= {
         "camac_dra/rllib",
-        "camac_dra/environment/faces",  # RLlib's own kind of environment
+        "camac_dra/environment/adapters",  # RLlib's own kind of environment
     }

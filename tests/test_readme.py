@@ -14,8 +14,8 @@ import pytest
 from camac_dra import run
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
-from camac_dra.utils.config_file import SHIPPED
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_file import SHIPPED
+from camac_dra.utils.config.config_loader import build_config
 
 ROOT = Path(__file__).resolve().parent.parent
 MANUAL = ("guide", "learning", "models", "custom", "python", "deployment", "measurements")

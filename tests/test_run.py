@@ -14,13 +14,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.cli import checks as doctor
+from camac_dra.cli.checks import Check
 from camac_dra.models import load_policy
 from camac_dra.run import curves_command, main
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils import doctor
-from camac_dra.utils.config_file import parse_yaml
-from camac_dra.utils.config_loader import build_config
-from camac_dra.utils.doctor import Check
+from camac_dra.utils.config.config_file import parse_yaml
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.file_handler import FileHandler
 from camac_dra.utils.schema import Config
 from tests.training.small_runs import metrics_of

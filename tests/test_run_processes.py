@@ -16,8 +16,8 @@ import pytest
 
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.run import main
-from camac_dra.training.progress import Display
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.utils.reporting.progress import Display
 from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of
 
 SECONDS = 240.0  # within which a command must have ended, on the slowest machine
@@ -102,7 +102,7 @@ def test_it_trains_compares_and_says_where_everything_is_without_starting_ray(
 
 KILLED = """
 import signal, sys
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from tests.training.small_runs import SignalAfter, train
 train(build_config(sys.argv[1]), SignalAfter(5, signal.SIGKILL))
 """
@@ -153,7 +153,7 @@ def test_signals_save_a_checkpoint_and_end_cleanly(
 ) -> None:
     display = SignalAfter(2, number)
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("camac_dra.training.progress.make_display", lambda quiet: display)
+    monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: display)
     code = main(["--config", small, "--training.num_episodes", "100000", "--training.name", "r"])
     assert code == 128 + number
     assert "Stopping in a few seconds, with a checkpoint" in "\n".join(display.said)
@@ -241,7 +241,7 @@ class FullDisk(Display):
 def test_a_full_disk_ends_with_a_message_and_the_last_checkpoint(
     tmp_path: Path, small: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr("camac_dra.training.progress.make_display", lambda quiet: FullDisk())
+    monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: FullDisk())
     before = resource.getrlimit(resource.RLIMIT_FSIZE)
     try:
         own = ["--training.name", "r", "--training.output_dir", str(tmp_path), "--quiet"]

@@ -16,7 +16,7 @@ from pettingzoo.test import parallel_api_test
 
 from camac_dra.environment import VectorEnvironment, parallel_env
 from camac_dra.run import main
-from camac_dra.utils.config_loader import build_config, scenarios
+from camac_dra.utils.config.config_loader import build_config, scenarios
 
 FIELDS = {page.stem for page in (Path(__file__).parents[1] / "docs" / "scenarios").glob("*.md")}
 SHORT = {name: {"environment.max_episode_length": 24} for name in scenarios()}

@@ -25,7 +25,7 @@ from camac_dra.environment import Environment
 from camac_dra.models import DQNAgent
 from camac_dra.training import Trainer
 from camac_dra.utils import ConfigLoader
-from camac_dra.utils.config_file import parse_yaml
+from camac_dra.utils.config.config_file import parse_yaml
 
 MODULES = (environment, models, training, coordination, utils)
 DOCUMENT = Path(__file__).resolve().parent.parent / "docs" / "specification.md"

@@ -15,7 +15,7 @@ from gymnasium import spaces
 
 from camac_dra.coordination.message_bus import MessageBus, default_bus
 from camac_dra.coordination.state_sync import StateSync
-from camac_dra.environment.faces.dicts import Environment
+from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.base import BaseModel
 from camac_dra.models.factory import as_policy, must_take

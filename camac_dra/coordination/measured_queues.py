@@ -11,10 +11,10 @@ from dataclasses import replace
 import numpy as np
 
 from camac_dra.coordination.training_clock import TrainingClock
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.deadlines import with_new, young
 from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
-from camac_dra.environment.patience import with_new, young
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import DynamicsConfig

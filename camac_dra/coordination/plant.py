@@ -18,9 +18,9 @@ import numpy as np
 from camac_dra.coordination.live_price import LivePrice, PriceSource
 from camac_dra.coordination.measured_queues import MeasuredQueues
 from camac_dra.coordination.training_clock import TrainingClock
+from camac_dra.environment.allocation.deadlines import young
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.environment.dynamics.queues import Draw
-from camac_dra.environment.patience import young
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import MakeDynamics, VectorEnvironment

@@ -14,12 +14,12 @@ from camac_dra.coordination.agent import Agent
 from camac_dra.coordination.agreement.protocols import ProtocolAgreement, agreement_among
 from camac_dra.coordination.conflict_resolver import Conflict, ConflictResolver
 from camac_dra.coordination.scheduler import Scheduler
+from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import AgreementContext, in_fair_shares
-from camac_dra.environment.faces.dicts import Environment
 from camac_dra.environment.request_reader import RequestReader
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ProtocolError, check_kind, check_list, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
-from camac_dra.utils.validation import validated
 
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)

@@ -8,10 +8,10 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queues import Queues
-from camac_dra.environment.dynamics.trace_files import Trace, ahead_of_utc
+from camac_dra.tables.strict_csv import Trace, ahead_of_utc
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

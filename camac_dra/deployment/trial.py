@@ -18,8 +18,8 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.comparison import Comparison, heuristics_for, judge
 from camac_dra.training.evaluation.report import page_of
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals
-from camac_dra.training.online import LearningPolicy
-from camac_dra.training.run_directory import REPORT
+from camac_dra.training.online_learning import LearningPolicy
+from camac_dra.training.runs.run_directory import REPORT
 from camac_dra.utils.schema import Config
 
 _GRACE_SECONDS = 60.0  # beyond the evaluation's time limit, for the process to start and to answer

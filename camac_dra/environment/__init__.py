@@ -8,18 +8,19 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.adapters.dicts import Environment, ResourcePool
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics
-from camac_dra.environment.faces.dicts import Environment, ResourcePool
 from camac_dra.environment.foreign import ForeignVectorEnvironment
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.migrations.names import keep_importable
 
 if TYPE_CHECKING:
-    from camac_dra.environment.faces.pettingzoo import parallel_env
-    from camac_dra.environment.faces.rllib import RLlibEnvironment
+    from camac_dra.environment.adapters.pettingzoo import parallel_env
+    from camac_dra.environment.adapters.rllib import RLlibEnvironment
 
-_LAZY = {"parallel_env": "faces.pettingzoo", "RLlibEnvironment": "faces.rllib"}
+_LAZY = {"parallel_env": "adapters.pettingzoo", "RLlibEnvironment": "adapters.rllib"}
 
 __all__ = [
     "Constraints",
@@ -32,6 +33,9 @@ __all__ = [
     "VectorEnvironment",
     "parallel_env",
 ]
+
+for _gone in ("constraints", "faces", "faces.dicts", "faces.pettingzoo", "faces.rllib"):
+    keep_importable(f"{__name__}.{_gone}")
 
 
 def __getattr__(name: str) -> Any:

@@ -11,8 +11,8 @@ from typing import Protocol
 import numpy as np
 
 from camac_dra.environment.allocation.filling import proportional
-from camac_dra.environment.groups import SMALLEST, FloatArray, Groups
-from camac_dra.environment.market import cleared
+from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
+from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.state import repeated
 
 _LEAST_QUEUE = 0.01  # fair shares; whoever asks for something is worth something

@@ -13,14 +13,14 @@ from typing import Any, ClassVar
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
-from camac_dra.utils.config_loader import import_callable
+from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.config.validation import checked, say_once
 from camac_dra.utils.errors import ConfigurationError, case_twins
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import KINDS
-from camac_dra.utils.validation import checked, say_once
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.objective import Objective
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.settings import environment_section
 from camac_dra.environment.state import World
 from camac_dra.environment.vector_environment import VectorEnvironment

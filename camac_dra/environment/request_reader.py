@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.market import PRICES, demand_of, falling
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.market import PRICES, demand_of, falling
 from camac_dra.environment.state import EnvironmentState, Offer
 from camac_dra.utils.errors import ActionError, check_array, check_each
 from camac_dra.utils.schema.environment import EnvironmentConfig

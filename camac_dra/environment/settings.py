@@ -7,9 +7,9 @@ from typing import Any
 
 import numpy as np
 
+from camac_dra.utils.config.validation import say_once, settled, shown
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
-from camac_dra.utils.validation import say_once, settled, shown
 
 # New ones go to the end: those before draw what they drew.
 STREAMS = ("exogenous", "mechanism", "communication", "preference")

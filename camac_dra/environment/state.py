@@ -10,7 +10,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.contest import Resolution
+from camac_dra.environment.allocation.contention import Resolution
 
 World = dict[str, np.ndarray]
 """What a field keeps from one step to the next, by name; every array (B, ...)."""

@@ -8,10 +8,10 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.contest import Contest
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.contention import Contest
+from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.market import cleared
 from camac_dra.environment.state import EnvironmentState, Offer, Played, World, repeated
 
 FREE = np.zeros((1, 1, 1))  # a price (B, N, R)

@@ -20,16 +20,16 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, agreed, in_fair_shares
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.contest import Contest
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.contention import Contest
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
-from camac_dra.environment.measures import Totals, episode_measures
-from camac_dra.environment.objective import Objective, drawn_weights
-from camac_dra.environment.observation import make_observer
+from camac_dra.environment.observations.observer import make_observer
 from camac_dra.environment.request_reader import RequestReader
-from camac_dra.environment.reward import Preferences, Rewarder
+from camac_dra.environment.rewards.metrics import Totals, episode_measures
+from camac_dra.environment.rewards.objective import Objective, drawn_weights
+from camac_dra.environment.rewards.reward import Preferences, Rewarder
 from camac_dra.environment.settings import environment_section, generators
 from camac_dra.environment.state import EnvironmentState, repeated
 from camac_dra.environment.step import Step, look

@@ -28,24 +28,42 @@ MOVED = {  # module from which programs import them: {module that has them: name
     "camac_dra.coordination.runtime.telemetry": {
         "camac_dra.deployment.runtime.telemetry": "Summary format_summary"
     },
+    "camac_dra.environment.constraints": {"camac_dra.environment.allocation.constraints": "Constraints"},
     "camac_dra.environment.dynamics.base": {
         "camac_dra.environment.dynamics": "Dynamics Offer Outcome Plan World dynamics_class make_dynamics "
         "repeated"
     },
+    # RLlib's checkpoints store the path of their environment's class.
+    "camac_dra.environment.faces": {},
+    "camac_dra.environment.faces.dicts": {"camac_dra.environment.adapters.dicts": "Environment ResourcePool"},
+    "camac_dra.environment.faces.pettingzoo": {
+        "camac_dra.environment.adapters.pettingzoo": "ParallelEnvironment parallel_env"
+    },
+    "camac_dra.environment.faces.rllib": {"camac_dra.environment.adapters.rllib": "RLlibEnvironment"},
     "camac_dra.training.deploy": {"camac_dra.deployment.runtime.deploy": "Deployed Request deploy"},
     "camac_dra.training.evaluation": {"camac_dra.training.evaluation.comparison": "compare"},
+    "camac_dra.training.ray_session": {
+        "camac_dra.utils.cluster.ray_session": "in_short quiet_ray ray_session resources_of"
+    },
     "camac_dra.training.rllib": {},
     "camac_dra.training.rllib.algorithm": {
         "camac_dra.training.algorithm": "ArrayAlgorithm build_algorithm",
         "camac_dra.training.metrics": "Counters",
     },
     "camac_dra.training.rllib.env_runner": {
-        "camac_dra.training.sampling": "EnvironmentFactory EpisodeManager"
+        "camac_dra.training.rollout.sampling": "EnvironmentFactory EpisodeManager"
     },
     "camac_dra.training.rllib.session": {
-        "camac_dra.training.ray_session": "in_short quiet_ray ray_session resources_of"
+        "camac_dra.utils.cluster.ray_session": "in_short quiet_ray ray_session resources_of"
+    },
+    "camac_dra.training.sampling": {
+        "camac_dra.training.rollout.sampling": "EnvironmentFactory EpisodeManager"
     },
     "camac_dra.utils": {"camac_dra.utils.errors": _ERRORS},
+    "camac_dra.utils.config_loader": {
+        "camac_dra.utils.config.config_loader": "ConfigLoader EnvironmentValidator build_config"
+    },
+    "camac_dra.utils.reports": {"camac_dra.utils.reporting.reports": "MetricsExporter Visualizer"},
 }
 
 

@@ -19,6 +19,7 @@ from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versio
     ReturnScaler,
 )
 from camac_dra.models.team import Team
+from camac_dra.utils.config.validation import say_once, shown
 from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,
@@ -29,7 +30,6 @@ from camac_dra.utils.errors import (
 )
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ACTION_MODES, ALGORITHMS, MOST_LIKELY, SAMPLED, STOCHASTIC
-from camac_dra.utils.validation import say_once, shown
 
 _ACTION_STREAM = 2**31 + 2  # keeps action draws apart from an environment's of the same seed
 

@@ -34,7 +34,8 @@ from camac_dra.migrations import checkpoints as earlier
 from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
 from camac_dra.models.team import Team
 from camac_dra.models.version_1 import parts_of_today
-from camac_dra.utils.config_file import MOST_BYTES, parse_yaml
+from camac_dra.utils.config.config_file import MOST_BYTES, parse_yaml
+from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import (
     CheckpointError,
     ConfigurationError,
@@ -47,7 +48,6 @@ from camac_dra.utils.input_files import read_file
 from camac_dra.utils.machine import made_by, memory_bytes
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
-from camac_dra.utils.validation import shown
 
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"

@@ -16,7 +16,7 @@ from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 from torch.nn.modules.dropout import _DropoutNd
 
-from camac_dra.utils.validation import say_once
+from camac_dra.utils.config.validation import say_once
 
 Forward = Callable[[torch.Tensor], torch.Tensor]
 

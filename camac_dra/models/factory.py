@@ -12,7 +12,7 @@ import torch
 from gymnasium import spaces
 from torch import nn
 
-from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
+from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.acting import JointPolicy, Policy
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
@@ -44,11 +44,11 @@ from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.scaling import EntityScaler, ObservationScaler
 from camac_dra.models.team import Team
-from camac_dra.utils.config_loader import import_callable
+from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
-from camac_dra.utils.validation import say_once
 
 _HEADS = {"sac": squashed_head, "evolution": certain_head, "auction": bid_head}
 

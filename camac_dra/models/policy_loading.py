@@ -29,8 +29,8 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import Team
 from camac_dra.models.version_1 import exactly
 from camac_dra.utils import shell
-from camac_dra.utils.config_file import inline_yaml
-from camac_dra.utils.config_loader import build_config, import_path, with_stand_ins
+from camac_dra.utils.config.config_file import inline_yaml
+from camac_dra.utils.config.config_loader import build_config, import_path, with_stand_ins
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig

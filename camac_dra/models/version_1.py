@@ -12,7 +12,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.environment.foreign import group_of
 from camac_dra.environment.topology import Topology
@@ -21,7 +21,7 @@ from camac_dra.migrations.models import COMMIT, InexactError
 from camac_dra.migrations.observations import Problem
 from camac_dra.models.files import fitting
 from camac_dra.models.team import Team
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED

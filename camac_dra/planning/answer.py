@@ -16,8 +16,8 @@ from camac_dra.planning.progress import Progress
 from camac_dra.planning.queues import TINY, Outcome, Work, play
 from camac_dra.planning.rules import WAYS
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, PausableWork, Simulator, WholeJobs
-from camac_dra.tables.moments import DAY, HOUR
-from camac_dra.tables.units import Measure
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
 
 _HOURS_A_YEAR = 8_760

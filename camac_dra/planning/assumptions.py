@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from camac_dra.planning.answer import Question
 from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case, Source
-from camac_dra.tables.units import Measure
+from camac_dra.tables.inference.units import Measure
 
 
 def assumptions(case: Case, source: Source, question: Question) -> list[str]:

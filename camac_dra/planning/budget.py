@@ -5,7 +5,7 @@ from __future__ import annotations
 from camac_dra.planning.answer import Answer, Question
 from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import amount, number
-from camac_dra.tables.units import Measure
+from camac_dra.tables.inference.units import Measure
 
 
 def is_money(case: Case, resource: str) -> bool:

@@ -11,8 +11,8 @@ import numpy as np
 
 from camac_dra.tables import Demand
 from camac_dra.tables.configuration import Costs, Schedule
-from camac_dra.tables.price_alignment import Prices
-from camac_dra.tables.tariffs import WEEK
+from camac_dra.tables.prices.alignment import Prices
+from camac_dra.tables.prices.tariffs import WEEK
 from camac_dra.utils.errors import TraceError
 
 _MAX_EPISODE = 700  # steps, unless patience needs more

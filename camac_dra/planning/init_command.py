@@ -20,10 +20,10 @@ from camac_dra.planning.inputs import (
 )
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.configuration import CORRECTIONS, Derived, NewFiles, close_calls, read_and_ask
-from camac_dra.tables.price_alignment import align_prices
-from camac_dra.tables.prices import PriceOptions, read_prices
-from camac_dra.tables.steps import spoken
-from camac_dra.tables.zones import check_zone, fixed_zone, in_zone
+from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.prices.alignment import align_prices
+from camac_dra.tables.prices.reading import PriceOptions, read_prices
+from camac_dra.tables.prices.time_zones import check_zone, fixed_zone, in_zone
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.errors import ConfigurationError
 

@@ -17,10 +17,10 @@ from camac_dra.planning.queues import Work
 from camac_dra.planning.quotas import Quotas, read_quotas
 from camac_dra.planning.whole_jobs import Jobs
 from camac_dra.tables import Columns, Demand, read_demand
-from camac_dra.tables.jobs import JobLog
+from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.units import POWER, Measure, Unit
+from camac_dra.tables.rows.jobs import JobLog
 from camac_dra.tables.step_length import AUTO
-from camac_dra.tables.steps import spoken
-from camac_dra.tables.units import POWER, Measure, Unit
 from camac_dra.utils.errors import ConfigurationError, TraceError, check_one_of
 from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 

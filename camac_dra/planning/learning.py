@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from camac_dra.environment.patience import Order
+from camac_dra.environment.allocation.deadlines import Order
 from camac_dra.planning.compilation import compiled
 from camac_dra.planning.queues import Rule, Work, play
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from camac_dra.environment.patience import most_waiting
+from camac_dra.environment.allocation.deadlines import most_waiting
 from camac_dra.planning.queues import Work
 
 

@@ -11,8 +11,8 @@ from camac_dra.planning.budget import is_money
 from camac_dra.planning.inputs import Case
 from camac_dra.planning.phrases import lasting, money, number, unit_name
 from camac_dra.planning.words import TITLES, cautions, headings_of, headline, rows_of
-from camac_dra.tables.units import Measure
-from camac_dra.utils.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
+from camac_dra.tables.inference.units import Measure
+from camac_dra.utils.reporting.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
 
 _HARDLY = 0.95  # of what fixed shares need
 _FAR = 4.0  # times the units that are enough

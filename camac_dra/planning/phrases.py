@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 
 from camac_dra.planning.inputs import Case
-from camac_dra.tables.moments import DAY, HOUR
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.units import UNITS, Measure
 from camac_dra.tables.options import ROWS
-from camac_dra.tables.steps import spoken
-from camac_dra.tables.units import UNITS, Measure
 
 _LARGE = ((1e12, "trillion"), (1e9, "billion"), (1e6, "million"))
 _PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 1.0: "a second"}

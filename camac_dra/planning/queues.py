@@ -21,7 +21,7 @@ from typing import TypeVar
 
 import numpy as np
 
-from camac_dra.environment.patience import Order
+from camac_dra.environment.allocation.deadlines import Order
 from camac_dra.planning.queue_loop import QUEUE, Arrivals, Cursor, Policy, play_steps
 
 TINY = 1e-12

@@ -13,8 +13,8 @@ from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import Fields, QuotaSheet, has_numbers
 from camac_dra.planning.quota_totals import QuotaRow, is_named_total
 from camac_dra.tables import Demand, Kind
-from camac_dra.tables.headings import is_calendar, says
-from camac_dra.tables.texts import few
+from camac_dra.tables.cells.headings import is_calendar, says
+from camac_dra.tables.cells.texts import few
 from camac_dra.utils.errors import TraceError, did_you_mean
 
 _OTHER_RESOURCES = (

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
-from camac_dra.tables.headings import says
+from camac_dra.tables.cells.headings import says
 
 # Words that say how much, but not of what.
 _GENERIC = """quota limit unit amount value count number num no n nr qty quantity capacity cap max maximum

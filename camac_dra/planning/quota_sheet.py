@@ -11,11 +11,11 @@ import numpy as np
 import pyarrow as pa
 
 from camac_dra.tables import Kind
+from camac_dra.tables.cells.headings import says
+from camac_dra.tables.cells.numbers import decimal_sign
+from camac_dra.tables.cells.texts import few
 from camac_dra.tables.columns import Column, look_at
-from camac_dra.tables.files import Cells
-from camac_dra.tables.headings import says
-from camac_dra.tables.numbers import decimal_sign
-from camac_dra.tables.texts import few
+from camac_dra.tables.io.files import Cells
 from camac_dra.utils.errors import TraceError
 
 Fields = list[tuple[str, list[str]]]  # the heading and the cells (J,) of each column

@@ -10,11 +10,11 @@ import numpy as np
 
 from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.tables import Demand
-from camac_dra.tables.files import Cells
-from camac_dra.tables.headings import says, unit_time
-from camac_dra.tables.moments import DAY, HOUR
-from camac_dra.tables.steps import spoken
-from camac_dra.tables.units import POWER
+from camac_dra.tables.cells.headings import says, unit_time
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.units import POWER
+from camac_dra.tables.io.files import Cells
 from camac_dra.utils.errors import TraceError
 
 _MONTH = 365 * DAY / 12

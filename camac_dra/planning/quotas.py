@@ -14,8 +14,8 @@ from camac_dra.planning.quota_sheet import arrange
 from camac_dra.planning.quota_totals import QuotaRow, without_totals
 from camac_dra.planning.quota_units import check_no_period_column, quota_unit
 from camac_dra.tables import Demand
-from camac_dra.tables.files import Cells, read_cells
-from camac_dra.tables.texts import few
+from camac_dra.tables.cells.texts import few
+from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.utils.errors import TraceError
 
 _LISTED = 5  # teams in a line

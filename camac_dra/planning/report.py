@@ -24,9 +24,9 @@ from camac_dra.tables import Columns
 from camac_dra.tables.configuration import CORRECTIONS, as_options
 from camac_dra.tables.step_length import AUTO
 from camac_dra.utils.command_line import module_command
-from camac_dra.utils.config_file import inline_yaml
+from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
-from camac_dra.utils.page import Page
+from camac_dra.utils.reporting.page import Page
 
 _WIDTH = 100  # letters of a line on the screen
 _NEXT = "Next, compare one pool with equal shares on the last part of the table. This only simulates:"

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.environment.patience import Keys, Order, least_slack, oldest_first, worth_first
+from camac_dra.environment.allocation.deadlines import Keys, Order, least_slack, oldest_first, worth_first
 from camac_dra.planning.learning import learned
 from camac_dra.planning.queues import Rule, Work
 

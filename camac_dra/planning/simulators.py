@@ -12,7 +12,7 @@ from camac_dra.planning.capacity import Need, Standard, need_of
 from camac_dra.planning.queues import Outcome, Rule, Work, play, share_in_time
 from camac_dra.planning.rules import POOL, TODAY, WAYS
 from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
-from camac_dra.tables.moments import HOUR
+from camac_dra.tables.cells.timestamps import HOUR
 
 LONGER = 0.1  # hours, or steps where these are longer, that a team may wait longer than today on average
 JOBS_POOL, JOBS_FIXED = "whole_jobs", "whole_jobs_fixed_quotas"

@@ -13,8 +13,8 @@ from camac_dra.planning.phrases import amount, at_least, lasting, level, money, 
 from camac_dra.planning.queues import TINY
 from camac_dra.planning.rules import POOL, WAYS
 from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
-from camac_dra.tables.moments import HOUR
-from camac_dra.tables.units import POWER, Measure
+from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.inference.units import POWER, Measure
 
 _GREW = 0.05  # from the first weeks to the last, from which on it is said
 _METERED = 0.02  # of the steps in which a team wants just what it has, if none ever wants more

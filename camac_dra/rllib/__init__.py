@@ -2,7 +2,7 @@
 runners, with RLlib's own algorithms. ``docs/rllib.md`` shows how.
 """
 
-from camac_dra.environment.faces.rllib import RLlibEnvironment
+from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.rllib.arrays import APPOArrays, IMPALAArrays, PPOArrays
 from camac_dra.rllib.conflicts import ConflictResolution
 from camac_dra.rllib.modules import network_spec

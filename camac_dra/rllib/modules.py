@@ -44,12 +44,12 @@ from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.distributions import Categorical
 from camac_dra.rllib.episodes import MASK, unmasked
 from camac_dra.rllib.scaling import scaler_for
-from camac_dra.utils.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
+from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.model import ALGORITHMS, ENTITY_MODELS
-from camac_dra.utils.validation import say_once
 
 NETWORK = "network"  # key in RLlib's model_config of the settings of the ``model`` section
 MEMORY = "memory"  # key of what a recurrent network remembers

@@ -28,7 +28,7 @@ from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.episodes import modules_of
 from camac_dra.rllib.modules import MODULES, NETWORK, QNetworkModule, SoftActorCriticModule, described
 from camac_dra.rllib.wrappers import problem_of
-from camac_dra.utils.config_loader import as_yaml, build_config, unimportable_functions
+from camac_dra.utils.config.config_loader import as_yaml, build_config, unimportable_functions
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig

@@ -19,7 +19,7 @@ from ray.rllib.callbacks.callbacks import RLlibCallback
 from ray.rllib.env.env_context import EnvContext
 
 from camac_dra.coordination.agreement import make_agreement
-from camac_dra.environment.faces.rllib import RLlibEnvironment
+from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
@@ -41,9 +41,9 @@ from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import Counters
-from camac_dra.training.outage import OutageTimer
+from camac_dra.training.rollout.outage import OutageTimer
+from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.needs import sampled
 from camac_dra.utils.schema import Config
 
 # Names of figures in the project's curves, and RLlib's

@@ -14,7 +14,7 @@ import numpy as np
 from gymnasium import Wrapper
 from gymnasium.wrappers import OrderEnforcing
 
-from camac_dra.environment.faces.rllib import RLlibEnvironment
+from camac_dra.environment.adapters.rllib import RLlibEnvironment
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.rllib.connectors import USE_RLLIB

@@ -16,9 +16,10 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables import headings, moments, numbers
-from camac_dra.tables.files import Cells
-from camac_dra.tables.texts import share, some
+from camac_dra.tables.cells import headings, numbers
+from camac_dra.tables.cells import timestamps as moments
+from camac_dra.tables.cells.texts import share, some
+from camac_dra.tables.io.files import Cells
 
 _MOST = 0.8  # of the cells, that make a column what it is
 _PAIRS = r"^[^=,\s]+=[^=,\s]+(,[^=,\s]+=[^=,\s]+)+$"

@@ -12,10 +12,10 @@ from typing import Any
 
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.options import Columns
-from camac_dra.tables.price_alignment import Prices
+from camac_dra.tables.prices.alignment import Prices
 from camac_dra.tables.reading import read_demand
 from camac_dra.utils.command_line import module_command
-from camac_dra.utils.config_file import inline_yaml
+from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes, atomic_write_text
 

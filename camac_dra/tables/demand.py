@@ -12,8 +12,8 @@ from dataclasses import dataclass, field
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.jobs import JobLog
-from camac_dra.tables.units import Unit
+from camac_dra.tables.inference.units import Unit
+from camac_dra.tables.rows.jobs import JobLog
 
 # Things that cannot be divided.
 _COUNTED = re.compile(r"gpu|machine|server|node|vehicle|truck|licen[cs]e|seat|room|dock|slot", re.IGNORECASE)

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from camac_dra.tables.columns import Kind
-from camac_dra.tables.steps import LENGTHS
+from camac_dra.tables.inference.steps import LENGTHS
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 

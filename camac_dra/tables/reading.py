@@ -17,28 +17,28 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from camac_dra.tables.across import with_times_in_rows
-from camac_dra.tables.askers import names_agents
-from camac_dra.tables.clock_changes import even_out_clock_changes
+from camac_dra.tables.cells.headings import is_sum, named_by, says
+from camac_dra.tables.cells.texts import few
 from camac_dra.tables.columns import Column, Kind, joined, measure_different_things
 from camac_dra.tables.demand import Demand
-from camac_dra.tables.evidence import combined
-from camac_dra.tables.files import read_cells, sheets_of
-from camac_dra.tables.headings import is_sum, named_by, says
-from camac_dra.tables.jobs import job_log
-from camac_dra.tables.missing import fill_missing
+from camac_dra.tables.inference.agent_columns import names_agents
+from camac_dra.tables.inference.evidence import combined
+from camac_dra.tables.inference.roles import Roles, give_out
+from camac_dra.tables.inference.steps import FEWEST, LASTING, Form, Grid
+from camac_dra.tables.inference.sums import sums_among
+from camac_dra.tables.inference.units import is_energy, units_of
+from camac_dra.tables.inference.wide_layout import with_times_in_rows
+from camac_dra.tables.io.files import read_cells, sheets_of
 from camac_dra.tables.options import ROWS, Columns, Told, day_first
-from camac_dra.tables.roles import Roles, give_out
 from camac_dra.tables.row_forms import steps_of
-from camac_dra.tables.rows import Rows, largest, usable_rows
+from camac_dra.tables.rows.clock_changes import even_out_clock_changes
+from camac_dra.tables.rows.jobs import job_log
+from camac_dra.tables.rows.missing import fill_missing
+from camac_dra.tables.rows.selection import Rows, largest, usable_rows
 from camac_dra.tables.slurm import cut_note
 from camac_dra.tables.step_length import StepChoice, with_step
-from camac_dra.tables.steps import FEWEST, LASTING, Form, Grid
 from camac_dra.tables.summary import summary
-from camac_dra.tables.sums import sums_among
 from camac_dra.tables.table import Table
-from camac_dra.tables.texts import few
-from camac_dra.tables.units import is_energy, units_of
 from camac_dra.utils.errors import TraceError
 
 _MOST_CELLS = 100_000_000  # of a trace in memory, 8 bytes each

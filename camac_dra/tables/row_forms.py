@@ -7,17 +7,17 @@ from __future__ import annotations
 
 import numpy as np
 
-from camac_dra.tables.clock_changes import as_if_clocks_had_not_changed
-from camac_dra.tables.durations import are_held
-from camac_dra.tables.evidence import gaps_within
-from camac_dra.tables.headings import is_submission, unit_of_time, unit_time
+from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
+from camac_dra.tables.cells.texts import few
+from camac_dra.tables.inference.durations import are_held
+from camac_dra.tables.inference.evidence import gaps_within
+from camac_dra.tables.inference.roles import Roles
+from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
+from camac_dra.tables.inference.units import adds_up
 from camac_dra.tables.options import ROWS
-from camac_dra.tables.roles import Roles
-from camac_dra.tables.rows import Rows, held_until_changed
+from camac_dra.tables.rows.clock_changes import as_if_clocks_had_not_changed
+from camac_dra.tables.rows.selection import Rows, held_until_changed
 from camac_dra.tables.step_length import StepChoice, set_step
-from camac_dra.tables.steps import LASTING, Form, Grid, find_grid, numbered_months
-from camac_dra.tables.texts import few
-from camac_dra.tables.units import adds_up
 from camac_dra.utils import shell
 
 _HELD = 0.1  # of a step that units must be held to count as held

@@ -13,10 +13,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from camac_dra.tables.cells.numbers import SLURM_MEMORY
+from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind, of_numbers
-from camac_dra.tables.files import Cells
-from camac_dra.tables.numbers import SLURM_MEMORY
-from camac_dra.tables.texts import share
+from camac_dra.tables.io.files import Cells
 
 _EACH = {"n": ("node", r"(?i)(req|alloc|n)?nodes"), "c": ("core", r"(?i)(req|alloc|n)?cpus")}
 _TRES = r"(Alloc|Req)TRE[S+]"

@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
+from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.demand import Demand
-from camac_dra.tables.moments import DAY
-from camac_dra.tables.roles import Roles
-from camac_dra.tables.rows import Rows
-from camac_dra.tables.steps import FEWEST, LASTING, USUAL, Form, Grid, spoken
-from camac_dra.tables.units import Measure
+from camac_dra.tables.inference.roles import Roles
+from camac_dra.tables.inference.steps import FEWEST, LASTING, USUAL, Form, Grid, spoken
+from camac_dra.tables.inference.units import Measure
+from camac_dra.tables.rows.selection import Rows
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import in_seconds
 

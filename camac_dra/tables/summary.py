@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from camac_dra.tables.cells.texts import few
 from camac_dra.tables.demand import Demand
-from camac_dra.tables.roles import Roles
-from camac_dra.tables.steps import Form, spoken
-from camac_dra.tables.texts import few
+from camac_dra.tables.inference.roles import Roles
+from camac_dra.tables.inference.steps import Form, spoken
 
 _WIDEST = 30  # characters of columns' names beside which others are lined up
 _LISTED = 12  # names that are all shown; of more, half as many are

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import numpy as np
 
+from camac_dra.tables.cells.timestamps import in_both_orders
 from camac_dra.tables.columns import Column, Kind, look_at
-from camac_dra.tables.files import Cells, read_cells
+from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
-from camac_dra.tables.moments import in_both_orders
 from camac_dra.tables.slurm import memory_of_jobs, without_cut_amounts
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of

@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from camac_dra.training.algorithms.optimization import LearningScheduler as LearningScheduler
     from camac_dra.training.algorithms.optimization import Optimizer as Optimizer
     from camac_dra.training.metrics import MetricsTracker as MetricsTracker
-    from camac_dra.training.sampling import EpisodeManager as EpisodeManager
+    from camac_dra.training.rollout.sampling import EpisodeManager as EpisodeManager
     from camac_dra.training.trainer import Trainer as Trainer
 
 _PLACES = {
-    "EpisodeManager": "camac_dra.training.sampling",
+    "EpisodeManager": "camac_dra.training.rollout.sampling",
     "ExperienceBuffer": "camac_dra.models.replay_buffer",
     "LearningScheduler": "camac_dra.training.algorithms.optimization",
     "MetricsTracker": "camac_dra.training.metrics",
@@ -30,7 +30,15 @@ _PLACES = {
 
 __all__ = list(_PLACES)
 
-for _gone in ("deploy", "rllib", "rllib.algorithm", "rllib.env_runner", "rllib.session"):
+for _gone in (
+    "deploy",
+    "ray_session",
+    "rllib",
+    "rllib.algorithm",
+    "rllib.env_runner",
+    "rllib.session",
+    "sampling",
+):
     keep_importable(f"{__name__}.{_gone}")
 
 

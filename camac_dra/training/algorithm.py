@@ -16,8 +16,8 @@ from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
 from camac_dra.training.metrics import LAG, Counters
-from camac_dra.training.outage import OutageTimer
-from camac_dra.training.sampling import EnvironmentFactory, EnvRunner
+from camac_dra.training.rollout.outage import OutageTimer
+from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
 from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
@@ -62,7 +62,7 @@ class ArrayAlgorithm:
         self.env_runner: Any = None if workers else EnvRunner(*given)
         self.processes: Any = None
         if workers:
-            from camac_dra.training.sampling_processes import SamplingProcesses  # loads Ray
+            from camac_dra.training.rollout.sampling_processes import SamplingProcesses  # loads Ray
 
             self.processes = SamplingProcesses(workers, learner.most_lag, *given)
         self._sampling: Any = self.env_runner or self.processes

@@ -9,16 +9,16 @@ from functools import partial
 import numpy as np
 
 from camac_dra.coordination.agreement import make_agreement
-from camac_dra.environment.constraints import pool_of
+from camac_dra.environment.allocation.constraints import pool_of
 from camac_dra.environment.foreign import ForeignFactory
-from camac_dra.environment.reward import load_reward_fn, user_rewards
+from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.factory import mention_unused
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import learner_of
+from camac_dra.utils.config.requirements import refuse_excess, to_train
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.needs import refuse_excess, to_train
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
 logger = logging.getLogger(__name__)

@@ -26,9 +26,7 @@ from camac_dra.training.evaluation.comparison import Comparison, best_rule, judg
 from camac_dra.training.evaluation.foreign import ForeignVerdict
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.rivals import Rivals
-from camac_dra.training.progress import Display, EventWriter, as_text
-from camac_dra.training.ray_session import ray_session
-from camac_dra.training.run_directory import (
+from camac_dra.training.runs.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
     CONFIG,
@@ -41,9 +39,11 @@ from camac_dra.training.run_directory import (
 from camac_dra.training.trainers import TrainingAlgorithm, make_algorithm, other_processes
 from camac_dra.training.training_loop import Status, TrainingLoop, seed_global_generators
 from camac_dra.utils import shell
+from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.machine import provenance
+from camac_dra.utils.reporting.progress import Display, EventWriter, as_text
 from camac_dra.utils.schema import CHANGEABLE, Config
 from camac_dra.utils.shipping import data_digests, data_files
 
@@ -84,8 +84,8 @@ class Experiment:
         with ExitStack() as stack:
             stack.enter_context(ray_session(other_processes(config), options.address, data_files(config)))
             if options.address is not None:
-                from camac_dra.training.cluster import room_to_train  # these two load Ray
                 from camac_dra.training.remote_algorithm import RemoteAlgorithm
+                from camac_dra.utils.cluster.nodes import room_to_train  # these two load Ray
 
                 room_to_train(training)
             if training.num_workers:

@@ -13,7 +13,7 @@ import numpy as np
 
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.reports import MetricsExporter, flat
+from camac_dra.utils.reporting.reports import MetricsExporter, flat
 
 _log = logging.getLogger(__name__)
 RECENT_EPISODES = 100  # episodes that training.success_rate is the mean of

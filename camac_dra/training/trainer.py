@@ -13,8 +13,8 @@ import numpy as np
 import torch
 
 from camac_dra.coordination.agreement import make_agreement
-from camac_dra.environment.faces.dicts import Environment
-from camac_dra.environment.faces.sequential import SequentialEnvironment
+from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.base import BaseModel, class_path
 from camac_dra.models.checkpoints import Checkpoint, fitting, read_checkpoint, write_checkpoint
@@ -24,29 +24,29 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import SHARED, Team
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import learner_class
-from camac_dra.training.environments import vector_factory
-from camac_dra.training.evaluation.comparison import held_out_measures, selection_seed, validation_episodes
-from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.metrics import LOSSES, RECENT_EPISODES, MetricsTracker, Row, team_reward
-from camac_dra.training.overrides import (
+from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
+from camac_dra.training.custom.model import networks_around, up_to_date, upgraded, whole_config
+from camac_dra.training.custom.overrides import (
     check_environment,
     check_model,
     environment_change,
     overridden,
     warn_of_unused_changes,
 )
-from camac_dra.training.own_environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
-from camac_dra.training.own_model import networks_around, up_to_date, upgraded, whole_config
-from camac_dra.training.progress import Display
-from camac_dra.training.ray_session import quiet_ray, ray_session
+from camac_dra.training.environments import vector_factory
+from camac_dra.training.evaluation.comparison import held_out_measures, selection_seed, validation_episodes
+from camac_dra.training.evaluation.episodes import evaluate
+from camac_dra.training.metrics import LOSSES, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
-from camac_dra.utils.config_loader import as_yaml
+from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
+from camac_dra.utils.config.config_loader import as_yaml
+from camac_dra.utils.config.requirements import refuse_excess, sampled, to_play, to_train
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_whole
 from camac_dra.utils.file_handler import StrPath
-from camac_dra.utils.needs import refuse_excess, sampled, to_play, to_train
+from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
-from camac_dra.utils.validation import say_once
 
 Series = dict[str, list[float]]  # a number per episode, by name
 

@@ -26,11 +26,11 @@ from camac_dra.training.metrics import (
     policies_apart,
     training_score,
 )
-from camac_dra.training.progress import Display, EventWriter, StopRequest
-from camac_dra.training.run_directory import RunDirectory
+from camac_dra.training.runs.run_directory import RunDirectory
 from camac_dra.training.trainers import TrainingAlgorithm
-from camac_dra.utils.config_loader import as_yaml
+from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeError, TrainingDivergedError
+from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
 from camac_dra.utils.time_limit import TimeLimit, time_limit

@@ -1,11 +1,11 @@
 """Configuration, files, records and statistics; imports nothing else of the package but migrations."""
 
-from camac_dra.migrations.names import moved_from
-from camac_dra.utils.config_loader import ConfigLoader, EnvironmentValidator
+from camac_dra.migrations.names import keep_importable, moved_from
+from camac_dra.utils.config.config_loader import ConfigLoader, EnvironmentValidator
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.file_handler import DataLoader, FileHandler
 from camac_dra.utils.logger import Logger
-from camac_dra.utils.reports import MetricsExporter, Visualizer
+from camac_dra.utils.reporting.reports import MetricsExporter, Visualizer
 
 __all__ = [
     "CamacError",
@@ -20,3 +20,6 @@ __all__ = [
 ]
 
 __getattr__ = moved_from(__name__)
+
+for _gone in ("config_loader", "reports"):
+    keep_importable(f"{__name__}.{_gone}")

@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from camac_dra.utils.command_line import Command, place, run_one_of
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.schema import Config

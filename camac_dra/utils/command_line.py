@@ -19,13 +19,13 @@ from typing import Any
 
 from camac_dra.migrations.settings import judged
 from camac_dra.utils import shell
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
 from camac_dra.utils.schema.catalog import nearest, settings
 from camac_dra.utils.schema.model import ACTION_MODES
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
 from camac_dra.utils.streams import TolerantStream, tolerant_output
-from camac_dra.utils.validation import say_once
 
 PLAINER = "camac_dra.plainer"  # error handler for characters that the terminal's encoding lacks
 _PLAIN = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "---------||''\"\"", strict=True))

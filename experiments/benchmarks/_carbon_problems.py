@@ -13,7 +13,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_carbon
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 
 DAY = 24

@@ -20,11 +20,11 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.comparison import Comparison, validate
 from camac_dra.training.evaluation.episodes import evaluate, reference_points, summarise
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.ray_session import quiet_ray
+from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import parse_arguments
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.statistics import paired_difference_interval
 from camac_dra.utils.schema import Config
-from camac_dra.utils.statistics import paired_difference_interval
 
 CONFIGS = Path(__file__).resolve().parents[2] / "rllib_configs"
 LEAST_SHARE = 0.9  # of the central plan

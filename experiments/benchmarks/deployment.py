@@ -29,10 +29,10 @@ from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.chaos import ChaosSpec
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.runtime.telemetry import Summary
-from camac_dra.utils.config_loader import build_config
-from camac_dra.utils.ray_settings import start_ray
+from camac_dra.utils.cluster.ray_settings import start_ray
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.schema import Config
-from camac_dra.utils.validation import validated
 
 PACE = 0.1  # seconds from one decision to the next under chaos
 PROTOCOLS = ("centralized", "distributed_consensus", "gossip")

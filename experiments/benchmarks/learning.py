@@ -34,10 +34,10 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import HEURISTICS, RequestPolicy
 from camac_dra.training.evaluation.comparison import Comparison, compare
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.ray_session import quiet_ray
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.cluster.ray_session import quiet_ray
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.statistics import paired_difference_interval
 from camac_dra.utils.schema import Config
-from camac_dra.utils.statistics import paired_difference_interval
 
 QUICK_MINUTES = 0.25
 

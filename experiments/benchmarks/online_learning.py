@@ -33,8 +33,8 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.deployment.trial import RecordedGrants
 from camac_dra.environment.heuristic import RequestPolicy
+from camac_dra.environment.observations.slack import Column
 from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_carbon
-from camac_dra.environment.slack_observation import Column
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
@@ -43,10 +43,10 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.online import LearningPolicy, settings_of
-from camac_dra.utils.ray_settings import start_ray
+from camac_dra.training.online_learning import LearningPolicy, settings_of
+from camac_dra.utils.cluster.ray_settings import start_ray
+from camac_dra.utils.reporting.statistics import stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.statistics import stratified_bootstrap_interval
 
 PARTS = ("summer", "shifts", "faults", "actors", "memory")
 FROZEN = "frozen"

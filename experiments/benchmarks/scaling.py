@@ -27,7 +27,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from tests.cluster.jobs import ON_CLUSTER, STEPS, Training
 from tests.cluster.nodes import PROJECT, Nodes, nodes, why_unavailable
 

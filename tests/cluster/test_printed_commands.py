@@ -8,7 +8,7 @@ from unittest import mock
 import pytest
 
 from camac_dra import run
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from tests.cluster.nodes import ROOT
 
 LAUNCHER = r"(?:ray (?:submit|exec|job submit)|sbatch) "

@@ -13,7 +13,7 @@ from camac_dra.environment import Environment
 from camac_dra.models import AttentionNetwork, DQNAgent, JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import Team
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ModelError
 
 RING = {"num_agents": 4, "topology": "ring"}

@@ -166,7 +166,7 @@ def test_every_actor_is_gone_after_close(ray_cluster: Any) -> None:
 
 def test_shards_import_neither_torch_nor_rllib(root: Path) -> None:
     program = (
-        "import sys; import camac_dra.coordination.bus.ray_carrier; "
+        "import sys; import camac_dra.coordination.bus.ray_transport; "
         "print([n for n in ('torch', 'ray.rllib', 'scipy') if n in sys.modules])"
     )
     result = subprocess.run(
@@ -191,7 +191,7 @@ def test_a_bus_whose_cluster_is_gone_says_so_and_starts_no_other(ray_cluster: An
     script = """
 import threading, time, ray
 from camac_dra.coordination import MessageBus
-from camac_dra.coordination.bus.ray_carrier import RayCarrier
+from camac_dra.coordination.bus.ray_transport import RayCarrier
 from camac_dra.utils.errors import BusClosedError
 failed = []
 threading.excepthook = failed.append

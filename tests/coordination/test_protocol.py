@@ -27,9 +27,9 @@ from camac_dra.coordination.protocol import STRATEGIES, Protocol
 from camac_dra.coordination.scheduler import Scheduler
 from camac_dra.environment import Environment
 from camac_dra.environment.agreement import in_fair_shares
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError, ProtocolError
-from camac_dra.utils.validation import validated
 
 SETTINGS = {
     "environment.num_agents": 5,

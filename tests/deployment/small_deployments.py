@@ -11,15 +11,15 @@ import numpy as np
 import torch
 
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
-from camac_dra.environment.market import PRICES
-from camac_dra.environment.observation import LAST_REQUEST
+from camac_dra.environment.allocation.market import PRICES
+from camac_dra.environment.observations.observer import LAST_REQUEST
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import Team
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.validation import validated
 
 PROBLEM = {
     "environment.num_agents": 4,

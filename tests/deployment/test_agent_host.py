@@ -13,7 +13,7 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
 from camac_dra.deployment.runtime.decision import Inputs
-from camac_dra.environment.market import PRICES, cleared
+from camac_dra.environment.allocation.market import PRICES, cleared
 from camac_dra.models import AttentionNetwork, as_policy
 from tests.deployment.small_deployments import Fixed, config_of
 

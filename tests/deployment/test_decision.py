@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from camac_dra.coordination.agreement import Toll
 from camac_dra.coordination.plant import PlantState
 from camac_dra.deployment.runtime.decision import Answer, assemble
-from camac_dra.environment.groups import Groups
+from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.errors import PlantError
 
 N, R = 4, 2

@@ -22,7 +22,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.heuristics.rules import FairShare, Greedy
 from camac_dra.models.team import Team
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import AgentError, ConfigurationError, FleetError, OutputError, PlantError
 from camac_dra.utils.schema import Config
 from tests.deployment.small_deployments import (

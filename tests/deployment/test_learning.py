@@ -17,12 +17,12 @@ from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, Sim
 from camac_dra.deployment.learning.background import BackgroundLearner, Progress
 from camac_dra.deployment.learning.store import SEEN_TIME, LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
-from camac_dra.environment.slack_observation import Column
+from camac_dra.environment.observations.slack import Column
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import judge
-from camac_dra.training.online import OnlineLearner, OnlineSettings, Update, networks_of
+from camac_dra.training.online_learning import OnlineLearner, OnlineSettings, Update, networks_of
 from camac_dra.utils.errors import CheckpointError, OutputError
 from tests.deadlines import HELD_OUT_HOURS, trained_run
 

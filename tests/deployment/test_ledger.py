@@ -12,7 +12,7 @@ import pytest
 from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime import ledger
 from camac_dra.deployment.runtime.decision import Answer, assemble
-from camac_dra.environment.groups import Groups
+from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.errors import OutputError
 
 AGENTS = ["=cmd()", "b", "c"]

@@ -11,8 +11,8 @@ from camac_dra.environment.allocation import (
     get_mechanism,
     is_deterministic,
 )
+from camac_dra.environment.allocation.groups import Groups
 from camac_dra.environment.allocation.serving import in_whole_units
-from camac_dra.environment.groups import Groups
 from camac_dra.utils.errors import AllocationError
 
 # Two groups, and the middle one of three agents is in both.

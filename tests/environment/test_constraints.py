@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.problems import problem
 

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.allocation import get_mechanism
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.contest import Contest, Resolution
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.contention import Contest, Resolution
 from tests.environment.problems import problem
 
 COPIES, AGENTS = 3, 5

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from camac_dra.environment import credit
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation import STRATEGIES
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.rewards import credit
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.comparison import play_both
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, random_actions

@@ -14,8 +14,8 @@ from gymnasium import spaces
 
 from camac_dra.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.spaces import CommonSpaces
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.validation import say_once
 
 LINE = spaces.Box(-np.inf, np.inf, (2,), np.float64)
 NESTED = spaces.Dict(

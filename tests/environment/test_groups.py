@@ -7,7 +7,7 @@ import pickle
 import numpy as np
 import pytest
 
-from camac_dra.environment.groups import Groups
+from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.errors import AllocationError
 
 # Two racks under one feeder; agent 4 is under the feeder alone, agent 5 nowhere, and the last group is empty.

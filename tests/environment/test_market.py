@@ -6,8 +6,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from scipy.optimize import LinearConstraint, linprog, minimize
 
-from camac_dra.environment.groups import Groups
-from camac_dra.environment.market import PRICES, cleared, demand_of
+from camac_dra.environment.allocation.groups import Groups
+from camac_dra.environment.allocation.market import PRICES, cleared, demand_of
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ActionError
 

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment import measures as module
-from camac_dra.environment.measures import jain_index, service_ratios
+from camac_dra.environment.rewards import metrics as module
+from camac_dra.environment.rewards.metrics import jain_index, service_ratios
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.problems import CONSTANT, EVENTFUL, problem
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from camac_dra.environment.neighbourhood import Mailbox, NeighbourDemand, edge_delays
+from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand, edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.topology import TopologyOptions
 

@@ -10,7 +10,7 @@ import pytest
 
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.run import main
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 WORKSHOP = str(Path(__file__).with_name("workshop.yaml"))

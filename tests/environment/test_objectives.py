@@ -10,10 +10,10 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation import is_deterministic
-from camac_dra.environment.faces.dicts import Environment
-from camac_dra.environment.reward import checked_weights
+from camac_dra.environment.rewards.reward import checked_weights
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
@@ -148,7 +148,7 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: 
 def test_the_closed_form_is_the_definition_in_each_objective(
     num_groups: int, backlog_limit: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.environment.credit.repeated", None)
+    monkeypatch.setattr("camac_dra.environment.rewards.credit.repeated", None)
     config = problem(
         EVENTFUL,
         num_agents=6,

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from scipy.optimize import linprog
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics, queue_plan
 from camac_dra.environment.dynamics.queues import Draw
 from camac_dra.environment.oracle import Episodes, OracleSolution, record_episodes, solve_oracle

@@ -10,7 +10,7 @@ from pettingzoo.test import api_test, parallel_api_test, parallel_seed_test
 from pettingzoo.utils.conversions import parallel_to_aec
 
 from camac_dra.environment import VectorEnvironment, parallel_env
-from camac_dra.environment.faces.pettingzoo import ParallelEnvironment
+from camac_dra.environment.adapters.pettingzoo import ParallelEnvironment
 from camac_dra.utils.errors import ActionError, ConfigurationError
 
 SMALL = {

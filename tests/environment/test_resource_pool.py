@@ -1,6 +1,6 @@
 import pytest
 
-from camac_dra.environment.faces.dicts import ResourcePool
+from camac_dra.environment.adapters.dicts import ResourcePool
 from camac_dra.utils.errors import ResourceError
 
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 import torch
 
-from camac_dra.environment.reward import load_reward_fn, share_among_team
+from camac_dra.environment.rewards.reward import load_reward_fn, share_among_team
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from tests.environment.problems import CONSTANT, problem

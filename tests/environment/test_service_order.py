@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.dynamics.sessions import SessionsDynamics
+from camac_dra.environment.scenarios.smart_grid.sessions import SessionsDynamics
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.validation import validated
 
 DAY = "2019-07-01T"
 # Slots of an hour from midnight. a came first; b announced to leave first; c, who needs most, has the least

@@ -10,9 +10,9 @@ import numpy as np
 import pytest
 
 from camac_dra.environment import Environment
-from camac_dra.environment.dynamics.sessions import SessionsDynamics
+from camac_dra.environment.scenarios.smart_grid.sessions import SessionsDynamics
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema import EnvironmentConfig
 

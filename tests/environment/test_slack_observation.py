@@ -8,9 +8,9 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.priced import priced
 

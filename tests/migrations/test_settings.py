@@ -11,11 +11,11 @@ import pytest
 
 from camac_dra.environment import Environment
 from camac_dra.migrations.settings import RENAMED_CHOICES, REPLACED, RETIRED, migrated
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import settings
-from camac_dra.utils.validation import say_once
 
 
 def nested(path: str, value: Any) -> dict[str, Any]:

@@ -19,10 +19,10 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
 from camac_dra.models.team import Team
 from camac_dra.training.algorithm import build_algorithm
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ActionError, ModelError
 from camac_dra.utils.file_handler import json_bytes
-from camac_dra.utils.validation import say_once
 from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
 
 UNIT = spaces.Box(0.0, 1.0, (2,))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from camac_dra.models.policy_loading import CODE, code_in
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, tree_of
 

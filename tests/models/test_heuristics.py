@@ -11,8 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.dynamics.queue_plan import Outlook, Planner
-from camac_dra.environment.market import PRICES
 from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS, Heuristic, planners

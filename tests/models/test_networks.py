@@ -13,10 +13,10 @@ from camac_dra.models.factory import make_actor, mention_unused
 from camac_dra.models.layers import MLP
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema import Config
-from camac_dra.utils.validation import say_once
 from tests.training.custom_model import CustomModel
 
 

@@ -29,7 +29,7 @@ from camac_dra.models.policy_loading import RecordedPolicy, saved_config
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError
 
 Saver = Callable[..., Path]

@@ -8,14 +8,14 @@ from typing import Any
 import numpy as np
 import pytest
 
+from camac_dra.environment.allocation.deadlines import most_waiting
 from camac_dra.environment.dynamics.queue_plan import best_plan
 from camac_dra.environment.oracle import record_episodes, solve_oracle
-from camac_dra.environment.patience import most_waiting
 from camac_dra.models.heuristics import PRICE_HEURISTICS, make_heuristic
 from camac_dra.models.heuristics.history import History, price_cycle
 from camac_dra.models.heuristics.price_rules import CheapHours, PriceRank
 from camac_dra.training.evaluation.episodes import evaluate, reference_points
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from tests.priced import priced

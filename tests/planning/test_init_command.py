@@ -13,7 +13,7 @@ from camac_dra.environment import VectorEnvironment
 from camac_dra.planning.derived_settings import schedule_for
 from camac_dra.run import main
 from camac_dra.tables import Demand, configuration
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutputError
 
 DATA = Path(camac_dra.__file__).parent / "environment" / "data"

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.training.run_directory import LOCK, hold
+from camac_dra.training.runs.run_directory import LOCK, hold
 from camac_dra.utils.errors import CheckpointError
 
 RELEASED = """

@@ -19,7 +19,7 @@ from pyarrow import parquet
 from camac_dra.coordination import MessageBus
 from camac_dra.deployment.plants import CgroupPlant, clean
 from camac_dra.deployment.plants.guard import Guard
-from camac_dra.tables.formats import from_parquet
+from camac_dra.tables.io.formats import from_parquet
 from camac_dra.utils import file_handler, shell
 from camac_dra.utils.command_line import module_command
 from camac_dra.utils.errors import ConfigurationError, OutputError, PlantError

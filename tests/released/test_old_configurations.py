@@ -12,10 +12,10 @@ import numpy as np
 import pytest
 
 from camac_dra.environment import Environment
-from camac_dra.utils.config_file import parse_yaml
-from camac_dra.utils.config_loader import ConfigLoader, as_dict, as_yaml, build_config
+from camac_dra.utils.config.config_file import parse_yaml
+from camac_dra.utils.config.config_loader import ConfigLoader, as_dict, as_yaml, build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.schema import Config
-from camac_dra.utils.validation import say_once
 
 HERE = Path(__file__).parent / "configurations-05a069e"
 FILES = sorted(HERE.rglob("*.yaml"))

@@ -23,9 +23,9 @@ from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.experiment import Experiment, Options
-from camac_dra.training.progress import Display
-from camac_dra.utils.config_file import parse_yaml
+from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.errors import CheckpointError
+from camac_dra.utils.reporting.progress import Display
 
 HERE = Path(__file__).parent / "stored-05a069e"
 COPIES, SEED = 2, 7

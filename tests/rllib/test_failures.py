@@ -8,7 +8,7 @@ import pytest
 
 from camac_dra.rllib.runs import RLlibTraining
 from camac_dra.training.environments import prove
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
 pytestmark = [

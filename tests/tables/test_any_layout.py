@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 from camac_dra.tables import Columns, read_demand
-from camac_dra.tables.vocabulary import WORDS
+from camac_dra.tables.cells.vocabulary import WORDS
 from camac_dra.utils.errors import TraceError
 
 SAMPLES = Path(__file__).parent / "samples"
@@ -152,7 +152,7 @@ def test_what_is_too_large_is_refused_by_name(tmp_path: Path, text: str, message
 def test_a_small_file_that_unpacks_to_a_huge_one_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.tables.files.MOST_BYTES", 2**20)
+    monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
     (tmp_path / "table.csv.gz").write_bytes(gzip.compress(b"2024-01-01,1\n" * 2**18))
     with pytest.raises(TraceError, match=r"at most 1,048,576 bytes when it is unpacked"):
         read_demand(tmp_path / "table.csv.gz")

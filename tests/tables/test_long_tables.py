@@ -10,7 +10,7 @@ import pandas as pd
 import pytest
 
 from camac_dra.tables import read_demand
-from camac_dra.tables.files import read_cells
+from camac_dra.tables.io.files import read_cells
 
 
 def test_a_long_table_takes_little_memory_for_each_row(tmp_path: Path) -> None:

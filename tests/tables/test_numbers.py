@@ -10,7 +10,7 @@ import pyarrow as pa
 import pytest
 
 from camac_dra.tables import Columns, Demand, read_demand
-from camac_dra.tables.numbers import read_numbers
+from camac_dra.tables.cells.numbers import read_numbers
 from camac_dra.utils.errors import TraceError
 
 HOURS = pd.date_range("2024-03-01", periods=48, freq="h")

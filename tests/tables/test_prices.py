@@ -10,8 +10,8 @@ import pandas as pd
 import pytest
 
 from camac_dra.tables import Demand
-from camac_dra.tables.price_alignment import Prices, align_prices
-from camac_dra.tables.prices import PriceOptions, read_prices
+from camac_dra.tables.prices.alignment import Prices, align_prices
+from camac_dra.tables.prices.reading import PriceOptions, read_prices
 from camac_dra.utils.errors import TraceError
 
 FRIDAY = "2024-03-01"

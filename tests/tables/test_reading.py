@@ -14,7 +14,7 @@ import pytest
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.run import main
 from camac_dra.tables import Columns, Demand, read_demand
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import TraceError
 
 HOURS = [f"2024-03-{1 + hour // 24:02d} {hour % 24:02d}:00" for hour in range(48)]

@@ -115,7 +115,7 @@ def test_lengths_may_be_longer_than_a_day(tmp_path: Path) -> None:
 def test_a_workbook_that_unpacks_to_too_much_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.tables.files.MOST_BYTES", 350_000)
+    monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 350_000)
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": hours(1.0) * 200}))
     with pytest.raises(TraceError, match=r"must have at most 700,000 bytes unpacked"):
         read_demand(tmp_path / "book.xlsx")
@@ -124,7 +124,7 @@ def test_a_workbook_that_unpacks_to_too_much_is_refused(
 def test_a_long_text_that_many_cells_share_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("camac_dra.tables.files.MOST_BYTES", 2**20)
+    monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
     rows = [[45352 + hour / 24, "x" * 30_000, 1] for hour in range(48)]
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": [["Date", "Team", "GPUs"], *rows]}))
     with pytest.raises(TraceError, match="at most 1,048,576 bytes of text in a sheet"):

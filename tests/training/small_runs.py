@@ -13,8 +13,8 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.training.experiment import Experiment, SessionOptions
-from camac_dra.training.progress import Display
 from camac_dra.training.training_loop import Status
+from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
 
 ITERATIONS = 6  # of 4 episodes each

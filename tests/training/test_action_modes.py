@@ -24,9 +24,9 @@ from camac_dra.training import Trainer
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.foreign import play_policy
-from camac_dra.training.progress import Display
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
+from camac_dra.utils.reporting.progress import Display
 from tests.training.small_runs import ITERATIONS, metrics_of, train
 
 SENDERS = [f"sender_{index}" for index in range(4)]

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from camac_dra.environment import VectorEnvironment
 from camac_dra.training.algorithms.ppo import generalized_advantages
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 
 
 def obvious(rewards, values, final_values, terminated, done, active, gamma, gae_lambda):

@@ -14,7 +14,7 @@ from camac_dra.models.team import Team
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.auction import Auction
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 

@@ -15,12 +15,12 @@ import pytest
 
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.run_directory import hold
+from camac_dra.training.runs.run_directory import hold
 from camac_dra.training.studies import benchmark
 from camac_dra.training.studies.benchmark import OWN, RULES, Run, carry_out, grid, loggers_of
 from camac_dra.training.studies.benchmark_report import Findings
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config_loader import as_yaml
+from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
 
 TINY = {"training.num_episodes": 24, "training.evaluation_interval": 1, "training.checkpoint_interval": 1}

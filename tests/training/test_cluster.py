@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.training import cluster
 from camac_dra.utils import shipping
+from camac_dra.utils.cluster import nodes as cluster
 from camac_dra.utils.errors import ConfigurationError
 
 TOO_MANY = [{"CPU": 1.0}] * 500

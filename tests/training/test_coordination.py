@@ -21,7 +21,7 @@ from camac_dra.training.environments import vector_environment, vector_factory
 from camac_dra.training.evaluation.comparison import compare, held_out_measures
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config_loader import ConfigLoader, as_dict, build_config
+from camac_dra.utils.config.config_loader import ConfigLoader, as_dict, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig, TrainingConfig
 from tests.training.small_runs import SignalAfter, assert_same_training, resume, train

@@ -23,7 +23,7 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     summarise,
 )
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import time_limit

@@ -11,8 +11,8 @@ from camac_dra.models.factory import actor_of, make_actor
 from camac_dra.models.team import Team
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config_loader import build_config
-from camac_dra.utils.validation import say_once
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import say_once
 from tests.training.mode_dependent import LAYERS, ModeDependent
 from tests.training.small_algorithms import Make
 from tests.training.toy_environment import ToyVectorEnvironment

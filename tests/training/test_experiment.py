@@ -21,7 +21,7 @@ from camac_dra.training.environments import prove
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import file_handler
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,

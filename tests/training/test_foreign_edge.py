@@ -13,8 +13,8 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.run import main
 from camac_dra.training.evaluation.foreign import RandomActions, play_baseline
 from camac_dra.training.training_loop import Status
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ActionError, ConfigurationError
-from camac_dra.utils.validation import say_once
 from tests.training.foreign_environments import HERE
 from tests.training.small_runs import SignalAfter, resume, train
 from tests.training.test_foreign_training import foreign

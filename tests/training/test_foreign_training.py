@@ -24,7 +24,7 @@ from camac_dra.training.evaluation.foreign import RandomActions, play_baseline, 
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import FileHandler
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config
 from tests.training.foreign_environments import HERE, Signals, Treasure, tells_the_truth

@@ -19,7 +19,7 @@ from camac_dra.training.algorithms.learner import learner_of
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import KNOWN_MODELS
 from tests.simulated_cuda import SimulatedCuda

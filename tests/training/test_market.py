@@ -7,9 +7,9 @@ import numpy as np
 import pytest
 import torch
 
+from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, World
-from camac_dra.environment.market import PRICES
-from camac_dra.environment.objective import Objective
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.networks.bidding import LENGTHS, served
@@ -18,7 +18,7 @@ from camac_dra.training.algorithm import build_algorithm
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.market import Market
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit

@@ -13,8 +13,8 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.factory import make_actor
 from camac_dra.training.algorithms.learner import Figures, Fragment, Learner
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.schema import model as schema
-from camac_dra.utils.validation import validated
 from tests.training.small_algorithms import Make
 
 

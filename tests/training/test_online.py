@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 import torch
 
-from camac_dra.environment.slack_observation import Column
+from camac_dra.environment.observations.slack import Column
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import judge
-from camac_dra.training.online import LearningPolicy, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.online_learning import LearningPolicy, OnlineLearner, OnlineSettings, networks_of
 from tests.deadlines import trained_run
 
 

@@ -12,7 +12,7 @@ from camac_dra.training.evaluation.comparison import selection_seed
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.overview import preview_due
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from tests.training.small_runs import assert_same_training, event_steps, train
 
 SCORE = "0_overview/1_score"

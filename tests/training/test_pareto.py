@@ -16,7 +16,7 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.environment import ObjectiveWeights

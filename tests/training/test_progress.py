@@ -14,7 +14,9 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from tensorboard.plugins.hparams.metadata import SESSION_START_INFO_TAG
 from tensorboard.plugins.hparams.plugin_data_pb2 import HParamsPluginData
 
-from camac_dra.training.progress import (
+from camac_dra.utils.command_line import run_command
+from camac_dra.utils.errors import OutputError
+from camac_dra.utils.reporting.progress import (
     BarDisplay,
     Display,
     EventWriter,
@@ -23,8 +25,6 @@ from camac_dra.training.progress import (
     rate_text,
     time_text,
 )
-from camac_dra.utils.command_line import run_command
-from camac_dra.utils.errors import OutputError
 
 
 @pytest.mark.parametrize(

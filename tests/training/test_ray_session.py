@@ -12,10 +12,10 @@ from typing import Any
 import pytest
 import ray
 
-from camac_dra.training.ray_session import ray_session
+from camac_dra.utils.cluster.ray_session import ray_session
+from camac_dra.utils.cluster.ray_settings import SURROUNDINGS
 from camac_dra.utils.command_line import run_command
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.ray_settings import SURROUNDINGS
 
 
 @pytest.fixture
@@ -144,7 +144,7 @@ def test_an_address_where_nobody_answers_is_a_message(
     ids=["a web server", "silence", "no node here"],
 )
 def test_what_cannot_be_joined_is_refused_before_ray_tries(started, monkeypatch, answer, message):
-    monkeypatch.setattr("camac_dra.training.ray_session.CONNECT_SECONDS", 1.0)
+    monkeypatch.setattr("camac_dra.utils.cluster.ray_session.CONNECT_SECONDS", 1.0)
     monkeypatch.setattr("ray._private.services.find_node_ids", set)
 
     def serve():

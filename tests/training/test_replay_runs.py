@@ -16,7 +16,7 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of, resume, train
 
 KINDS = {

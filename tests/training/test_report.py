@@ -15,8 +15,8 @@ from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.training.evaluation.report import page_of, play_once
-from camac_dra.utils.config_loader import build_config
-from camac_dra.utils.page import OURS, Curves, Finding, Line, Page, Section, Table
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.page import OURS, Curves, Finding, Line, Page, Section, Table
 
 VOID = {"meta", "br", "wbr", "img", "link"}
 

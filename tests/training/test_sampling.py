@@ -14,7 +14,7 @@ from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.algorithms.ppo import PPO
-from camac_dra.training.sampling import EnvRunner, EpisodeManager
+from camac_dra.training.rollout.sampling import EnvRunner, EpisodeManager
 from camac_dra.utils.errors import ActionError, CheckpointError
 from tests.training.small_algorithms import config_of
 from tests.training.toy_environment import ToyVectorEnvironment

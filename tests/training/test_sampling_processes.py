@@ -13,10 +13,10 @@ import pytest
 import ray
 import torch
 
-from camac_dra.training import sampling_processes as module
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.metrics import Counters
-from camac_dra.training.sampling import EnvRunner
+from camac_dra.training.rollout import sampling_processes as module
+from camac_dra.training.rollout.sampling import EnvRunner
 from camac_dra.utils.errors import ConfigurationError
 from tests.training.small_algorithms import KINDS, config_of, same
 from tests.training.small_runs import assert_equal_states

@@ -17,8 +17,8 @@ from camac_dra.training.evaluation.comparison import Comparison, best_rule, heur
 from camac_dra.training.evaluation.report import page_of
 from camac_dra.training.evaluation.rivals import play_rivals
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.progress import as_text
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.progress import as_text
 from camac_dra.utils.schema import Config
 from tests.priced import priced
 from tests.training.test_report import checked

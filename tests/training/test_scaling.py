@@ -15,7 +15,7 @@ from camac_dra.models.files import plain
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.environments import vector_factory
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import TrainingDivergedError
 from tests.training.small_algorithms import EVERYTHING, Make, curve, same, weights
 from tests.training.toy_environment import FEATURES, ToyVectorEnvironment

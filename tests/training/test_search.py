@@ -16,7 +16,7 @@ import pytest
 
 from camac_dra.training.studies import search
 from camac_dra.training.studies.search import Search, read_space, run_trial
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError, OutputError
 
 SPACE = "model.learning_rate: {grid: [1e-3, 3e-3]}\ntraining.num_epochs: {randint: [1, 2]}\n"

@@ -10,9 +10,9 @@ from contextlib import closing
 
 import pytest
 
-from camac_dra.training import mirror
+from camac_dra.training.runs import mirror
+from camac_dra.training.runs.stores import Store
 from camac_dra.utils.errors import OutputError
-from camac_dra.utils.stores import Store
 from tests.real_kubernetes import eventually
 from tests.training.test_storage import checkpoints, save
 
@@ -20,7 +20,7 @@ DEADLINE = 30.0  # PyArrow waits for a silent store three times as long
 # Leaves a call under way, as a refusal or Ctrl-C does, and ends when its standard input does.
 PROGRAM = """
 import atexit, sys, threading
-from camac_dra.utils.stores import Store
+from camac_dra.training.runs.stores import Store
 atexit.register(print, "exit handler")
 store = Store(sys.argv[1])
 for call in (store.names, lambda: store.read("a"), lambda: store.write("a", b"a")):

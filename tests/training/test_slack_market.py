@@ -10,8 +10,8 @@ import pytest
 import torch
 
 from camac_dra import run
-from camac_dra.environment.market import PRICES
-from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.environment.allocation.market import PRICES
+from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_loading import load_policy
@@ -19,7 +19,7 @@ from camac_dra.training.algorithms.hindsight import History, look_back
 from camac_dra.training.algorithms.slack_market import shift_clock
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from tests.deadlines import shifting, trained_run
 

@@ -16,7 +16,7 @@ from camac_dra.training.evaluation.comparison import held_out_measures
 from camac_dra.training.evaluation.episodes import reference_points
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 

@@ -20,9 +20,9 @@ from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.environments import vector_environment
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
-from camac_dra.utils.validation import say_once
 
 AGENTS, STEPS, FEATURES, LEVELS = 3, 5, 64, 4
 PROBLEM = {"num_agents": AGENTS, "max_episode_length": STEPS, "action_size": LEVELS}

@@ -10,10 +10,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from camac_dra.utils.command_line import parse_arguments
-from camac_dra.utils.config_file import inline_yaml
-from camac_dra.utils.config_loader import ConfigLoader, apply_overrides, build_config
+from camac_dra.utils.config.config_file import inline_yaml
+from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides, build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.validation import say_once
 
 PARSER = argparse.ArgumentParser()
 PARSER.add_argument("path", nargs="?")

@@ -12,7 +12,7 @@ import pytest
 
 from camac_dra.utils.__main__ import main
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.schema import Config
 

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from camac_dra.utils.config_file import dump_yaml, inline_yaml, parse_yaml, read_config_file
+from camac_dra.utils.config.config_file import dump_yaml, inline_yaml, parse_yaml, read_config_file
 
 PLAIN = st.recursive(
     st.none()

@@ -16,8 +16,8 @@ from camac_dra.environment.scenarios.edge import Edge
 from camac_dra.environment.scenarios.iot import Iot
 from camac_dra.environment.scenarios.manufacturing import Manufacturing
 from camac_dra.utils import ConfigLoader, ConfigurationError
-from camac_dra.utils.config_file import parse_yaml, read_config_file
-from camac_dra.utils.config_loader import (
+from camac_dra.utils.config.config_file import parse_yaml, read_config_file
+from camac_dra.utils.config.config_loader import (
     FUNCTIONS,
     as_dict,
     as_portable_dict,
@@ -27,8 +27,8 @@ from camac_dra.utils.config_loader import (
     import_path,
     with_stand_ins,
 )
+from camac_dra.utils.config.validation import checked
 from camac_dra.utils.schema import Config
-from camac_dra.utils.validation import checked
 
 TWO_LEVELS = st.dictionaries(
     st.sampled_from("abc"), st.dictionaries(st.sampled_from("xyz"), st.integers(), max_size=3), max_size=3

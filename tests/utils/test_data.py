@@ -16,8 +16,8 @@ from matplotlib.image import imread
 
 from camac_dra.environment import Topology
 from camac_dra.utils import DataLoader, FileHandler, MetricsExporter, Visualizer
-from camac_dra.utils.drawing import draw_network
 from camac_dra.utils.errors import ConfigurationError, OutputError, TraceError
+from camac_dra.utils.reporting.drawing import draw_network
 
 METRICS = {
     "training": {

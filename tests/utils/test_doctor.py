@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from camac_dra.utils import doctor
-from camac_dra.utils.config_loader import build_config
-from camac_dra.utils.doctor import Check, Severity, format_checks, run_doctor
+from camac_dra.cli import checks as doctor
+from camac_dra.cli.checks import Check, Severity, format_checks, run_doctor
+from camac_dra.utils.config.config_loader import build_config
 
 
 @pytest.mark.slow

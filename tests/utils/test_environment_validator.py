@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from camac_dra.utils import ConfigurationError, EnvironmentValidator
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 
 SPECIFICATION = {  # the configuration guide of the specification, as it stands there

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from camac_dra.utils.config_loader import as_dict, as_yaml, build_config
+from camac_dra.utils.config.config_loader import as_dict, as_yaml, build_config
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
-from camac_dra.utils.validation import say_once
 
 FACTORY = {"factory": "package.module.make", "max_episode_length": 25}
 

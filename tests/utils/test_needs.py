@@ -9,12 +9,12 @@ import numpy as np
 import pytest
 from gymnasium import spaces
 
-from camac_dra.environment.faces.dicts import Environment
+from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.training.environments import prove
-from camac_dra.utils import needs
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config import requirements as needs
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.config.requirements import refuse_excess, sampled, to_judge, to_train
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.needs import refuse_excess, sampled, to_judge, to_train
 
 GIB, ROOT = 2**30, Path(__file__).resolve().parents[2]
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from camac_dra.utils.config_file import parse_yaml, read_config_file
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_file import parse_yaml, read_config_file
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 from camac_dra.utils.schema.catalog import file_schema, nearest, rule_of, section_of, settings, settings_page
 from camac_dra.utils.schema.conditions import If

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from camac_dra.utils.errors import StatisticsError
-from camac_dra.utils.statistics import (
+from camac_dra.utils.reporting.statistics import (
     Interval,
     paired_difference_interval,
     performance_profile,
@@ -49,7 +49,7 @@ def test_tasks_are_drawn_independently_of_each_other() -> None:
 
 
 def test_interval_covers_the_truth_about_as_often_as_it_says(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("camac_dra.utils.statistics.RESAMPLES", 300)
+    monkeypatch.setattr("camac_dra.utils.reporting.statistics.RESAMPLES", 300)
     rng, hits = np.random.default_rng(3), 0
     for _ in range(200):
         interval = stratified_bootstrap_interval(rng.normal(size=(20, 2)), rng)

@@ -12,9 +12,9 @@ from typing import TextIO
 import pytest
 from rich.console import Console
 
-from camac_dra.training.progress import Display
 from camac_dra.utils.__main__ import main
 from camac_dra.utils.command_line import run_command
+from camac_dra.utils.reporting.progress import Display
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs /dev/full and Linux's terminals")
 

@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 from pydantic import create_model
 
+from camac_dra.utils.config.validation import checked
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Count, Section
-from camac_dra.utils.validation import checked
 
 
 class Point(Section):

@@ -12,11 +12,11 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from camac_dra.utils.config_loader import ConfigLoader, apply_overrides
+from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides
+from camac_dra.utils.config.validation import Origin, invalid, plain, say_once, shown, validated
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import KNOWN_MODELS, Config
 from camac_dra.utils.schema.catalog import settings
-from camac_dra.utils.validation import Origin, invalid, plain, say_once, shown, validated
 
 
 def nested(path: str, value: Any) -> dict[str, Any]:

@@ -21,9 +21,9 @@ import numpy as np
 
 from camac_dra.coordination.agreement.protocols import OBJECTIVES, Partners
 from camac_dra.coordination.message_bus import MessageBus
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.groups import FloatArray
-from camac_dra.environment.market import PRICES, Clearing
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.groups import FloatArray
+from camac_dra.environment.allocation.market import PRICES, Clearing
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.errors import ActionError
 from camac_dra.utils.schema import CoordinationConfig

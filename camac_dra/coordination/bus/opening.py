@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
 from camac_dra.coordination.bus.client import Client
 from camac_dra.coordination.bus.journal import Journal
-from camac_dra.coordination.bus.local_carrier import LocalCarrier
+from camac_dra.coordination.bus.local_transport import LocalCarrier
 from camac_dra.coordination.bus.outbox import DeadLetter
 from camac_dra.utils.errors import (
     BusArgumentError,
@@ -28,7 +28,7 @@ from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.machine import available_cores
 
 if TYPE_CHECKING:
-    from camac_dra.coordination.bus.ray_carrier import RayCarrier
+    from camac_dra.coordination.bus.ray_transport import RayCarrier
 
     Carrier: TypeAlias = LocalCarrier | RayCarrier
 
@@ -74,7 +74,7 @@ class BusSettings:
                 f"a local bus lives in one process ({passed}) until it is closed; to reach other processes "
                 f"(this is {os.getpid()}), make it with backend='ray'"
             )
-        from camac_dra.coordination.bus.ray_carrier import RayCarrier
+        from camac_dra.coordination.bus.ray_transport import RayCarrier
 
         return RayCarrier(passed)
 
@@ -83,8 +83,8 @@ def _start_shards(number: int, seconds: float) -> RayCarrier:
     """Start so many actors, on the cluster of ``RAY_ADDRESS`` or one of this process where it has none."""
     import ray
 
-    from camac_dra.coordination.bus.ray_carrier import RayCarrier, ShardActor
-    from camac_dra.utils.ray_settings import join_ray, pinned, start_ray
+    from camac_dra.coordination.bus.ray_transport import RayCarrier, ShardActor
+    from camac_dra.utils.cluster.ray_settings import join_ray, pinned, start_ray
 
     started_ray = not ray.is_initialized()
     if started_ray and (address := os.environ.get("RAY_ADDRESS")):

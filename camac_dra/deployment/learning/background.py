@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.training.online import LearnerState, OnlineLearner, Update
+from camac_dra.training.online_learning import LearnerState, OnlineLearner, Update
 
 
 @dataclass(frozen=True)

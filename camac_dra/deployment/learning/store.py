@@ -28,9 +28,9 @@ from camac_dra.models.checkpoints import (
     read_part,
 )
 from camac_dra.models.files import arrays_of, fitting
-from camac_dra.training.online import LearnerState, OnlineLearner, OnlineSettings, networks_of
-from camac_dra.training.run_directory import CheckpointStore, hold
-from camac_dra.utils.config_loader import as_yaml
+from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.runs.run_directory import CheckpointStore, hold
+from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.schema import Config

@@ -28,9 +28,9 @@ import numpy as np
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.guard import Guard
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.validation import say_once
 
 PERIOD = 100_000  # microseconds over which processor time is counted
 GIB = 2**30

@@ -13,7 +13,7 @@ import numpy as np
 
 from camac_dra.coordination.live_price import Fault, NoPrice, base_price
 from camac_dra.coordination.training_clock import TrainingClock
-from camac_dra.tables.prices import PriceOptions, PriceSeries, PriceTable, read_prices
+from camac_dra.tables.prices.reading import PriceOptions, PriceSeries, PriceTable, read_prices
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

@@ -33,14 +33,14 @@ from camac_dra.deployment.learning.background import BackgroundLearner, Progress
 from camac_dra.deployment.runtime.decision import Answer, Inputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.agreement import in_fair_shares
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.market import per_served, price_at
-from camac_dra.environment.observation import show_paid
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.market import per_served, price_at
+from camac_dra.environment.observations.observer import show_paid
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.communication import Listener
-from camac_dra.training.online import LearnerState, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, networks_of
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig

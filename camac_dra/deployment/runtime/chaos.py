@@ -9,10 +9,10 @@ from typing import Any, TypeAlias
 import numpy as np
 
 from camac_dra.coordination.agreement import MessageFaults
-from camac_dra.utils.config_file import parse_yaml
+from camac_dra.utils.config.config_file import parse_yaml
+from camac_dra.utils.config.validation import checked
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import NonNegative
-from camac_dra.utils.validation import checked
 
 
 class ChaosSpec(MessageFaults):

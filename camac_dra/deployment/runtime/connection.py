@@ -11,7 +11,7 @@ from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.deployment.plants import PLANTS, KubernetesPlant
 from camac_dra.deployment.plants.price_file import PriceFile
 from camac_dra.deployment.runtime.plant_thread import PlantThread
-from camac_dra.utils.config_loader import import_callable
+from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import CamacError, ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

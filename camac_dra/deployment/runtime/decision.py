@@ -15,7 +15,7 @@ from camac_dra.coordination.agreement import Toll
 from camac_dra.coordination.plant import PlantState
 from camac_dra.deployment.learning.background import Progress
 from camac_dra.environment.allocation import get_mechanism
-from camac_dra.environment.groups import Groups
+from camac_dra.environment.allocation.groups import Groups
 
 # Who decided for an agent
 AGENTS, RULE, OUTDATED, ABSENT = "agents", "rule", "outdated", "absent"

@@ -25,10 +25,10 @@ from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.online import learns_online, settings_of
-from camac_dra.training.progress import SECONDS_BETWEEN_LINES, EventWriter, StopRequest
-from camac_dra.training.ray_session import ray_session
-from camac_dra.training.run_directory import run_of
+from camac_dra.training.online_learning import learns_online, settings_of
+from camac_dra.training.runs.run_directory import run_of
+from camac_dra.utils.cluster.ray_session import ray_session
+from camac_dra.utils.cluster.ray_settings import pinned
 from camac_dra.utils.errors import (
     CamacError,
     CapabilityError,
@@ -37,7 +37,7 @@ from camac_dra.utils.errors import (
     PlantError,
 )
 from camac_dra.utils.file_handler import StrPath, writable_directory
-from camac_dra.utils.ray_settings import pinned
+from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWriter, StopRequest
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipping import data_files
 

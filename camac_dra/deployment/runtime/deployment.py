@@ -31,10 +31,10 @@ from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, note
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext, in_fair_shares
+from camac_dra.environment.allocation.market import PRICES, cleared
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.market import PRICES, cleared
-from camac_dra.environment.observation import show_paid
-from camac_dra.environment.slack_observation import hide_price
+from camac_dra.environment.observations.observer import show_paid
+from camac_dra.environment.observations.slack import hide_price
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.rivals import at_once_rule
 from camac_dra.utils.errors import (

@@ -20,9 +20,9 @@ from ray.util import metrics
 from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decided
 from camac_dra.deployment.runtime.gauges import Gauges
-from camac_dra.environment.groups import Groups
+from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.file_handler import output_errors
-from camac_dra.utils.reports import as_cell
+from camac_dra.utils.reporting.reports import as_cell
 
 FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 import numpy as np
 
 from camac_dra.coordination.agreement import Channel, Toll
-from camac_dra.environment.neighbourhood import edge_delays
+from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

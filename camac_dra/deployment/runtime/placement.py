@@ -9,7 +9,7 @@ from typing import Any
 
 import ray
 
-from camac_dra.utils.ray_settings import answers, pinned, silent_nodes
+from camac_dra.utils.cluster.ray_settings import answers, pinned, silent_nodes
 
 _AVOIDED = 120.0  # seconds for which a node that lost a process comes last; Ray needs a minute to give it up
 _HEAD = "node:__internal_head__"

@@ -10,7 +10,16 @@ import numpy as np
 
 from camac_dra.deployment.runtime.telemetry import Summary, described, format_summary
 from camac_dra.utils.errors import CamacError
-from camac_dra.utils.page import MOST_RESOURCES, Curves, Finding, Line, Page, Section, Table, by_name
+from camac_dra.utils.reporting.page import (
+    MOST_RESOURCES,
+    Curves,
+    Finding,
+    Line,
+    Page,
+    Section,
+    Table,
+    by_name,
+)
 
 _AS_GOOD = 0.005  # of what was earned: less is no difference
 

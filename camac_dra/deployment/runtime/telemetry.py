@@ -13,7 +13,7 @@ import numpy as np
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime.decision import LATE, Decided
 from camac_dra.deployment.runtime.ledger import NOT_IN_CHARGE, Shortfall
-from camac_dra.environment.measures import jain_index
+from camac_dra.environment.rewards.metrics import jain_index
 
 _KEPT = 100_000  # decisions and episodes that the summary is of: deployments have no end
 _COSTS = ("rounds", "messages", "message_bytes", "learned_messages", "learned_bytes", "missed_messages")

@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from camac_dra.environment.groups import SMALLEST, FloatArray, Groups
+from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 
 # From this many agents on it pays to carry on with only those that still grow.
 _SHRINK_ABOVE = 256

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import ArrayLike
 
+from camac_dra.environment.allocation.custom import OwnMechanism
 from camac_dra.environment.allocation.filling import (
     drf,
     equal,
@@ -16,11 +17,10 @@ from camac_dra.environment.allocation.filling import (
     proportional,
     weighted_max_min,
 )
-from camac_dra.environment.allocation.own import OwnMechanism
+from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.proportional_fairness import proportional_fair
 from camac_dra.environment.allocation.serving import first_come, highest_bid, priority, weighted_random, whole
-from camac_dra.environment.groups import SMALLEST, FloatArray, Groups
-from camac_dra.utils.config_loader import import_callable
+from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import AllocationError, check_array, check_each, check_one_of
 
 # Beyond these, quotients of two amounts, or of an amount and a weight, would leave the range of floats.

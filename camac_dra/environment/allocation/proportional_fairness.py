@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from scipy import sparse
 
 from camac_dra.environment.allocation.filling import proportional, weighted_max_min
-from camac_dra.environment.groups import FloatArray, Groups
+from camac_dra.environment.allocation.groups import FloatArray, Groups
 
 _GAPS = (1e-6, 1e-9, 1e-12)
 """Mean products of a slack and its price, in largest weights, at which to try the exact solution."""

@@ -11,7 +11,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.allocation.filling import over_resources
-from camac_dra.environment.groups import SMALLEST, FloatArray, Groups
+from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.utils.errors import AllocationError
 
 # A group counts as full when less than this share of its capacity is left: sums over its members round.

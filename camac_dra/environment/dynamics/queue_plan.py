@@ -14,7 +14,7 @@ import numpy as np
 from scipy import sparse
 from scipy.sparse.csgraph import connected_components
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Plan
 from camac_dra.environment.dynamics.queue_program import QueueData, QueueProgram
 from camac_dra.environment.state import Draw

@@ -12,11 +12,11 @@ from functools import cached_property
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.deadlines import most_waiting, with_new, young
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
-from camac_dra.environment.dynamics.patience_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.dynamics.pooling import AgentClasses
-from camac_dra.environment.patience import most_waiting, with_new, young
+from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.state import Draw
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import in_steps

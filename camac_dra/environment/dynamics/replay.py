@@ -13,10 +13,10 @@ from zoneinfo import ZoneInfo
 import numpy as np
 import pandas as pd
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
-from camac_dra.environment.dynamics.trace_files import Trace
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError, some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig

@@ -6,7 +6,7 @@ import math
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.utils.schema.environment import EnvironmentConfig

@@ -20,8 +20,8 @@ import numpy as np
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import described, not_finite, numbers_of
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.validation import say_once
 
 SETTING = "environment.factory"
 EVERYBODY = "__all__"  # RLlib's key among terminations and truncations

@@ -18,7 +18,8 @@ from camac_dra.environment.foreign.actions import fit_action
 from camac_dra.environment.foreign.checked import SETTING, CheckedEnvironment, Transition, possible_agents
 from camac_dra.environment.foreign.spaces import CommonSpaces, bounds_of
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.config_loader import import_callable
+from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import (
     ActionError,
     CheckpointError,
@@ -27,7 +28,6 @@ from camac_dra.utils.errors import (
     check_whole,
 )
 from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.validation import say_once
 
 _NEVER = -1  # in place of an episode's seed before the first reset
 

@@ -17,10 +17,10 @@ from typing import ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.objective import Objective
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios.cloud_workload import (
     CPU,
     MEMORY,

@@ -13,8 +13,8 @@ from dataclasses import dataclass
 import numpy as np
 from scipy import sparse
 
-from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.environment.linear_programme import best_within
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import did_you_mean
 
 PARTS = 100  # a GPU card is shared in hundredths

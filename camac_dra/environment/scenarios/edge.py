@@ -21,13 +21,13 @@ from pydantic import Field
 from scipy import sparse
 from scipy.spatial import KDTree
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
-from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import best_within
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import NonNegative, Place, Positive, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig

@@ -16,17 +16,17 @@ from typing import ClassVar, Literal
 import numpy as np
 from pydantic import Field
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.objective import Objective
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.validation import say_once
 
 LONGEST = 99  # time units that a drawn operation takes; the shortest takes 1 (Taillard 1993)
 LOOK_AHEAD = 3.0  # operations of slack that make an order a third as urgent

@@ -20,7 +20,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.environment.dynamics import World
-from camac_dra.environment.dynamics.trace_files import Trace
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

@@ -25,7 +25,7 @@ from pydantic import Field
 from scipy import stats
 from scipy.optimize import differential_evolution
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World, repeated
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.linear_programme import best_within

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
-from camac_dra.environment.objective import drawn_weights
+from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 USUAL_DAY = 24  # steps, if neither a clock nor the prices show a cycle

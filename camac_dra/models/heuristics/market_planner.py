@@ -9,8 +9,8 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
+from camac_dra.environment.allocation.market import PRICES, at_length, per_served
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.market import PRICES, at_length, per_served
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics.planners import DailyCurve, tariff_or_persistence
 from camac_dra.utils.schema.environment import EnvironmentConfig

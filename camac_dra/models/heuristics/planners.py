@@ -11,12 +11,12 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from camac_dra.environment.allocation.deadlines import with_new, young
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_plan import CALL_CELLS, Outlook, Planner, independent_parts
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.dynamics.synthetic import SyntheticDynamics
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.patience import with_new, young
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

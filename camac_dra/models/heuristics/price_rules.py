@@ -12,10 +12,10 @@ from itertools import product
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
+from camac_dra.environment.allocation.deadlines import with_new, young
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.objective import Objective
-from camac_dra.environment.patience import with_new, young
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.urgent_first import UrgentFirst

@@ -11,10 +11,10 @@ import math
 import numpy as np
 from scipy import sparse
 
+from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.dynamics.pooling import AgentClasses
-from camac_dra.environment.groups import SMALLEST
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.objective import Objective
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics.history import USUAL_DAY, History, slot_of_day, steps_per_day
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import numpy as np
 
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.deadlines import Pools
 from camac_dra.environment.allocation.filling import proportional
-from camac_dra.environment.constraints import Constraints
-from camac_dra.environment.groups import SMALLEST
-from camac_dra.environment.patience import Pools
+from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 

@@ -17,8 +17,8 @@ from typing import Any
 import torch
 from torch import nn
 
-from camac_dra.environment.market import PRICES
-from camac_dra.environment.observation import (
+from camac_dra.environment.allocation.market import PRICES
+from camac_dra.environment.observations.observer import (
     ABOVE,
     ALIKE,
     BELOW,

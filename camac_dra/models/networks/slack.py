@@ -17,8 +17,8 @@ import numpy as np
 import torch
 from torch import nn
 
-from camac_dra.environment.market import PRICES
-from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.environment.allocation.market import PRICES
+from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.layers import activation_of
 
 SOFTNESS = 0.01  # price scales over which a bid changes from everything to nothing

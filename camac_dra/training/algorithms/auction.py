@@ -20,7 +20,7 @@ from typing import Any
 import numpy as np
 import torch
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, as_tensor
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic

@@ -14,7 +14,7 @@ import torch
 from torch import nn
 from torch.nn import functional
 
-from camac_dra.environment.observation import PARTIAL_PER_RESOURCE
+from camac_dra.environment.observations.observer import PARTIAL_PER_RESOURCE
 from camac_dra.models.actor import Actor
 from camac_dra.models.distributions import (
     IMPOSSIBLE,

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 import numpy as np
 import torch
 
-from camac_dra.environment.slack_observation import Column
+from camac_dra.environment.observations.slack import Column
 from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 

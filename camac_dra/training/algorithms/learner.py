@@ -26,8 +26,8 @@ from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
+from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
-from camac_dra.utils.needs import sampled
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ALGORITHMS, SLACK_MARKET
 from camac_dra.utils.time_limit import seconds_left

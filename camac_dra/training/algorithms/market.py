@@ -22,11 +22,11 @@ from typing import Any
 import numpy as np
 import torch
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.market import at_length, cleared, demand_of, per_served
 from camac_dra.environment.dynamics import make_dynamics, repeated
 from camac_dra.environment.dynamics.queues import Queues
-from camac_dra.environment.market import at_length, cleared, demand_of, per_served
-from camac_dra.environment.objective import Objective
+from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import torch
 
-from camac_dra.environment.slack_observation import NUM_COLUMNS, Column
+from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork

@@ -10,7 +10,7 @@ from typing import Any
 
 from rich.table import Table
 
-from camac_dra.environment.dynamics.patience_heuristics import PATIENCE_HEURISTICS
+from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
@@ -26,11 +26,11 @@ from camac_dra.training.evaluation.foreign import ForeignVerdict, foreign_measur
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals, usual_rivals
 from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
-from camac_dra.training.online import LearningPolicy, learns_online
-from camac_dra.training.progress import table_of
+from camac_dra.training.online_learning import LearningPolicy, learns_online
 from camac_dra.utils import shell
+from camac_dra.utils.config.requirements import refuse_excess, to_judge
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
-from camac_dra.utils.needs import refuse_excess, to_judge
+from camac_dra.utils.reporting.progress import table_of
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import duration, refuse_late, time_limit
 

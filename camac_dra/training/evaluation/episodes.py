@@ -28,8 +28,8 @@ from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.networks.communication import Listener
 from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_ledger
 from camac_dra.utils.errors import OracleError, OutOfTimeError
+from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.time_limit import Pace, refuse_late
 
 _log = logging.getLogger(__name__)

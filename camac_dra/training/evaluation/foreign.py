@@ -20,13 +20,13 @@ from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironme
 from camac_dra.environment.foreign.spaces import possible_actions
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, mode_notes
-from camac_dra.training.progress import table_of
-from camac_dra.utils.config_loader import import_callable
+from camac_dra.utils.config.config_loader import import_callable
+from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
-from camac_dra.utils.needs import MAX_EVALUATION_ENVS
+from camac_dra.utils.reporting.progress import table_of
+from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import MOST_LIKELY
-from camac_dra.utils.statistics import Interval, stratified_bootstrap_interval
 
 # Takes the environment as its author made it and what each agent observes, and also their infos if it has an
 # argument ``infos``; returns what each agent does.

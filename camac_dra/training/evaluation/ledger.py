@@ -15,8 +15,8 @@ import numpy as np
 
 from camac_dra.environment.dynamics.queues import CostUnit, Queues
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.objective import Objective
 from camac_dra.environment.oracle import Episodes
+from camac_dra.environment.rewards.objective import Objective
 
 
 @dataclass(frozen=True)

@@ -13,9 +13,9 @@ from typing import Any
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation.comparison import validation_episodes, validation_measures
-from camac_dra.training.progress import EventWriter
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import refuse_late, time_limit
 

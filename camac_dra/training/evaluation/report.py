@@ -34,8 +34,8 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.foreign import ForeignVerdict, mean_interval
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
-from camac_dra.utils.config_loader import as_yaml
-from camac_dra.utils.page import (
+from camac_dra.utils.config.config_loader import as_yaml
+from camac_dra.utils.reporting.page import (
     MOST_RESOURCES,
     Curves,
     Finding,
@@ -47,7 +47,7 @@ from camac_dra.utils.page import (
     by_name,
     dot,
 )
-from camac_dra.utils.reports import as_cell
+from camac_dra.utils.reporting.reports import as_cell
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
 MOST_CELLS = 5_000_000  # steps times agents times resources of an episode that is shown

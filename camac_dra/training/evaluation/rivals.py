@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from camac_dra.environment.dynamics.patience_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
+from camac_dra.environment.dynamics.queue_heuristics import FixedQuotas, LeastSlack, QuotasLent, WorthFirst
 from camac_dra.models.heuristics import PRICE_HEURISTICS, Heuristic, heuristics_of, make_heuristic
 from camac_dra.models.heuristics.rules import GreedyAgreed
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, evaluate, reference_points

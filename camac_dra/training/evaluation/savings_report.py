@@ -22,8 +22,8 @@ from camac_dra.training.evaluation.savings_text import (
     percent,
     standing,
 )
-from camac_dra.utils.page import Curves, Line, Section, Table, brief, dot
-from camac_dra.utils.reports import as_cell
+from camac_dra.utils.reporting.page import Curves, Line, Section, Table, brief, dot
+from camac_dra.utils.reporting.reports import as_cell
 from camac_dra.utils.schema import EnvironmentConfig
 
 _DAYS_SHOWN = 4

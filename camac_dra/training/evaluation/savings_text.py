@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from rich.table import Table
 
 from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Saving, Savings
-from camac_dra.training.progress import table_of
 from camac_dra.utils import shell
+from camac_dra.utils.reporting.progress import table_of
 
 AS_GOOD = 0.005  # of the optimum's saving: a smaller difference is a tie
 _BOOKING = (

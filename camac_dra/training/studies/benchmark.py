@@ -28,18 +28,18 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.cluster import wait_for_room
 from camac_dra.training.environments import prove
 from camac_dra.training.evaluation.comparison import heuristics_for, judge
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.foreign import play_baselines, play_policy
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.ray_session import in_short, quiet_ray, ray_session, resources_of
-from camac_dra.training.run_directory import CONFIG, hold, kept_settings, refuse_other_settings
+from camac_dra.training.runs.run_directory import CONFIG, hold, kept_settings, refuse_other_settings
 from camac_dra.training.studies.shared_folder import SharedFolder
 from camac_dra.training.studies.tuning import run_tuner
-from camac_dra.utils.config_file import SHIPPED, parse_yaml, read_config_file
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.cluster.nodes import wait_for_room
+from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, ray_session, resources_of
+from camac_dra.utils.config.config_file import SHIPPED, parse_yaml, read_config_file
+from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CamacError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import (
     FileHandler,

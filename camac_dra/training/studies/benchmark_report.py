@@ -27,13 +27,13 @@ import numpy as np
 import pandas as pd
 from rich.table import Table as ScreenTable
 
-from camac_dra.training.progress import table_of
-from camac_dra.training.run_directory import METRICS, REPORT
+from camac_dra.training.runs.run_directory import METRICS, REPORT
 from camac_dra.training.studies.benchmark import RULES, Run, earned
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import FileHandler
-from camac_dra.utils.page import KINDS, Curves, Finding, Line, Page, Section, Table, dot
-from camac_dra.utils.statistics import (
+from camac_dra.utils.reporting.page import KINDS, Curves, Finding, Line, Page, Section, Table, dot
+from camac_dra.utils.reporting.progress import table_of
+from camac_dra.utils.reporting.statistics import (
     Interval,
     interquartile_mean,
     performance_profile,

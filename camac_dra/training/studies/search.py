@@ -29,15 +29,15 @@ from ray.tune.search import BasicVariantGenerator
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import prove
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.ray_session import in_short, quiet_ray, resources_of
-from camac_dra.training.run_directory import CONFIG, METRICS, kept_settings, refuse_other_settings
+from camac_dra.training.runs.run_directory import CONFIG, METRICS, kept_settings, refuse_other_settings
 from camac_dra.training.studies.tuning import run_tuner
-from camac_dra.utils.config_file import parse_yaml, read_config_file
-from camac_dra.utils.config_loader import as_yaml, build_config
+from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, resources_of
+from camac_dra.utils.config.config_file import parse_yaml, read_config_file
+from camac_dra.utils.config.config_loader import as_yaml, build_config
+from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, check_one_of
 from camac_dra.utils.file_handler import FileHandler, atomic_write_text
 from camac_dra.utils.schema import Config
-from camac_dra.utils.validation import shown
 
 TRIALS, TUNE, RESULTS, BEST = "trials", "tune", "results.csv", "best.yaml"
 SEARCH = "search.json"

@@ -11,10 +11,10 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from camac_dra.training.mirror import mirrored
-from camac_dra.utils.ray_settings import pinned
+from camac_dra.training.runs.mirror import mirrored
+from camac_dra.training.runs.stores import Store, StoreHost
+from camac_dra.utils.cluster.ray_settings import pinned
 from camac_dra.utils.schema import Config
-from camac_dra.utils.stores import Store, StoreHost
 
 ANSWER_SECONDS = 120.0
 

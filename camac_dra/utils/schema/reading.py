@@ -9,7 +9,7 @@ from typing import Any
 
 import yaml
 
-from camac_dra.utils.config_file import TEXT, parse_yaml, plain_tag
+from camac_dra.utils.config.config_file import TEXT, parse_yaml, plain_tag
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, alternatives, step_into, tree_of

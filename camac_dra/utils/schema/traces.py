@@ -29,7 +29,7 @@ from camac_dra.utils.schema.conditions import If
 KINDS: dict[str, str] = {
     "synthetic": "camac_dra.environment.dynamics.synthetic.SyntheticDynamics",
     "replay": "camac_dra.environment.dynamics.replay.ReplayDynamics",
-    "sessions": "camac_dra.environment.dynamics.sessions.SessionsDynamics",
+    "sessions": "camac_dra.environment.scenarios.smart_grid.sessions.SessionsDynamics",
     "cloud": "camac_dra.environment.scenarios.cloud.Cloud",
     "manufacturing": "camac_dra.environment.scenarios.manufacturing.Manufacturing",
     "supply_chain": "camac_dra.environment.scenarios.supply_chain.SupplyChain",

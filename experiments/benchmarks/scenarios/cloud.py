@@ -30,9 +30,9 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.ray_session import quiet_ray
+from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "cloud.yaml"

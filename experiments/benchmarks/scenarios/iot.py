@@ -25,7 +25,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import RequestPolicy, heuristics_of
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 
 FILES = {"links": "trace of delivery ratios", "picture": "draw the small size's channels, PNG"}
 

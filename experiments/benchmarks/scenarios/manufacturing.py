@@ -34,11 +34,11 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import RequestPolicy
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.ray_session import quiet_ray
+from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.reporting.statistics import paired_difference_interval
 from camac_dra.utils.schema import EnvironmentConfig
-from camac_dra.utils.statistics import paired_difference_interval
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "manufacturing.yaml"
 SIZES = {"15 x 10": slice(0, 5), "20 x 10": slice(5, 10), "30 x 10": slice(10, 15), "15 x 15": slice(15, 20)}

@@ -42,13 +42,13 @@ import numpy as np
 from _fields import options_of
 from _training_runs import train
 
-from camac_dra.environment.dynamics.sessions import SessionsDynamics
+from camac_dra.environment.scenarios.smart_grid.sessions import SessionsDynamics
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.heuristics import Heuristic, RequestPolicy, heuristics_of
-from camac_dra.training.ray_session import quiet_ray
+from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import run_command
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "smart_grid.yaml"

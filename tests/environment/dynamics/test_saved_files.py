@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
-from camac_dra.environment.dynamics.session_table import read_prices, read_sessions
-from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.environment.scenarios.cloud_workload import MODELS, Workload
+from camac_dra.environment.scenarios.smart_grid.session_table import read_prices, read_sessions
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig

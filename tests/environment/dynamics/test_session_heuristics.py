@@ -10,7 +10,8 @@ import pandas as pd
 import pytest
 
 import camac_dra.environment
-from camac_dra.environment.dynamics.session_heuristics import (
+from camac_dra.environment.oracle import record_episodes, solve_oracle
+from camac_dra.environment.scenarios.smart_grid.heuristics import (
     SESSION_HEURISTICS,
     EarliestDeadline,
     EqualShare,
@@ -19,11 +20,10 @@ from camac_dra.environment.dynamics.session_heuristics import (
     OwnPlan,
     RollingPlan,
 )
-from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS, Heuristic, heuristics_of
+from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.validation import validated
 
 DAY = "2019-07-01T"
 

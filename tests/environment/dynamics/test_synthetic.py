@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import synthetic
 from camac_dra.environment.dynamics.queues import Draw
 from camac_dra.environment.dynamics.synthetic import SyntheticDynamics

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.environment.dynamics.session_table import read_sessions
-from camac_dra.environment.dynamics.trace_files import Trace
 from camac_dra.environment.scenarios.cloud_workload import Workload
 from camac_dra.environment.scenarios.edge import read_map
 from camac_dra.environment.scenarios.iot import read_links
+from camac_dra.environment.scenarios.smart_grid.session_table import read_sessions
+from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.traces import SessionsConfig
 
@@ -110,7 +110,7 @@ def test_a_file_is_the_same_in_pieces(tmp_path: Path, monkeypatch: pytest.Monkey
 
 GROWTH = """
 import resource, sys
-from camac_dra.environment.dynamics import trace_files
+from camac_dra.tables import strict_csv as trace_files
 from camac_dra.utils.tabular import text
 
 def peak(path):
@@ -136,7 +136,7 @@ def test_text_does_not_stay_in_memory(tmp_path: Path) -> None:
 
 REPLAY = """
 import resource, sys
-from camac_dra.environment.constraints import Constraints
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.tabular import text

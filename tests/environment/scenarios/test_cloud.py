@@ -14,7 +14,7 @@ from camac_dra.environment.scenarios.cloud import Cloud
 from camac_dra.environment.scenarios.cloud_workload import Usual, Workload, most_gpus
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

@@ -15,7 +15,7 @@ from camac_dra.environment.scenarios.edge import Edge, best_split
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.run import main
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

@@ -13,7 +13,7 @@ from camac_dra.environment import VectorEnvironment
 from camac_dra.environment.scenarios.iot import Iot, draw_links, read_links
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

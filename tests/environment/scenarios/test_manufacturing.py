@@ -15,7 +15,7 @@ from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.manufacturing import Manufacturing
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.episodes import evaluate, reference_points
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError, TraceError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 

@@ -14,7 +14,7 @@ from camac_dra.environment.oracle import record_episodes, solve_oracle
 from camac_dra.environment.scenarios.supply_chain import BaseStock, SupplyChain
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.utils.config_loader import build_config
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import EnvironmentConfig
 

@@ -13,8 +13,8 @@ from camac_dra.deployment.plants.kubernetes.nodes import Supply
 from camac_dra.deployment.plants.kubernetes.quotas import NAME, has_other_limits
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, Resources
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError, did_you_mean
-from camac_dra.utils.validation import say_once
 
 _log = logging.getLogger(__name__)
 

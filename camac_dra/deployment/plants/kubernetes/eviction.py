@@ -10,8 +10,8 @@ from functools import partial
 from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Object, in_parallel, path_of
 from camac_dra.deployment.plants.kubernetes.snapshot import EVICT, Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import seconds_of
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
-from camac_dra.utils.validation import say_once
 
 YOUNG = 10.0  # seconds: an older pod is never evicted
 MAX_EVICTIONS = 5  # per namespace and minute: more suggest that we count differently from Kubernetes

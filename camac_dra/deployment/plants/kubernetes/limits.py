@@ -33,8 +33,8 @@ from camac_dra.deployment.plants.kubernetes.quotas import (
 )
 from camac_dra.deployment.plants.kubernetes.snapshot import WOKEN, Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import CONTROLLERS, Resources, wanted_pods
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
-from camac_dra.utils.validation import say_once
 
 ABOUT = "camac-dra/about"
 _ABOUT = (

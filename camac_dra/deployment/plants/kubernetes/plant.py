@@ -25,9 +25,9 @@ from camac_dra.deployment.plants.kubernetes.quotas import our_quotas
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, Waiting
 from camac_dra.deployment.plants.kubernetes.whole_pods import in_turn, quotas_for
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
+from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.validation import say_once
 
 RECENT = 600.0  # seconds after a bare pod during which another is expected
 TURN = 1.5  # seconds that a turn lasts at least: the Job controller takes one to react

@@ -1,0 +1,122 @@
+"""The environment as a PettingZoo ``ParallelEnv``. Needs PettingZoo (the extra ``pettingzoo``)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+import numpy as np
+from gymnasium import spaces
+
+from camac_dra.environment.adapters.dicts import Environment, Observations
+from camac_dra.environment.agreement import Agreement
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+try:
+    from pettingzoo import ParallelEnv
+except ModuleNotFoundError as error:
+    raise ImportError("parallel_env needs PettingZoo: pip install 'camac-dra[pettingzoo]'") from error
+
+Infos = dict[str, dict[str, Any]]
+
+
+class ParallelEnvironment(ParallelEnv):
+    """A PettingZoo environment with the rules of `VectorEnvironment` and nothing else.
+
+    All agents stay in `agents` until the episode is truncated, since PettingZoo forbids reviving one that
+    left: an absent agent is masked instead, and not terminated. Its info has `present` False and an
+    `action_mask` that allows action 0 only (for discrete actions), its reward is 0, and what it does is
+    ignored, so that its action may be left out.
+    """
+
+    metadata: ClassVar[dict[str, Any]] = {
+        "name": "camac_dra_v0",
+        "render_modes": ["human"],
+        "is_parallelizable": True,
+    }
+    shows_rows = True  # see `ForeignVectorEnvironment`
+
+    def __init__(
+        self,
+        config: EnvironmentConfig | Mapping[str, Any],
+        render_mode: str | None = None,
+        agreement: Agreement | None = None,
+    ) -> None:
+        """Build the environment; see `Environment` for the arguments.
+
+        Raises:
+            ConfigurationError: a setting or the render mode is wrong.
+        """
+        if render_mode is not None and render_mode not in self.metadata["render_modes"]:
+            raise ConfigurationError(f"render_mode must be human or None, got {render_mode!r}")
+        self._env = Environment(config, agreement)
+        self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # to learn from
+        self.render_mode = render_mode
+        self.possible_agents = list(self._env.agent_ids)
+        self.agents: list[str] = []
+
+    def observation_space(self, agent: str) -> spaces.Box:
+        """Return the space of every agent's observations."""
+        return self._env.observation_space
+
+    def action_space(self, agent: str) -> spaces.Space[Any]:
+        """Return the space of every agent's actions."""
+        return self._env.action_space
+
+    def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[Observations, Infos]:
+        """Start an episode; a `seed` fixes it and those after it. No `options` are known; all are ignored.
+
+        Raises:
+            ConfigurationError: the seed is negative or no whole number; then nothing has changed.
+        """
+        self._env.reset(seed)
+        self.agents = list(self.possible_agents)
+        return self._env.observations(everybody=True), self._infos()
+
+    def step(
+        self, actions: Mapping[str, Any]
+    ) -> tuple[Observations, dict[str, float], dict[str, bool], dict[str, bool], Infos]:
+        """Advance by one step; nobody is ever terminated, and all are truncated together.
+
+        Raises:
+            ActionError: as `Environment.step` does.
+        """
+        result, names = self._env.advance(actions), self.agents
+        rewards = dict(zip(names, result.rewards[0].tolist(), strict=True))
+        if not self._env.running:
+            self.agents = []
+        self.render()
+        ends = dict.fromkeys(names, False), dict.fromkeys(names, not self._env.running)
+        return self._env.observations(everybody=True), rewards, *ends, self._infos()
+
+    def render(self) -> None:
+        """Print the last step, where `render_mode` is human."""
+        if self.render_mode == "human":
+            self._env.render()
+
+    def close(self) -> None:
+        """End the episode."""
+        self._env.close()
+        self.agents = []
+
+    def _infos(self) -> Infos:
+        """Return who is here, and which levels it may choose, as the action space's `sample` takes them."""
+        core, space = self._env.core, self._env.action_space
+        present = core.present[0]  # (N,)
+        infos: Infos = {
+            agent: {"present": bool(here)} for agent, here in zip(self.possible_agents, present, strict=True)
+        }
+        if isinstance(space, spaces.Box):
+            return infos
+        masks = np.ones((len(infos), core.config.action_size), np.int8)
+        if core.dynamics.num_choices is not None:
+            masks[:] = core.observations[0, :, :, -1]  # whose last column says what is possible
+        masks[~present] = np.arange(masks.shape[1]) == 0
+        for info, mask in zip(infos.values(), masks, strict=True):
+            info["action_mask"] = mask if isinstance(space, spaces.Discrete) else (mask,) * core.num_resources
+        return infos
+
+
+parallel_env = ParallelEnvironment
+"""Makes the PettingZoo environment of a whole configuration or of its `environment` section."""

@@ -1,0 +1,231 @@
+"""An `Environment` of the user's own as a vector environment, played through its ``reset`` and ``step``.
+
+N agents; the batch axis of all arrays has length 1.
+"""
+
+from __future__ import annotations
+
+import inspect
+import math
+from collections.abc import Callable, Mapping
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.finite import FLOAT32_MAX, all_finite
+from camac_dra.environment.vector_api import StepResult
+from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.errors import ConfigurationError
+
+
+class SequentialEnvironment:
+    """Plays episodes one after the other on one object: a subclass of `Environment`, or a wrapper around one.
+
+    Implements `VectorMultiAgentEnvironment`. The object is never copied, since closures, files and counters
+    would not survive that. Each `reset` starts a round of ``num_episodes``. After the round no agent is
+    present and steps do nothing, so that between rounds the object is free for other uses.
+
+    Attributes:
+        observations: (1, N, *observation_shape) float32; an absent agent keeps its last row.
+        present: (1, N) bool, the agents that were given an observation.
+        idle_steps: steps since the round ended.
+    """
+
+    num_envs = 1
+
+    def __init__(
+        self,
+        env: Environment,
+        num_episodes: int,
+        max_steps: int,
+        credit: Callable[[np.ndarray], np.ndarray] = np.copy,
+    ) -> None:
+        """Prepare the rounds.
+
+        Args:
+            env: the environment.
+            num_episodes: episodes in a round.
+            max_steps: episodes are truncated after so many steps.
+            credit: maps the rewards (N,) that ``env.step`` returned to those that agents learn from.
+        """
+        self.agent_ids = list(env.agent_ids)
+        self.resource_ids = list(env.resource_ids)
+        self.single_observation_space = env.observation_space
+        self.single_action_space = env.action_space
+        self.observations = np.zeros((1, len(self.agent_ids), *env.observation_space.shape), np.float32)
+        self.present = np.zeros((1, len(self.agent_ids)), bool)
+        self.idle_steps = 0
+        self._env = env
+        self._num_episodes = num_episodes
+        self._max_steps = max_steps
+        self._credit = credit
+        self._index = {agent: index for index, agent in enumerate(self.agent_ids)}
+        self._episodes_left = 0
+        self._time = 0
+        self._returned = 0.0  # sums of the rewards of the running episode
+        self._credited = 0.0
+
+    def reset(self, seed: int | None = None) -> np.ndarray:
+        """Start a round and return the first observations."""
+        self._episodes_left = self._num_episodes
+        self.idle_steps = 0
+        self._begin_episode(seed)
+        return self.observations
+
+    def step(self, actions: np.ndarray) -> StepResult:
+        """Advance by one step with actions (1, N, *action_shape).
+
+        Raises:
+            ConfigurationError: ``env.step`` did not return what `Environment.step` describes.
+        """
+        active = self.present
+        result = StepResult(
+            observations=self.observations,
+            rewards=np.zeros(active.shape),
+            terminated=np.zeros(active.shape, bool),
+            truncated=np.zeros(1, bool),
+            active=active,
+            present=active,
+            done=np.zeros(1, bool),
+        )
+        if not self._episodes_left:
+            self.idle_steps += 1
+            return result
+        observations, rewards, dones, info = self._call_step(actions[0])
+        self._read_observations(observations)
+        result.rewards[0] = self._read_rewards(rewards, active[0])
+        result.terminated[0], result.done[0] = self._read_endings(dones, info)
+        if result.done[0]:
+            result.truncated[0] = not result.terminated[active].all()
+            result.final_observations = self.observations
+            result.episodes = [self._metrics()]
+            self._next_episode()
+        result.observations = self.observations
+        result.present = self.present
+        return result
+
+    def get_state(self) -> dict[str, Any]:
+        """Return nothing: a round depends on its seed, and on the user's object, which cannot be saved."""
+        return {}
+
+    def set_state(self, state: dict[str, Any]) -> None:
+        """Do nothing; see `get_state`."""
+
+    def close(self) -> None:
+        """Leave the environment open, since it belongs to the user."""
+
+    def _begin_episode(self, seed: int | None) -> None:
+        self._time = 0
+        self._returned = 0.0
+        self._credited = 0.0
+        self.observations = np.zeros_like(self.observations)
+        if seed is not None:
+            self._env.core.reset(seed)  # an override may never reset the core,
+            self._env.core._seed_generators(seed)  # or reset it without the seed
+        seeded = seed is not None and _takes_seed(self._env.reset)
+        self._read_observations(self._env.reset(seed=seed) if seeded else self._env.reset())
+
+    def _next_episode(self) -> None:
+        self._episodes_left -= 1
+        if self._episodes_left:
+            self._begin_episode(None)
+        else:
+            self.present = np.zeros_like(self.present)
+
+    def _call_step(self, actions: np.ndarray) -> Any:
+        own = actions.tolist() if actions.ndim == 1 else actions.copy()
+        self._time += 1
+        answer = self._env.step({self.agent_ids[i]: own[i] for i in np.flatnonzero(self.present[0])})
+        parts = answer if isinstance(answer, tuple | list) else [answer]
+        if len(parts) != 4 or not all(isinstance(part, Mapping) for part in parts):
+            kinds = ", ".join(type(part).__name__ for part in parts)
+            raise self._error("four dicts (observations, rewards, dones, info)", f"({kinds})")
+        return answer
+
+    def _read_observations(self, observations: Any) -> None:
+        if not isinstance(observations, Mapping):
+            raise self._error("a dict of observations by agent", type(observations).__name__)
+        shape = self.single_observation_space.shape
+        self.observations = self.observations.copy()  # earlier results keep theirs
+        self.present = np.zeros_like(self.present)
+        for agent, observation in observations.items():
+            index = self._index_of(agent, "observations")
+            row = _numbers(observation)
+            if row.shape != shape:
+                rule = f"observations of shape {shape}, or the environment must set its observation_space"
+                raise self._error(rule, f"shape {row.shape} for {agent!r}")
+            if not all_finite(row):
+                wrong = row[~(np.abs(row) <= FLOAT32_MAX)][0]
+                raise self._error("finite observations in float32", f"{wrong} for {agent!r}")
+            self.observations[0, index] = row
+            self.present[0, index] = True
+
+    def _read_rewards(self, rewards: Mapping[str, Any], active: np.ndarray) -> np.ndarray:
+        """Return the rewards (N,) to learn from; only the ``active`` agents (N,) have acted."""
+        returned = np.zeros(len(self.agent_ids))
+        for agent, reward in rewards.items():
+            number = _numbers(reward)
+            if number.size != 1 or not all_finite(number):
+                raise self._error("a finite number as each reward", f"{reward!r} for {agent!r}")
+            returned[self._index_of(agent, "rewards")] = number.item()
+        for index in np.flatnonzero(returned * ~active)[:1]:
+            say_once(
+                f"{type(self._env).__name__}.step pays {self.agent_ids[index]!r} in a step in which it "
+                "does not act: no agent learns from that reward"
+            )
+        credited = self._credit(returned)
+        self._returned += returned.sum()
+        self._credited += credited.sum()
+        return credited
+
+    def _read_endings(self, dones: Mapping[str, Any], info: Mapping[str, Any]) -> tuple[np.ndarray, bool]:
+        """Return which agents (N,) terminated, and whether the episode is over."""
+        over = bool(dones.get("__all__", all(dones.get(agent, False) for agent in self.agent_ids)))
+        core = self._env.core
+        out_of_time = self._time >= self._max_steps or core.state.time >= core.episode_length
+        terminated = np.zeros(len(self.agent_ids), bool)
+        for index, agent in enumerate(self.agent_ids):
+            if over or dones.get(agent, False):
+                own = info.get(agent)
+                truncated = own.get("truncated", out_of_time) if isinstance(own, Mapping) else out_of_time
+                terminated[index] = not truncated
+        return terminated, over or out_of_time
+
+    def _metrics(self) -> dict[str, float]:
+        """Return the metrics of the episode that has ended, with the rewards that ``env.step`` returned."""
+        core = self._env.core
+        # At time 0 the override has never stepped the core, or has reset it already.
+        metrics = core.measures()[0] if core.state.time else dict(getattr(self._env, "episode_measures", {}))
+        if not math.isclose(metrics.get("reward", math.nan), self._returned):
+            metrics["earned"] = float(self._returned)
+        metrics["reward"] = float(self._credited)
+        return metrics
+
+    def _index_of(self, agent: str, what: str) -> int:
+        if agent not in self._index:
+            raise self._error(f"{what} only for env.agent_ids", f"one for {agent!r}")
+        return self._index[agent]
+
+    def _error(self, rule: str, found: str) -> ConfigurationError:
+        method = "step" if self._time else "reset"
+        when = f" in step {self._time}" if self._time else ""
+        return ConfigurationError(
+            f"{type(self._env).__name__}.{method} must return {rule}, got {found}{when}"
+        )
+
+
+def _takes_seed(reset: Callable[..., Any]) -> bool:
+    try:
+        inspect.signature(reset).bind(seed=0)
+    except TypeError:
+        return False
+    return True
+
+
+def _numbers(value: Any) -> np.ndarray:
+    """Return a value as an array of floats; NaN if it is not made of numbers."""
+    try:
+        return np.asarray(value, np.float64)
+    except (TypeError, ValueError):
+        return np.array(np.nan)

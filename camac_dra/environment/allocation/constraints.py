@@ -1,0 +1,144 @@
+"""Resource constraints: which agents share which capacity, what one agent may use, and who may use what.
+
+Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.environment.allocation.groups import SMALLEST, Groups
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.environment import EnvironmentConfig, GroupConfig
+
+
+@dataclass(frozen=True, eq=False)
+class Constraints:
+    """Capacity groups, per-agent limits and access."""
+
+    membership: np.ndarray  # (K, N) 0/1, who is in which group
+    capacity: np.ndarray  # (K, R) nominal, per step, in each resource's unit; infinite where it does not bind
+    agent_limit: np.ndarray  # (N, R) most that one agent can use per step; infinite where there is no limit
+    access: np.ndarray | None  # (N, R) 0/1, which agent may use which resource; None: everybody everything
+    group_names: tuple[str, ...]  # length K
+    groups: Groups  # index over ``membership`` and ``access``, for the mechanisms
+    # (N, R) the least, over an agent's groups, of nominal capacity / members; its limit where no group binds
+    fair_share: np.ndarray
+    # (R,) the amount that weights and prices refer to: the largest fair share. It is the same for all agents,
+    # so that a core or a kWh is worth and costs the same whoever gets it.
+    unit: np.ndarray
+
+    @classmethod
+    def build(
+        cls,
+        membership: np.ndarray,
+        capacity: np.ndarray,
+        agent_limit: np.ndarray | None = None,
+        access: np.ndarray | None = None,
+        group_names: Sequence[str] = (),
+    ) -> Constraints:
+        """Make constraints from arrays; members of a group without capacity have no access to the resource.
+
+        Whoever is in no group that binds needs an ``agent_limit``.
+        """
+        cells = (membership.shape[1], capacity.shape[1])  # (N, R)
+        if agent_limit is None:
+            agent_limit = np.full(cells, np.inf)
+        shut_out = membership.T @ (capacity == 0.0) > 0.0  # (N, R) a group of the agent's has nothing of it
+        if shut_out.any():
+            access = (np.ones(cells) if access is None else access) * ~shut_out
+        groups = Groups.from_membership(membership, access)
+        share = np.broadcast_to(groups.equal_share(capacity[None])[0], cells)  # (N, R)
+        share = np.where(np.isfinite(share), share, agent_limit)
+        unit = share.max(axis=0)
+        # Where nothing can be had nothing is demanded, and any unit will do.
+        unit = np.where(unit > 0.0, unit, 1.0)
+        share = np.where(share > 0.0, share, unit)
+        return cls(membership, capacity, agent_limit, access, tuple(group_names), groups, share, unit)
+
+    @classmethod
+    def from_config(cls, config: EnvironmentConfig) -> Constraints:
+        """Make the constraints of ``config``.
+
+        Raises:
+            ConfigurationError: there are both racks and explicit groups.
+        """
+        pool = pool_of(config)  # (R,)
+        section = config.constraints
+        binding = [group for group in section.groups or () if not group.lent]
+        if binding and section.num_groups > 1:
+            raise ConfigurationError(
+                "environment.constraints: give num_groups (equal racks) or groups (explicit), not both,"
+                f" got num_groups {section.num_groups} and {len(binding)} groups"
+            )
+        membership, capacity, names = _racks(config, pool)
+        if binding:
+            rows, limits, own_names = _explicit(config, binding)
+            membership = np.concatenate([membership, rows])  # (K, N)
+            capacity = np.concatenate([capacity, limits])  # (K, R)
+            names = [*names, *own_names]
+        agent_limit = np.full((config.num_agents, config.num_resources), np.inf)  # (N, R)
+        for resource, limit in section.agent_limits.items():
+            agent_limit[:, config.resource_index(resource)] = limit
+        return cls.build(membership, capacity, agent_limit, _access(config), names)
+
+    @property
+    def num_groups(self) -> int:
+        """K."""
+        return len(self.membership)
+
+
+def pool_of(config: EnvironmentConfig) -> np.ndarray:
+    """Return the pool's nominal capacities (R,)."""
+    return np.array(list(config.capacities.values()))
+
+
+def _racks(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
+    """Return membership (K, N), capacity (K, R) and names of consecutive groups of (nearly) equal size."""
+    count, agents = config.constraints.num_groups, config.num_agents
+    if count == 1:
+        return np.ones((1, agents)), pool[None], ["pool"]
+    rack = np.arange(agents) * count // agents  # (N,)
+    membership = (rack[None, :] == np.arange(count)[:, None]).astype(float)  # (K, N)
+    capacity = pool * membership.sum(axis=1, keepdims=True) / agents  # (K, R)
+    return membership, capacity, [f"rack_{k}" for k in range(count)]
+
+
+def _explicit(
+    config: EnvironmentConfig, groups: Sequence[GroupConfig]
+) -> tuple[np.ndarray, np.ndarray, list[str]]:
+    """Return membership, capacity and names of groups listed in the configuration."""
+    membership = np.zeros((len(groups), config.num_agents))  # (K', N)
+    capacity = np.full((len(groups), config.num_resources), np.inf)  # (K', R)
+    for k, group in enumerate(groups):
+        membership[k, [config.agent_index(agent) for agent in group.agents]] = 1.0
+        for resource, limit in group.limits.items():
+            capacity[k, config.resource_index(resource)] = limit
+    return membership, capacity, [group.name for group in groups]
+
+
+def own_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
+    """Return the groups that lend (K'), and what part each has of the pool today (K', R).
+
+    Who is in none is in one more that has nothing.
+    """
+    membership, limits, _ = _explicit(config, config.lent_groups)
+    membership = np.vstack([membership, 1.0 - membership.sum(axis=0)])
+    units = np.vstack([np.where(np.isfinite(limits), limits, 0.0), np.zeros(limits.shape[1])])
+    return Groups.from_membership(membership), units / np.maximum(units.sum(axis=0), SMALLEST)
+
+
+def _access(config: EnvironmentConfig) -> np.ndarray | None:
+    """Return the access matrix (N, R), or None where everybody may use everything."""
+    listed = config.constraints.access
+    if listed is None:
+        return None
+    access = np.ones((config.num_agents, config.num_resources))  # (N, R)
+    for resource, agents in listed.items():
+        column = config.resource_index(resource)
+        access[:, column] = 0.0
+        access[[config.agent_index(agent) for agent in agents], column] = 1.0
+    return access

@@ -1,0 +1,109 @@
+"""Requests meet capacities: contention makes part of an overloaded capacity unusable, a mechanism shares the
+rest.
+
+Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.environment.allocation import get_mechanism, is_deterministic
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.custom import OwnMechanism
+from camac_dra.environment.allocation.groups import SMALLEST
+from camac_dra.environment.allocation.serving import in_whole_units, lottery
+from camac_dra.utils.schema.environment import EnvironmentConfig
+
+
+@dataclass(slots=True)
+class Resolution:
+    """How one step's requests were resolved."""
+
+    load: np.ndarray  # (B, K, R) sum of the requests over the capacity; 0 where nothing binds
+    overload: np.ndarray  # (B, K, R) share by which the load exceeds the capacity
+    share: np.ndarray  # (B, K, R) what proportional sharing grants of each request under this load
+    grants: np.ndarray  # (B, N, R)
+
+
+class Contest:
+    """Contention and mechanism, as they are set now.
+
+    Attributes:
+        mechanism: name of the rule that resolves conflicts, or a function of the user's own.
+        contention: loss of usable capacity per share of overload.
+        floor: share of a capacity that is always usable.
+        whole: resources that are granted in whole units.
+    """
+
+    def __init__(self, config: EnvironmentConfig, constraints: Constraints) -> None:
+        """Prepare for ``config``."""
+        self.groups = constraints.groups
+        self.floor = config.contention_floor
+        self.whole = [config.resource_index(name) for name in config.whole_units]
+        self._nominal = constraints.capacity[None]  # (1, K, R)
+        self._nominal_inverse = _inverse(self._nominal)
+        self.contention, self.mechanism = config.contention, config.mechanism
+        self._draws = not is_deterministic(self.mechanism)
+        # A lottery is drawn once per step, so that what would have been can be solved under the same one.
+        self._allocate = get_mechanism("first_come" if self._draws else self.mechanism)
+        if isinstance(self._allocate, OwnMechanism):
+            asked = 2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
+            self._allocate.prove(asked[None], self._nominal, self.groups)
+            asked[1:2] = 0.0  # a function may divide by what is asked for
+            self._allocate.prove(asked[None], self._nominal, self.groups)
+        # The mechanism would sum the loads again. A capacity of zero has no load relative to it.
+        self._shares = (
+            self.mechanism == "proportional" and bool((self._nominal >= SMALLEST).all()) and not self.whole
+        )
+
+    def order(
+        self, offered: np.ndarray | None, weights: np.ndarray, rng: np.random.Generator
+    ) -> np.ndarray | None:
+        """Return who goes first (B, N): by lot where the mechanism draws one, else as ``offered``."""
+        return lottery(rng, weights.shape, weights) if self._draws else offered
+
+    def resolve(
+        self,
+        requests: np.ndarray,
+        capacity: np.ndarray | None,
+        weights: np.ndarray,
+        order: np.ndarray | None,
+        most: np.ndarray | None = None,
+    ) -> Resolution:
+        """Return what requests (B, N, R) are granted of a capacity (B or 1, K, R), None: of the nominal one,
+        where agents may ask for ``most`` (B, N, R).
+        """
+        load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
+        overload, share = np.maximum(load, 1.0) - 1.0, self.share_under(load)
+        if capacity is None and self._shares:
+            return Resolution(load, overload, share, requests * self.groups.least_or(share, 1.0))
+        usable = np.maximum(1.0 - self.contention * overload, self.floor)
+        left = usable * (self._nominal if capacity is None else capacity)
+        grants = self._allocate(requests, left, self.groups, weights=weights, order=order, most=most)
+        if (whole := self.whole) and self.mechanism not in ("whole", "highest_bid"):
+            grants = np.array(grants)
+            grants[..., whole] = in_whole_units(
+                grants[..., whole], requests[..., whole], left[..., whole], self.groups
+            )
+        return Resolution(load, overload, share, grants)
+
+    def inverse(self, capacity: np.ndarray | None) -> np.ndarray:
+        """Return one over the capacity (B or 1, K, R): 0 where it is infinite, very large where it is 0."""
+        return self._nominal_inverse if capacity is None else _inverse(capacity)
+
+    def share_under(self, load: np.ndarray) -> np.ndarray:
+        """Return the share of each request that proportional sharing grants in a group under such a load."""
+        filled = np.maximum(load, 1.0)
+        share = filled - 1.0
+        share *= -self.contention
+        share += 1.0
+        np.maximum(share, self.floor, out=share)
+        share /= filled
+        return share
+
+
+def _inverse(capacity: np.ndarray) -> np.ndarray:
+    return 1.0 / np.maximum(capacity, SMALLEST)

@@ -1,0 +1,1 @@
+"""Agents' observations of their own state, their neighbours and the market."""

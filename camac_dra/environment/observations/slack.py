@@ -1,0 +1,176 @@
+"""Observations for agents that bid by slack: their own queue, the public prices, and the pool's backlog.
+
+Slack is the number of steps that work can still wait. An observation is a table (C + S, R), flattened: a row
+for each `Column`, then the share of the queue with a slack of 0, 1, ..., S - 1. Prices and costs are in mean
+weights. Nothing in it depends on the episode's length, so it serves an endless deployment too.
+
+Axes: B parallel environments, N agents, R resources, C columns, S slacks, D steps of a day.
+"""
+
+from __future__ import annotations
+
+from enum import IntEnum
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.allocation.deadlines import due_within
+from camac_dra.environment.allocation.groups import SMALLEST
+from camac_dra.environment.allocation.market import per_served
+from camac_dra.environment.dynamics_api import Dynamics
+from camac_dra.environment.state import EnvironmentState
+from camac_dra.utils.errors import ConfigurationError
+
+_DEFAULT_DAY = 24  # steps, if the data have no daily cycle or too coarse a one
+_MIN_DAY = 4  # steps
+_PROFILE_DAYS = 4.0  # days over which the daily price profile is averaged
+_LOOKAHEADS = np.array([0.0, 0.2, 0.35, 0.65, 1.0])  # shares of the longest slack
+_HORIZONS = np.array([0.25, 0.5, 0.75, 1.0])  # shares of the longest patience
+_USUAL_LOAD = 0.7
+_LOAD_GAIN = 3.0
+
+
+class Column(IntEnum):
+    """The rows of an observation that precede the queue."""
+
+    PRICE_KNOWN = 0  # 0 if the plant has no current price
+    PATIENCE = 1  # in steps
+    PREMIUM = 2  # the last clearing price above the tariff; `show_paid` writes to this row
+    TARIFF = 3
+    RECENT_TARIFF = 4  # averaged over an eighth of a day
+    DAILY_TARIFF = 5  # averaged over a day
+    USUAL_TARIFF = 6  # at this time of the last few days
+    LOWEST_AHEAD = 7  # five rows: the lowest usual tariff within each of `_LOOKAHEADS`
+    LATE_COST = 12  # of a unit that misses its deadline
+    HOLDING_COST = 13  # of a unit that waits for a step
+    CLOCK = 14  # four rows: sine and cosine of the time of day, and of twice that
+    # The rest is about the agent's fullest pool, relative to its capacity and centred on zero.
+    POOL_BACKLOG = 18  # four rows: the work that is due within each of `_HORIZONS`
+    POOL_ARRIVALS = 22  # in this step
+    POOL_LOAD = 23  # arrivals averaged over a day
+
+
+NUM_COLUMNS = Column.POOL_LOAD + 1
+
+
+def day_length(dynamics: Dynamics) -> int:
+    """Return the number of steps that agents treat as a day."""
+    steps = getattr(dynamics, "steps_per_day", None)
+    return _DEFAULT_DAY if steps is None or steps < _MIN_DAY else round(steps)
+
+
+def pool_load(columns: Any) -> Any:
+    """Return the pool's daily arrivals over its capacity (...), from an array or tensor (..., C)."""
+    return columns[..., Column.POOL_LOAD] / _LOAD_GAIN + _USUAL_LOAD
+
+
+def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
+    """Return observations (n, F) that say that the current price is unknown."""
+    hidden = observations.copy()
+    hidden[:, Column.PRICE_KNOWN * num_resources : (Column.PRICE_KNOWN + 1) * num_resources] = 0.0
+    return hidden
+
+
+class SlackObserver:
+    """Builds the observations that the module describes, and keeps the running averages in them."""
+
+    def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
+        """Raise `ConfigurationError` if the problem has no deadlines."""
+        patience = getattr(dynamics, "patience", None)
+        if patience is None:
+            raise ConfigurationError(
+                "environment.observation_type: 'slack' needs environment.patience, such as 12h, got null"
+            )
+        self._constraints = constraints
+        self._dynamics = dynamics
+        self._problem = dynamics.problem
+        self._patience: np.ndarray = patience  # (N,)
+        self._slacks = np.arange(int(patience.max()))  # (S,)
+        self._day = day_length(dynamics)
+        self._lookaheads = np.clip(np.rint(_LOOKAHEADS * self._slacks[-1]).astype(int), 1, self._day) - 1
+        self._horizons = np.ceil(_HORIZONS * len(self._slacks)).astype(int)  # in steps
+        self.shape: tuple[int, ...] = ((NUM_COLUMNS + len(self._slacks)) * dynamics.num_resources,)
+
+    def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
+        """Reset the running averages."""
+        num_envs, num_agents = weights.shape
+        resources = self._dynamics.num_resources
+        relative = weights[..., None] / self._problem.mean_weight  # (B, N, 1)
+        late_cost = relative * (1.0 + self._problem.loss_cost)
+        self._max_tariff = float(late_cost.max())
+        self._table = np.zeros((num_envs, num_agents, NUM_COLUMNS + len(self._slacks), resources), np.float32)
+        self._table[:, :, Column.PRICE_KNOWN] = 1.0
+        self._table[:, :, Column.PATIENCE] = self._patience[:, None]
+        self._table[:, :, Column.LATE_COST] = late_cost
+        self._table[:, :, Column.HOLDING_COST] = relative * self._problem.holding_cost
+        self._averages = np.zeros((2, num_envs, resources))  # the recent and the daily tariff
+        self._profile = np.zeros((self._day, num_envs, resources))  # (D, B, R)
+        self._load: np.ndarray | float = 0.0  # (B, N or 1, R)
+
+    def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
+        """Return observations (B, N, F) float32."""
+        due = self._due(state)  # (B, N, S, R)
+        self._write_prices(state)
+        self._write_clock(state.time)
+        self._write_pool(state, due)
+        shares = due / np.maximum(state.pending, SMALLEST)[:, :, None]
+        self._table[:, :, NUM_COLUMNS] = shares[:, :, 0]
+        self._table[:, :, NUM_COLUMNS + 1 :] = shares[:, :, 1:] - shares[:, :, :-1]
+        return self._table.reshape(*self._table.shape[:2], -1).copy()
+
+    def _due(self, state: EnvironmentState) -> np.ndarray:
+        """Return the work (B, N, S, R) that must run within each slack, given all of the agent's limits."""
+        assert state.offer.recent is not None
+        due = due_within(state.pending, state.offer.recent, self._patience, self._slacks)
+        if self._problem.backlog_limit is not None:
+            overflow = state.pending - self._problem.backlog_limit * self._constraints.fair_share
+            due = np.maximum(due, overflow[:, :, None])
+        limited = np.isfinite(self._constraints.agent_limit)  # (N, R)
+        if limited.any():  # work that takes several steps must start that much earlier
+            rate = np.where(limited, self._constraints.agent_limit, state.pending)  # (B, N, R)
+            served = rate[:, :, None] * self._slacks[:, None]
+            due = np.maximum.accumulate((due - served)[:, :, ::-1], axis=2)[:, :, ::-1] + served
+        return due
+
+    def _write_prices(self, state: EnvironmentState) -> None:
+        """Write the tariff, its averages, its daily profile and the last premium."""
+        tariff = state.price / self._problem.mean_weight  # (B or 1, 1, R)
+        # A faulty reading must not distort the averages for days.
+        bounded = np.clip(tariff[:, 0], -self._max_tariff, self._max_tariff)
+        spans = np.clip([self._day / 8, self._day], 1.0, state.time + 1.0)
+        self._averages += (bounded - self._averages) / spans[:, None, None]
+        days, slot = divmod(state.time, self._day)
+        if days == 0:  # the rest of the day has not been seen yet
+            self._profile[slot:] = self._averages[1]
+        usual = self._profile[slot].copy()
+        self._profile[slot] += (bounded - usual) / min(_PROFILE_DAYS, days + 1.0)
+        ahead = self._profile.take(slot + 1 + np.arange(self._lookaheads[-1] + 1), axis=0, mode="wrap")
+        lowest = np.minimum.accumulate(ahead)[self._lookaheads]
+        history = np.concatenate([self._averages, usual[None], lowest]).swapaxes(0, 1)  # (B, 8, R)
+        needed = per_served(state.offer.most, state.pending)  # (B, N, R) granted units per served one
+        self._table[:, :, Column.PREMIUM] = state.last_paid * needed
+        self._table[:, :, Column.TARIFF] = tariff * needed
+        self._table[:, :, Column.RECENT_TARIFF : Column.LATE_COST] = history[:, None] * needed[:, :, None]
+
+    def _write_clock(self, time: int) -> None:
+        sine, cosine = (np.reshape(part, (-1, 1, 1)) for part in self._dynamics.clock(time))
+        for offset, part in enumerate((sine, cosine, 2.0 * sine * cosine, cosine**2 - sine**2)):
+            self._table[:, :, Column.CLOCK + offset] = part
+
+    def _write_pool(self, state: EnvironmentState, due: np.ndarray) -> None:
+        """Write the backlog, the arrivals and the load of each agent's fullest pool."""
+        groups = self._constraints.groups
+        capacity = np.maximum(state.capacity, SMALLEST)
+        slacks = len(self._slacks)
+
+        def steps_of_capacity(work: np.ndarray) -> np.ndarray:
+            return np.minimum(groups.highest(groups.load(work) / capacity), 10.0 * slacks)
+
+        arrivals = steps_of_capacity(np.maximum(state.pending - state.backlog, 0.0))
+        self._load = self._load + (arrivals - self._load) / min(self._day, state.time + 1)
+        for row, horizon in enumerate(self._horizons, Column.POOL_BACKLOG):
+            backlog = steps_of_capacity(due[:, :, horizon - 1])
+            self._table[:, :, row] = backlog / max(horizon / 3, 1.0) - 0.5
+        self._table[:, :, Column.POOL_ARRIVALS] = arrivals - _USUAL_LOAD
+        self._table[:, :, Column.POOL_LOAD] = _LOAD_GAIN * (self._load - _USUAL_LOAD)

@@ -1,0 +1,1 @@
+"""The objective, rewards, credit assignment and episode metrics."""

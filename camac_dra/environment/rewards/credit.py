@@ -1,0 +1,181 @@
+"""Marginal credit: what an agent's request was worth to everybody.
+
+``D_i = v_i - sum over j != i of (v_j with request_i = 0, minus v_j)``, a difference reward (Wolpert and Tumer
+2001) with the same draws, contention and allocation computed anew, where the agent's own holding and loss
+terms are kept.
+
+Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+import numpy as np
+
+from camac_dra.environment.allocation.contention import Resolution
+from camac_dra.environment.allocation.groups import SMALLEST, Groups
+from camac_dra.environment.rewards.objective import Objective
+from camac_dra.environment.state import Played, repeated
+from camac_dra.environment.step import Step
+
+# Up to this many agents in one group every pair is computed; above, kinks are sorted.
+_DENSE_AGENTS = 32
+# Copies of the problem played at once, in cells of (B, N, R).
+_CHUNK_CELLS = 1 << 20
+# Other agents, about, whose rewards are asked for to know what one agent's request changed.
+_ASKED = 4
+_SAME = 1e-9  # of a grant: amounts that differ by less are the same
+
+# Takes agents (Q,) and what each is granted (Q, R), and returns their rewards (Q,).
+Ask = Callable[[np.ndarray, np.ndarray], np.ndarray]
+
+
+def others_gain(step: Step, played: Played, objective: Objective, values: np.ndarray) -> np.ndarray:
+    """Return what the others would gain (B, N) if one agent at a time asked for nothing.
+
+    ``values`` (B, N) are what was ``played`` is worth by the ``objective``. Of values by resource (B, N, R),
+    what they would gain is by resource.
+    """
+    requests = played.intended
+    contest, state, by_resource = step.contest, step.state, values.ndim == 3
+    simple = step.agree is None and requests.ndim == 3
+    if simple and contest.groups.disjoint and contest.mechanism == "proportional" and not contest.whole:
+        useful = step.dynamics.useful(state.draw, requests)
+        if useful is not None:
+            return _closed_form(step, played, useful, objective, by_resource)
+    out = np.empty_like(values)
+    for without, trial in _absences(requests):
+        again = step.play(trial, len(without))
+        many = repeated(objective, len(without), len(requests))
+        price = repeated(state.price, len(without), len(requests))
+        worth = many.by_resource if by_resource else many.values
+        change = worth(price, again.resolution.grants, again.outcome).reshape(-1, *values.shape) - values
+        change[np.arange(len(without)), :, without] = 0.0
+        out[:, without] = change.sum(axis=2).swapaxes(0, 1)
+    return out
+
+
+def others_gain_by_asking(step: Step, played: Played, rewards: np.ndarray, ask: Ask) -> np.ndarray:
+    """Return what the others would gain (B, N) if one agent at a time asked for nothing, by rewards that are
+    known for single agents only.
+
+    Who would be granted the same is not asked. Asking takes long, and the others are affected much alike: of
+    more than `_ASKED` every second, third, ... is asked and counts for those between. Which ones, changes
+    from step to step, so that the mean over steps is right.
+
+    Args:
+        step: what decides besides requests.
+        played: what became of them.
+        rewards: (B, N) for that.
+        ask: returns the rewards of other grants.
+    """
+    grants = played.resolution.grants
+    out = np.zeros_like(rewards)
+    if np.array_equal(grants, played.intended):  # nobody was in anybody's way
+        return out
+    copy = np.arange(len(grants))[:, None]  # (B, 1)
+    for without, trial in _absences(played.intended):
+        others = step.play(trial, len(without)).resolution.grants.reshape(-1, *grants.shape)  # (C, B, N, R)
+        differ = (np.abs(others - grants) > _SAME * grants).any(axis=3)  # (C, B, N)
+        differ[np.arange(len(without)), :, without] = False
+        stride = np.maximum(-(-differ.sum(axis=2, keepdims=True) // _ASKED), 1)  # (C, B, 1)
+        turn = differ.cumsum(axis=2) + step.state.time + copy + without[:, None, None]
+        missing, copies, agents = np.nonzero(differ & (turn % stride == 0))  # (Q,) each
+        gain = ask(agents, others[missing, copies, agents]) - rewards[copies, agents]
+        np.add.at(out, (copies, without[missing]), gain * stride[missing, copies, 0])
+    return out
+
+
+def _absences(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+    """Yield agents (C,), and requests (C * B, N, R) in which one of them after the other asks for nothing."""
+    agents = requests.shape[1]
+    chunk = max(1, _CHUNK_CELLS // requests.size)
+    for first in range(0, agents, chunk):
+        without = np.arange(first, min(first + chunk, agents))
+        trial = np.repeat(requests[None], len(without), axis=0)  # (C, B, N, R)
+        trial[np.arange(len(without)), :, without] = 0.0
+        yield without, trial.reshape(-1, *requests.shape[1:])
+
+
+def _closed_form(
+    step: Step, played: Played, useful: np.ndarray, objective: Objective, by_resource: bool
+) -> np.ndarray:
+    """Return `others_gain` for proportional sharing over disjoint groups, of linear dynamics.
+
+    Without agent i every other member of its group is granted a larger share of its request, and values are
+    linear in that share up to where nothing is lost any more (of who leaves, that is a share of 1 and never
+    reached). Costs O(N log N) per copy and resource. ``useful`` (B, N, R) is from `Dynamics.useful`.
+    """
+    now, lost, requests = played.resolution, played.outcome.lost, played.intended
+    groups, price = step.contest.groups, step.state.price
+    if not np.count_nonzero(now.overload):
+        return np.zeros(requests.shape if by_resource else requests.shape[:2])  # all are granted already
+    more = _more_without(step, requests, now)  # (B, N, R)
+    # Value per unit of share (B, N, R)
+    slope = objective.served_over_waiting * useful
+    slope -= price * objective.price * requests
+    gain = groups.least_or(groups.load(slope), 0.0) - slope  # (B, N, R)
+    gain *= more
+    if not (objective.losing_matters and np.count_nonzero(lost)):
+        return gain if by_resource else objective.total(gain)
+    saved = objective.lost_over_waiting * useful  # (B, N, R) value per unit of share while something is lost
+    kink = lost / np.maximum(useful, SMALLEST)  # (B, N, R) growth of the share from which nothing is
+    gain -= saved * np.minimum(more, kink)
+    if groups.single and requests.shape[1] <= _DENSE_AGENTS and not by_resource:
+        return objective.total(gain) + _saved_by_pairs(saved, kink, more)
+    gain += _saved_by_sorting(saved, kink, more, groups)
+    return gain if by_resource else objective.total(gain)
+
+
+def _more_without(step: Step, requests: np.ndarray, now: Resolution) -> np.ndarray:
+    """Return by how much the share granted to its group grows (B, N, R) without an agent's request."""
+    contest, groups = step.contest, step.contest.groups
+    without = requests * groups.least_or(contest.inverse(step.state.offer.capacity), 0.0)  # (B, N, R)
+    np.subtract(groups.least_or(now.load, 0.0), without, out=without)
+    more = contest.share_under(without)
+    more -= groups.least_or(now.share, 1.0)
+    return more
+
+
+def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, more: np.ndarray) -> np.ndarray:
+    """Return ``sum over j and r of saved_jr min(more_ir, kink_jr)`` (B, N) for every agent i.
+
+    All arguments are (B, N, R).
+    """
+    copies, agents, _ = saved.shape
+    others = np.ascontiguousarray(kink.transpose(0, 2, 1))  # (B, R, N)
+    grown = np.minimum(more[..., None], others[:, None])  # (B, N, R, N)
+    worth = saved.transpose(0, 2, 1).reshape(copies, -1, 1)  # (B, R N, 1)
+    return (grown.reshape(copies, agents, -1) @ worth)[..., 0]
+
+
+def _saved_by_sorting(saved: np.ndarray, kink: np.ndarray, more: np.ndarray, groups: Groups) -> np.ndarray:
+    """Return ``sum over j of the same group of saved_j min(more_i, kink_j)`` (B, N, R) for every agent i.
+
+    All arguments are (B, N, R). Only agents that lose something matter: their kinks are sorted once, and
+    binary search then answers all sums.
+    """
+    copies, agents, resources = saved.shape
+    count = copies * groups.num_groups * resources  # rows, one per (copy, group, resource)
+    group = np.full(agents, -1)  # (N,)
+    group[groups.pair_agents] = groups.pair_groups
+    loses = kink > 0.0 if groups.covered else (kink > 0.0) & (group >= 0)[:, None]  # (B, N, R)
+    copy, agent, resource = np.nonzero(loses)  # (J,) each
+    # Every row begins with a mark that saves nothing, so that whoever grows by nothing finds it.
+    # (count + J,)
+    row = np.concatenate([np.arange(count), (copy * groups.num_groups + group[agent]) * resources + resource])
+    rate = np.concatenate([np.zeros(count), saved[loses]])
+    until = np.concatenate([np.full(count, -0.5), np.minimum(kink[loses], 1.0)])  # shares grow by 1 at most
+    # One key orders rows first and kinks within a row second; queries find their place in their own row.
+    key = row * 2.0 + until
+    order = np.argsort(key)
+    row, rate, until = row[order], rate[order], until[order]
+    mark = np.flatnonzero(order < count)  # (count,) where rows begin
+    whole, growing = np.cumsum(rate * until), np.cumsum(rate)
+    whole -= whole[mark][row]
+    growing = growing[np.append(mark[1:], len(row)) - 1][row] - growing
+    first = np.arange(0.0, 2.0 * count, 2.0).reshape(copies, groups.num_groups, resources)
+    first = groups.least_or(first, 0.0)  # (B, N or 1, R) nothing grows for an agent in no group
+    place = np.searchsorted(key[order], first + more) - 1  # (B, N, R)
+    return whole[place] + growing[place] * more

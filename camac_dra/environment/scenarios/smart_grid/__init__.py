@@ -1,0 +1,1 @@
+"""The smart grid scenario: charging sessions with deadlines at stations."""

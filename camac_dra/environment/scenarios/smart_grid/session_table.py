@@ -1,0 +1,194 @@
+"""What files say of sessions at stations: who stays for which slots and asks for what, at which prices."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.strict_csv import Trace
+from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, some_names
+from camac_dra.utils.schema.base import BUILTIN
+from camac_dra.utils.schema.traces import SessionsConfig
+
+_FORECAST = re.compile(r"forecast_(0|[1-9]\d*)min")
+_EXAMPLE = "forecast_60min"
+_RECENT = pd.Timedelta(days=14)
+_FEWEST = 30  # sessions that say something of those to come
+_MOST_KEEP = 0.3  # the quantile that 7 of 10 sessions reach
+
+
+@dataclass(frozen=True, slots=True)
+class SessionTable:
+    """J sessions on D days, by day, station and arrival; days and their episodes begin at local midnight.
+
+    A session occupies the slots that lie within its stay entirely, from ``first`` up to but without ``last``,
+    cut at the end of the episode. One that arrives while the station's last one is still there waits for it
+    to leave.
+    """
+
+    episode: np.ndarray  # (J,) index into ``midnights``
+    agent: np.ndarray  # (J,) index into ``stations``
+    arrival: np.ndarray  # (J,) slot, with its fraction, in which the session came
+    first: np.ndarray  # (J,)
+    last: np.ndarray  # (J,)
+    amount: np.ndarray  # (J, R) in unit-slots, such as kW-slots: unit-hours over the hours of a slot
+    # (J,) slot, with its fraction, in which it said it would leave; infinite: it did not
+    announced: np.ndarray
+    midnights: pd.DatetimeIndex  # (D,)
+    stations: list[str]  # of each agent
+
+    def kept(self) -> np.ndarray:
+        """Return for each day which share of their announced stay 7 of 10 sessions reached in the two weeks
+        before (D,); 1 where these had too few to tell.
+        """
+        said = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
+        share = (self.last - self.arrival)[said] / (self.announced - self.arrival)[said]
+        day = self.midnights[self.episode[said]]
+        kept = np.ones(len(self.midnights))
+        for number, midnight in enumerate(self.midnights):
+            recent = share[(day < midnight) & (day >= midnight - _RECENT)]
+            if len(recent) >= _FEWEST:
+                kept[number] = np.quantile(recent, _MOST_KEEP)
+        return kept
+
+
+def read_sessions(
+    config: SessionsConfig,
+    capacities: Mapping[str, float],
+    episode_length: int,
+    stations: list[str] | None = None,
+) -> SessionTable:
+    """Return the sessions of ``config``'s days at ``stations`` (None: all of the file's, sorted), cut to
+    episodes of ``episode_length`` slots.
+
+    ``capacities`` of all stations together, by resource, show amounts in wrong units.
+
+    Raises:
+        TraceError: a column is missing, a cell is empty, malformed, negative or not finite, a session leaves
+            before it arrives or asks for more than could ever be served, offsets from UTC differ without a
+            time zone, a station is spelt in another case, or no session is left.
+        ConfigurationError: the time zone is unknown.
+    """
+    _refuse_unknown(config.timezone)
+    amounts = ["amount"] if len(capacities) == 1 else [f"amount_{name}" for name in capacities]
+    trace = Trace(config.sessions, ("station_id", "arrival", "departure", *amounts), ["estimated_departure"])
+    arrival, departure = (trace.times(name, config.timezone) for name in ("arrival", "departure"))
+    trace.refuse(departure < arrival, "departure", "must not be before arrival")
+    station = trace.text("station_id")
+    stations = stations or list(station.categories)
+    _check_spelling(trace, station, stations)
+    if not config.sessions.startswith(BUILTIN):  # the packaged site has idle stations, and others nearby
+        _warn_of_unmatched(trace, station, stations)
+    # Where clocks skip midnight, a day begins after it; of two midnights the first one counts.
+    day = arrival.dt.tz_localize(None).dt.normalize()
+    midnight = day.dt.tz_localize(
+        arrival.dt.tz, ambiguous=np.ones(len(arrival), bool), nonexistent="shift_forward"
+    )
+    slot = pd.Timedelta(minutes=config.slot_minutes)
+    rows = pd.DataFrame({"midnight": midnight, "agent": pd.Index(stations).get_indexer(station)})
+    rows["arrival"] = (arrival - midnight) / slot
+    rows["last"] = ((departure - midnight) // slot).clip(upper=episode_length)
+    rows["announced"] = np.inf
+    if "estimated_departure" in trace.columns:
+        announced = trace.times("estimated_departure", config.timezone, optional=True)
+        rows["announced"] = ((announced - midnight) / slot).fillna(np.inf)
+    days = np.maximum((departure - arrival).dt.total_seconds() / 86_400.0, 1.0)
+    for name, capacity in zip(amounts, capacities.values(), strict=True):
+        asked = trace.numbers(name)
+        rule = f"must be in unit-hours, as kWh of kW; all stations together have {24.0 * capacity:g} a day"
+        trace.refuse(asked > 24.0 * capacity * days, name, rule)
+        rows[name] = asked * (60.0 / config.slot_minutes)
+    first, last = pd.Timestamp(config.start or day.min()), pd.Timestamp(config.end or day.max())
+    rows = rows[(rows["agent"] >= 0) & (day >= first) & (day <= last)]
+    rows = _one_at_a_time(rows)
+    if rows.empty:
+        raise TraceError(
+            f"{config.sessions}: must have a session of at least one slot ({config.slot_minutes:g} minutes) "
+            f"from {config.start or 'its first day'} to {config.end or 'its last day'}, got none"
+        )
+    episode, midnights = pd.factorize(rows["midnight"])
+    own = {name: rows[name].to_numpy() for name in ("agent", "arrival", "first", "last", "announced")}
+    return SessionTable(
+        episode,
+        amount=rows[amounts].to_numpy(),
+        midnights=pd.DatetimeIndex(midnights),
+        stations=stations,
+        **own,
+    )
+
+
+def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
+    """Refuse a selected station that the file has only in another case."""
+    idle = {name.casefold(): name for name in selected if name not in station.categories}
+    twins = [name for name in station.categories if name.casefold() in idle and name not in selected]
+    rule = "must be spelt as in environment.agent_names"
+    trace.refuse(station.isin(twins), "station_id", rule, list(idle.values()))
+
+
+def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
+    """Warn of selected stations without sessions, and of sessions at other stations."""
+    idle = [name for name in selected if name not in station.categories]
+    others = [name for name in station.categories if name not in selected]
+    if idle:
+        hint = did_you_mean(idle[0], others)
+        trace.warn(f"there is no session at {some_names(idle)} of environment.agent_names.{hint}")
+    if others:
+        left_out = station.isin(others)
+        count = f"{left_out.sum():,} of {len(station):,} sessions"
+        trace.warn(f"environment.agent_names leaves out {count}, those at {some_names(others)}.", left_out)
+
+
+def _refuse_unknown(timezone: str | None) -> None:
+    try:
+        ZoneInfo(timezone or "UTC")
+    except (ZoneInfoNotFoundError, ValueError, OSError) as error:
+        raise ConfigurationError(
+            "environment.dynamics.sessions.timezone: must be a time zone that this machine knows, such as "
+            f"America/Los_Angeles, got {timezone!r}"
+        ) from error
+
+
+def _one_at_a_time(rows: pd.DataFrame) -> pd.DataFrame:
+    """Return the sessions that get a whole slot, in order, with the first slot of each."""
+    rows = rows.sort_values(["midnight", "agent", "arrival", "last"])
+    station = [rows["midnight"], rows["agent"]]
+    taken = rows["last"].groupby(station).cummax().groupby(station).shift(fill_value=0)  # up to that slot
+    rows["first"] = np.maximum(np.ceil(rows["arrival"]).astype(int), taken)
+    return rows[rows["first"] < rows["last"]]
+
+
+def read_prices(
+    config: SessionsConfig, midnights: pd.DatetimeIndex, episode_length: int
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the latest known price and forecasts at the beginning of each slot (D, T, 1 + F), and how many
+    minutes ahead each forecast speaks (F,), rising.
+
+    Raises:
+        TraceError: a column is missing, a cell is malformed, a forecast or price negative, times are not in
+            order, or there is none for a slot.
+    """
+    if config.price is None:
+        return np.zeros((len(midnights), episode_length, 1)), np.zeros(0)
+    trace = Trace(config.price, ("time", "price"))
+    leads = sorted(int(found[1]) for name in trace.columns if (found := _FORECAST.fullmatch(name)))
+    columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
+    if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
+        trace.warn(f"{some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
+    times = trace.times("time", config.timezone)
+    trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be after that of the line above")
+    known = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))
+    slot = pd.Timedelta(minutes=config.slot_minutes)
+    begins = midnights.repeat(episode_length) + np.tile(np.arange(episode_length), len(midnights)) * slot
+    apart = times.diff().min() if len(times) > 1 else slot
+    newest = known.reindex(begins, method="ffill", tolerance=apart - pd.Timedelta(1, "us"))
+    if newest["price"].isna().any():
+        raise TraceError(
+            f"{config.price}: must have a price for every slot of every day that is played, got none for "
+            f"{begins[newest['price'].isna()][0].isoformat()}"
+        )
+    return newest.to_numpy().reshape(len(midnights), episode_length, -1), np.array(leads, float)

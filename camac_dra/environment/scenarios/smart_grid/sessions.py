@@ -1,0 +1,259 @@
+"""Sessions with deadlines at stations: charging, batch jobs, machine bookings; one episode is one day.
+
+Axes, always in this order: B parallel copies, N agents (stations), R resources, K capacity groups; D days, H
+steps of an episode, F forecasts.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.dynamics import Offer, World
+from camac_dra.environment.dynamics.queues import Draw, Queues
+from camac_dra.environment.scenarios.smart_grid.heuristics import SESSION_HEURISTICS
+from camac_dra.environment.scenarios.smart_grid.session_table import read_prices, read_sessions
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.environment import EnvironmentConfig
+from camac_dra.utils.schema.traces import SessionsConfig
+
+_UNIT_HOURS = 4.0  # what hours are divided by to be of order one
+_EQUAL = 1e-9  # gains as close as this are alike: the earlier step is taken
+
+
+@dataclass(slots=True, kw_only=True)
+class SessionsDraw(Draw):
+    """What is known of the sessions in one step, besides what happens to their queues."""
+
+    time: int
+    arrived: np.ndarray  # (B, N) when each present session came, in steps; infinite where there is none
+    forecasts: np.ndarray  # (B, F) of the price, see `SessionsDynamics.lead_steps`
+    weekend: np.ndarray  # (B, 1) whether the day is a Saturday or Sunday
+    kept: np.ndarray  # (B, 1) share of their announced stays that sessions reached lately
+
+    @property
+    def left(self) -> np.ndarray:
+        """(B, N) steps until the announced departure; 0 where nothing was announced, or it is overdue."""
+        assert self.announced is not None
+        return np.where(np.isfinite(self.announced), np.maximum(self.announced, 0.0), 0.0)
+
+    @property
+    def left_by_experience(self) -> np.ndarray:
+        """(B, N) steps until a session has kept as much of its announced stay as others did lately."""
+        assert self.announced is not None
+        known = np.isfinite(self.announced)
+        stayed = np.where(known, self.time - self.arrived, 0.0)
+        stay = stayed + np.where(known, self.announced, 0.0)
+        return np.maximum(self.kept * stay - stayed, 0.0)
+
+
+class SessionsDynamics(Queues):
+    """Plays days of real sessions: a station is present while a session occupies it.
+
+    A session's whole amount arrives in its first slot; at the end of its last one it leaves, and what was not
+    served is lost. That of the next session may begin right after. Which days are played is drawn with
+    replacement (``order: random``), or goes through all of them in order, copy by copy: with B copies the
+    e-th episode of copy b is day ``(e * B + b) mod D``, from the first day again after every seeding.
+
+    The price of a slot is the latest known at its beginning, the same for all resources and copies of that
+    day, with the tariff of its hour; the forecasts are those made at that time. With ``shuffle_prices`` that
+    day is another one, drawn by itself: few days then make many, and nobody learns which prices go with which
+    sessions. Agents know the departure that a session announced, not the true one.
+
+    Attributes:
+        table: the sessions.
+        days: (B,) the episodes being played, indices into ``table.midnights``.
+        price_days: (B,) the days whose prices they have; the same unless prices are shuffled.
+        lead_steps: (F,) steps ahead of which each forecast speaks.
+        slot_hours: length of a step.
+        full_rate: (N, R) the most a station can use in a step: its own limit, within its groups' capacities.
+    """
+
+    settings: SessionsConfig
+    has_patience = False  # sessions have deadlines of their own
+    heuristics = SESSION_HEURISTICS
+
+    Settings = SessionsConfig
+
+    def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
+        """Read the files.
+
+        Raises:
+            TraceError: a file is missing or malformed, or prices do not cover the days.
+            ConfigurationError: the number of agents is not that of the stations, or the time zone is unknown.
+        """
+        super().__init__(problem, constraints, num_envs)
+        config = self.settings
+        self.table = table = read_sessions(
+            config, problem.capacities, self.episode_length, problem.agent_names
+        )
+        if len(table.stations) != self.num_agents:
+            raise ConfigurationError(
+                f"environment.num_agents: must be {len(table.stations)}, the number of stations in "
+                f"{config.sessions}, got {self.num_agents}; agent_names may name some of them"
+            )
+        prices, leads = read_prices(config, table.midnights, self.episode_length)
+        # (D, H + 1, 1 + F), what was known in each step; after the last one it stays
+        self._prices = config.price_base + config.price_scale * np.concatenate(
+            [prices, prices[:, -1:]], axis=1
+        )
+        self._weekend = table.midnights.day_of_week.to_numpy() >= 5  # (D,)
+        self._kept = table.kept()  # (D,)
+        self.slot_hours = config.slot_minutes / 60.0
+        self.lead_steps = leads / config.slot_minutes
+        steps, self._known = np.arange(self.episode_length), np.concatenate([[0.0], self.lead_steps])
+        # (1 + F, H) what each known price adds to that of a step ahead
+        self._between = np.stack([np.interp(steps, self._known, row) for row in np.eye(len(self._known))])
+        capacity = constraints.groups.least_over_groups(constraints.capacity[None])[0]  # (N or 1, R)
+        self.full_rate = np.minimum(constraints.agent_limit, capacity)  # (N, R)
+        self.num_features = 7 + len(leads) + (0 if config.plan is None else 3)
+        self.days = self.price_days = np.zeros(num_envs, np.int64)  # (B,)
+
+    def begin(self, rng: np.random.Generator, episode: int) -> World:
+        """Choose the days of new episodes, and their capacities."""
+        number = len(self.table.midnights)
+        if self.settings.order == "random":
+            self.days = rng.integers(number, size=self.num_envs)
+        else:
+            self.days = (episode * self.num_envs + np.arange(self.num_envs)) % number
+        self.price_days = self.days
+        if self.settings.shuffle_prices:
+            self.price_days = rng.integers(number, size=self.num_envs)
+        low, high = self.settings.capacity_range
+        self._capacity = None  # (B, K, R)
+        if (low, high) != (1.0, 1.0):
+            self._capacity = self.constraints.capacity * rng.uniform(low, high, (self.num_envs, 1, 1))
+        # (H + 1, B, N) which session occupies which station when, -1 where there is none
+        self._occupant = np.full((self.episode_length + 1, *self.cells[:2]), -1)
+        for copy, day in enumerate(self.days):
+            for j in np.flatnonzero(self.table.episode == day):
+                self._occupant[self.table.first[j] : self.table.last[j], copy, self.table.agent[j]] = j
+        return super().begin(rng, episode)
+
+    def draw(self, rng: np.random.Generator, time: int) -> SessionsDraw:
+        """Return the events of step ``time``."""
+        session, table = self._occupant[time], self.table  # (B, N)
+        present = session >= 0
+        prices = self._prices[self.price_days, time] + self.tariff(time + self._known)  # (B, 1 + F)
+        return SessionsDraw(
+            arrivals=np.where(
+                (present & (table.first[session] == time))[..., None], table.amount[session], 0.0
+            ),
+            capacity=self._capacity,
+            price=np.repeat(prices[:, :1], self.num_resources, axis=1),  # (B, R)
+            present=present,
+            leaving=present & (table.last[session] == time + 1),
+            announced=np.where(present, table.announced[session] - time, np.inf),
+            time=time,
+            arrived=np.where(present, table.arrival[session], np.inf),
+            forecasts=prices[:, 1:],
+            weekend=self._weekend[self.days, None],
+            kept=self._kept[self.days, None],
+        )
+
+    def offer(self, world: World, draw: Draw) -> Offer:
+        """Let agents ask for what is left of their sessions, or choose the plan that does."""
+        assert isinstance(draw, SessionsDraw)
+        offer, plan, menu = super().offer(world, draw), self.settings.plan, None
+        assert offer.pending is not None
+        need = self.need(offer.pending)
+        columns = self._features(draw, need)
+        if plan is not None:
+            stays = [plan.stay, *(plan.choices or ())]
+            better, gained = self.waiting(draw, stays, plan.worth)  # (B, N, 1 + L)
+            spare = np.where(need > 0.0, better[..., 0] - need, 0.0)  # (B, N) steps
+            hours = spare * self.slot_hours / _UNIT_HOURS
+            columns += [np.clip(-spare, 0.0, 1.0), hours, gained[..., 0]]
+            if plan.choices is not None:
+                share = np.clip(need[..., None] - better[..., 1:], 0.0, 1.0)  # (B, N, L)
+                menu = share[..., None] * self.full_rate[:, None]  # (B, N, L, R)
+        features = np.stack(np.broadcast_arrays(*columns), axis=2)  # (B, N, X)
+        order = self.order(self.settings.service_order, draw, need)
+        return replace(offer, order=order, menu=menu, features=features)
+
+    def _features(self, draw: SessionsDraw, need: np.ndarray) -> list[np.ndarray]:
+        """Return what agents observe besides their queues, (B, N) or (B, 1) each; zeros but for the day and
+        its prices where nobody is present. ``need`` (B, N) are the steps that serving the rest takes.
+
+        In order: hours since the session's arrival; whether it announced its departure; hours until then;
+        hours it takes to serve the rest at full rate; slack, hours until then less the hours it takes; the
+        share of the time until then that it takes, at most 2 (all hours in units of 4); whether it is a
+        weekend; and by how much each forecast is above the price of now, which is what waiting goes by. With
+        a ``plan``, last, what the session's own says: the share of the full rate to serve now; how many hours
+        gain more than this step beyond those that the rest takes; and by how much a unit gains more in the
+        best later step.
+        """
+        assert draw.announced is not None
+        hours, known = self.slot_hours / _UNIT_HOURS, np.isfinite(draw.announced)  # (B, N)
+        left = np.where(known, draw.announced, 0.0)
+        return [
+            np.where(np.isfinite(draw.arrived), draw.time - draw.arrived, 0.0) * hours,
+            known,
+            left * hours,
+            need * hours,
+            np.where(known, left - need, 0.0) * hours,
+            np.where(known, np.minimum(need / np.maximum(left, 0.5), 2.0), 0.0),
+            draw.weekend,
+            *(forecast[:, None] - draw.price[:, :1] for forecast in draw.forecasts.T),
+        ]
+
+    def need(self, pending: np.ndarray) -> np.ndarray:
+        """Return how many steps (B, N) it takes to serve what is pending (B, N, R) at full rate."""
+        return (pending / self.full_rate).max(axis=2)
+
+    def order(self, rule: str, draw: SessionsDraw, need: np.ndarray) -> np.ndarray | None:
+        """Return who goes first (B, N), lowest first, by a rule that ``service_order`` names."""
+        if rule == "arrival":
+            return draw.arrived
+        if rule == "experience":
+            return draw.left_by_experience - need
+        return {"index": None, "deadline": draw.left, "laxity": draw.left - need}[rule]
+
+    def expected_prices(self, draw: SessionsDraw) -> np.ndarray:
+        """Return the prices of this step and those after it (B, H): the tariff, and all else interpolated
+        between the leads of the forecasts; after the last one it stays.
+        """
+        besides = np.column_stack([draw.price[:, 0], draw.forecasts]) - self.tariff(draw.time + self._known)
+        return besides @ self._between + self.tariff(draw.time + np.arange(self.episode_length))
+
+    def tariff(self, steps: np.ndarray) -> np.ndarray:
+        """Return the tariff, scaled as prices are, in ``steps`` since midnight, also of the next day."""
+        rates = sorted(self.settings.tariff.items())
+        if not rates:
+            return np.zeros(len(steps))
+        begins, rate = np.array(rates, float).T
+        # Before the first hour of the day the last rate of the day before holds.
+        now = np.searchsorted(begins, steps * self.slot_hours % 24.0, side="right") - 1
+        return self.settings.price_scale * rate[now]
+
+    def waiting(
+        self, draw: SessionsDraw, stays: Sequence[float], worth: float
+    ) -> tuple[np.ndarray, np.ndarray]:
+        """Return what every session's own plan goes by, for each of the ``stays`` (L,): how many of the later
+        steps before its announced departure gain more than this one (B, N, L), and by how much a unit gains
+        more in the best of them, 0 where there is none.
+
+        A unit served h steps later is worth ``stay^h * (worth - price_h)``: the session is there in each
+        further step with that probability. Without a thought of capacities that is a fractional knapsack: the
+        steps of the highest gain are filled, so that one that needs n steps at full rate serves now if fewer
+        than n gain more.
+        """
+        prices = self.expected_prices(draw)  # (B, H)
+        trust = np.power.outer(stays, np.arange(self.episode_length))  # (L, H)
+        gain = (trust * (worth - prices[:, None])).transpose(0, 2, 1)  # (B, H, L)
+        later = gain - gain[:, :1]
+        # (B, N)
+        last = np.clip(np.floor(draw.left), 1, max(self.episode_length - draw.time, 1)).astype(int) - 1
+        cells = np.arange(len(last))[:, None], last
+        better = np.cumsum(later > _EQUAL, axis=1)[cells]
+        later[:, 0] = -np.inf
+        return better, np.where(last[..., None] > 0, np.maximum.accumulate(later, axis=1)[cells], 0.0)
+
+    def clock(self, time: int) -> tuple[float, float]:
+        """Return sine and cosine of the time of day."""
+        angle = 2.0 * math.pi * self.slot_hours / 24.0 * time
+        return math.sin(angle), math.cos(angle)

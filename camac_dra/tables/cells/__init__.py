@@ -1,0 +1,1 @@
+"""Parsers for single cells and headings: text, numbers and timestamps."""

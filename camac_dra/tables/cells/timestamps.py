@@ -1,0 +1,307 @@
+"""Dates, times of day and lengths of time as tables have them.
+
+D different texts of a column. What is none becomes NaN.
+"""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import date, timedelta
+from typing import NamedTuple
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from camac_dra.tables.cells.texts import floats, parts, share
+
+DAY, HOUR = 86_400.0, 3_600.0  # seconds
+_FIRST_YEAR = 1900
+_UNEVEN = 5.0  # times the usual gap, that is no gap between steps
+_SLIPS = 0.02  # largest share of dates that have day and month swapped by mistake
+_DAY_OF_1970 = date(1970, 1, 1).toordinal()
+
+# How the names of the months begin in Western Europe's languages and Indonesian, without accents.
+_MONTHS = (
+    "jan gen ene,feb fev,mar mrz maa,apr avr abr,mai may mag mei maj,jun juin giu,jul juil lug,"
+    "aug aou ago agus,sep set,oct okt ott out,nov,dec dez dic dese"
+)
+_MONTH = {start: number for number, starts in enumerate(_MONTHS.split(","), 1) for start in starts.split()}
+
+_LETTERS = r"[^\s\d.,/:-]"
+_WORDS = (
+    rf"\d{{1,2}}(?:st|nd|rd|th|\.)?[ /-]{{1,2}}{_LETTERS}{{3,10}}\.?,?[ /-]\d{{2,4}}"
+    rf"|{_LETTERS}{{3,10}}\.? {{1,2}}\d{{1,2}},? \d{{4}}"
+    rf"|(?i:{'|'.join(_MONTH)}){_LETTERS}{{0,7}}\.?[ /-](?:19|20)\d\d"  # January 2024
+    r"|(?:19|20)\d\d[ -]?Q[1-4]|Q[1-4][ /-](?:19|20)\d\d|(?:19|20)\d\d[ -]?W\d\d"
+)
+_DATE = (
+    rf"(?:{_LETTERS}{{2,10}}\.?,? )?"  # day of the week
+    r"(?:(?:19|20|00)\d\d[-/.]\d{1,2}(?:[-/.]\d{1,2})?|\d{1,2}[-/. ]\d{1,2}[-/. ](?:\d{4}|\d{2})"
+    rf"|(?:19|20)\d\d(?:0[1-9]|1[0-2])(?:0[1-9]|[12]\d|3[01])|{_WORDS})"
+)
+_REST = r"(?P<m>\d\d)(?:[:.](?P<s>\d\d(?:[.,]\d+)?))?\s*(?:(?P<half>[AaPp])\.?\s?[Mm]\.?)?"
+_ZONE = r"\s*(?P<zone>[A-Z]{1,4})?\s*(?P<ahead>[+-]\d\d(?::?\d\d)?)?\s*(?:\([^)]*\)|\[[^\]]*\])?"
+_MOMENT = rf"^\[?(?P<day>{_DATE})(?:[Tt ,:]+(?P<h>\d\d?)[:.]{_REST}{_ZONE})?\]?$"
+_YEAR_LAST = r"^(?:[A-Z][a-z]+ )?([A-Z][a-z]{2} {1,2}\d{1,2}) (\d\d:\d\d:\d\d)( [A-Z]{2,4})? (\d{4})$"
+_NAMED_MONTH = rf"(?i:{'|'.join(_MONTH)})[a-zéû]{{0,7}}\.?"
+_RESPELT = (
+    (_YEAR_LAST, r"\1 \4 \2\3"),  # as the date command prints it
+    (r"^(\d{4})(?:[Mm]|[年년] ?)(\d\d?)[月월]?$", r"\1-\2"),
+    (r"^(\d{4})[年년] ?(\d\d?)[月월] ?(\d\d?)[日일]", r"\1-\2-\3"),
+    (r"^(\d{4})[/-]\d\d (Q\d)$", r"\1 \2"),  # of a financial year
+    (r"^(0?[1-9]|1[0-2])[/-]((?:19|20)\d\d)$", r"\2-\1"),
+    (rf"^({_NAMED_MONTH})[ '-]{{1,2}}(\d\d)$", r"1 \1 \2"),  # Mar-24
+    (rf"^(\d{{4}})[ /-]({_NAMED_MONTH})$", r"\2 \1"),
+    (rf"^(\d{{4}})[ /-]({_NAMED_MONTH})[ /-](\d\d?)\b", r"\3 \2 \1"),
+    (r"^(\d\d)([A-Za-z]{3})(\d{4}|\d\d)\b", r"\1 \2 \3"),  # 01MAR2024
+    (r"^(\d{4}-\d\d-\d\d)[T _](\d\d?)h?$", r"\1 \2:00"),
+    (r"^(\d{8})[T _-]?(\d\d)(\d\d)(\d\d)?(Z?)$", r"\1 \2:\3\5"),
+    (r"^(\d{4}-\d\d-\d\d)[T _-](\d\d)[_-](\d\d)[_-](\d\d)", r"\1 \2:\3:\4"),
+    (r"(^|\s)(\d\d?) ?([AaPp][Mm])$", r"\1\2:00 \3"),
+    (r"(^|\s)(\d\d?)[hH](\d\d)$", r"\1\2:\3"),
+    (r"^(\d{4}-\d\d-\d\d(?:T\S+)?)/(\d{4}-)", r"\1 - \2"),  # an interval in ISO 8601
+)
+_ISO = r"^(?:19|20)\d\d-\d\d-\d\d([T ]\d\d:\d\d(:\d\d(\.\d{1,6})?)?)?$"
+_ISO_OFFSET = r"^(?:19|20)\d\d-\d\d-\d\d[T ]\d\d:\d\d:\d\d(\.\d{1,6})?(Z|[+-]\d\d:\d\d)$"
+_NUMERIC_DAY = re.compile(r"(\d+)([-/. ])(\d{1,2})(?:[-/. ](\d+))?$")
+_DIGITS = re.compile(r"(\d{4})(\d\d)(\d\d)$")
+_LENGTH = (
+    rf"^(?:(?P<days>\d+)(?:-| days?,? ))?(?P<h>\d{{1,3}}):{_REST}(?:\s*[-–]\s*\d\d?:\d\d)?$"  # 00:00-00:30
+)
+_SPELT_LENGTH = (
+    r"(?i)^(?:(?P<days>\d+(?:\.\d+)?) ?d(?:ays?)?)? ?(?:(?P<h>\d+(?:\.\d+)?) ?h(?:(?:ou)?rs?)?)? ?"
+    r"(?:(?P<m>\d+(?:\.\d+)?) ?m(?:in(?:ute)?s?)?)? ?(?:(?P<s>\d+(?:\.\d+)?) ?s(?:ec(?:ond)?s?)?)?$"
+)
+_BETWEEN = r"^(?P<start>.*?\d.*?)\s+(?:-|–|—|to|bis|à)\s+(?P<end>.*\d.*)$"
+
+_AHEAD = {"Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "BST": 1, "CET": 1, "CEST": 2, "MEZ": 1, "MESZ": 2}
+_AHEAD |= {"EST": -5, "EDT": -4, "CST": -6, "CDT": -5, "MST": -7, "MDT": -6, "PST": -8, "PDT": -7}  # hours
+
+
+def month_of(text: str) -> int | None:
+    """Return the number of a month by its name, in Western Europe's languages."""
+    plain = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().casefold().rstrip(".")
+    return (_MONTH.get(plain[:4]) or _MONTH.get(plain[:3])) if plain.isalpha() else None
+
+
+@dataclass(frozen=True)
+class Moments:
+    """What the texts of a column say as dates."""
+
+    seconds: np.ndarray  # (D,) since 1970, on the clock of the place
+    local: bool = True  # whether no offset from UTC is said
+    unclear: str = ""  # a text of which day and month may be the other way round; months come first
+    utc_offset: float = 0.0  # seconds by which that clock is ahead of UTC, unless it is local
+
+
+def respelt(texts: pa.Array) -> pa.Array:
+    """Return texts with a rarer spelling of dates rewritten in a common one, such as 2024M03 as 2024-03."""
+    for form, common in _RESPELT:
+        if share(texts, form) > 0.5:
+            texts = pc.replace_substring_regex(texts, form, common)
+    return texts
+
+
+def are_moments(texts: pa.Array) -> float:
+    """Return the share of texts that are dates, perhaps with a time of day."""
+    return share(texts, _MOMENT)
+
+
+def is_moment(text: str) -> bool:
+    """Whether a text is a date, perhaps with a time of day."""
+    return bool(re.search(_MOMENT, text) or re.search(_YEAR_LAST, text))
+
+
+def are_lengths(texts: pa.Array) -> float:
+    """Return the share of texts that are a time of day, or a length of time written like one."""
+    return share(texts, _LENGTH)
+
+
+def are_spelt_lengths(texts: pa.Array) -> float:
+    """Return the share of texts that are a length of time with its unit, such as 5m30s."""
+    return share(texts, _SPELT_LENGTH)
+
+
+def from_to(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
+    """Return where texts begin and end that say from when to when; None where they do not."""
+    if share(texts, _BETWEEN) <= 0.8:
+        return None
+    found = parts(texts, _BETWEEN)
+    return pa.array(found["start"], pa.string()), pa.array(found["end"], pa.string())
+
+
+def read_lengths(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
+    """Return the seconds of times of day and of lengths (D,)."""
+    found = parts(texts, _SPELT_LENGTH if spelt else _LENGTH)
+    days = np.nan_to_num(floats(found["days"])) * DAY
+    if spelt:
+        return days + sum(
+            np.nan_to_num(floats(found[one])) * n for one, n in (("h", HOUR), ("m", 60), ("s", 1))
+        )
+    short = ((found["s"] == "") & (found["days"] == "") & (found["h"] != "")).to_numpy()
+    # Slurm and ps write 45:10 beside 1:02:30 for minutes and seconds.
+    in_minutes = (found["s"] != "").any() and 24 < floats(found["h"])[short].max(initial=0.0) < 60
+    return days + _clock(found) / np.where(short & in_minutes, 60.0, 1.0)
+
+
+def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
+    """Return dates (D,); if they have offsets from UTC, all at the offset of the first.
+
+    ``day_first`` says what 01/02/2024 means; None: the other dates show it.
+    """
+    if share(texts, _ISO) == 1.0 and (stamps := _stamps(texts, None)) is not None:
+        return Moments(stamps)
+    if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _stamps(texts, "UTC")) is not None:
+        offset = _ahead(str(texts[0])[19:].lstrip(".0123456789"))
+        return Moments(stamps + offset, local=False, utc_offset=offset)
+    found = parts(texts, _MOMENT)
+    place, different = pd.factorize(found["day"])
+    clock = np.where(found["h"] == "", 0.0, _clock(found))
+    days, unclear = _days(list(different), within=bool(clock.any()), day_first=day_first)
+    zone, zones = pd.factorize(found["zone"] + found["ahead"])
+    ahead = np.array([_ahead(text) for text in zones])[zone]  # (D,)
+    seconds, says = days[place] + clock, np.isfinite(ahead)
+    if not says.any():
+        return Moments(seconds, unclear=unclear)
+    offset = float(ahead[says.argmax()])
+    return Moments(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
+
+
+def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
+    """Return a date that begins with the day and one that begins with the month, unless either is a slip."""
+    high, low = r"(1[3-9]|2\d|3[01])", r"(0?[1-9]|1[0-2])"
+    days, months = (
+        texts.filter(pc.match_substring_regex(texts, rf"^{first}[-/.]{second}[-/.]\d\d"))
+        for first, second in ((high, low), (low, high))
+    )
+    mixed = min(len(days), len(months)) > max(2, _SLIPS * (len(days) + len(months)))
+    return (str(days[0]), str(months[0])) if mixed else None
+
+
+def _stamps(texts: pa.Array, zone: str | None) -> np.ndarray | None:
+    """Return dates in ISO 8601 in a quick way; None where one of them is something else."""
+    try:
+        return pc.cast(texts, pa.timestamp("us", zone)).cast("int64").to_numpy() / 1e6
+    except pa.ArrowInvalid:
+        return None
+
+
+def _ahead(offset: str) -> float:
+    """Return the seconds ahead of UTC of an offset such as Z, CET, +0100 or GMT-05:30; NaN for none."""
+    if (found := re.search(r"([+-])(\d\d):?(\d\d)?$", offset)) is None:
+        return _AHEAD.get(offset, np.nan) * HOUR
+    return (int(found[2]) * HOUR + int(found[3] or 0) * 60) * (-1.0 if found[1] == "-" else 1.0)
+
+
+def _clock(found: pd.DataFrame) -> np.ndarray:
+    """Return the seconds of hours, minutes, seconds and halves of the day."""
+    hours, half = floats(found["h"]), found["half"].str.lower()
+    hours = np.where(half == "", hours, hours % 12 + 12 * (half == "p"))
+    minutes = floats(found["m"])
+    return hours * HOUR + np.where(minutes < 60, minutes, np.nan) * 60 + np.nan_to_num(floats(found["s"]))
+
+
+def _longest_gap(days: np.ndarray) -> float:
+    """Return the longest gap between days (D,), as a multiple of the usual one."""
+    gaps = np.diff(np.unique(days[np.isfinite(days)]))
+    return float(gaps.max() / np.median(gaps)) if len(gaps) else 1.0
+
+
+class _Day(NamedTuple):
+    """A date as it is written; with a ``sign`` between numbers, month and day may be the other way round."""
+
+    year: int
+    month: int
+    day: int
+    sign: str = ""
+
+
+def _days(texts: Sequence[str], *, within: bool, day_first: bool | None) -> tuple[np.ndarray, str]:
+    """Return the seconds since 1970 of different days (D,), and one that is unclear.
+
+    Where no day says whether months come first, and the table has times ``within`` its days, they lie as
+    close together as they can.
+    """
+    written = [_read_day(text) for text in texts]
+    if day_first is not None:
+        return _seconds(written, day_first=day_first), ""
+    either = [(day, text) for day, text in zip(written, texts, strict=True) if day is not None and day.sign]
+    first, second = [day.month for day, _ in either], [day.day for day, _ in either]
+    dotted = any(day.sign == "." for day, _ in either)  # then the day comes first, unless it cannot
+    if not either or dotted or max(first) > 12 or max(second) > 12 or first == second:
+        days, months = (sum(one > 12 for one in place) for place in (first, second))
+        seconds = _seconds(written, day_first=days > months or (dotted and days == months))
+        return _year_first(written, seconds, within=within), ""
+    readings = [_seconds(written, day_first=day_first) for day_first in (False, True)]
+    spans = [np.nanmax(days) - np.nanmin(days) for days in readings]
+    if within and spans[0] != spans[1]:
+        return readings[int(np.argmin(spans))], ""
+    uneven = [_longest_gap(days) for days in readings]
+    if (
+        max(uneven) > _UNEVEN > min(uneven)
+    ):  # 01/02/2024, 01/03/2024, ...: months, and no days of each January
+        return readings[int(np.argmin(uneven))], ""
+    return readings[0], next(text for day, text in either if day.month != day.day)
+
+
+def _year_first(written: Sequence[_Day | None], usual: np.ndarray, *, within: bool) -> np.ndarray:
+    """Return days (D,) such as 24-03-01 read with the year first, if the ``usual`` reading scatters them.
+
+    Yearly dates such as 31-12-01 to 31-12-24 could be read so too, but have no time of day and no 30th year.
+    With both, the days may have gaps, as a log of events has.
+    """
+    days = [one for one in written if one is not None]
+    if not days or not all(one.sign and one.month > 12 and 2000 < one.year <= 2031 for one in days):
+        return usual
+    late = max(one.year for one in days) >= 2030
+    if not np.isfinite(usual).any() or not (within or late):
+        return usual
+    turned = [one and _Day(2000 + one.month, one.day, one.year - 2000) for one in written]
+    seconds = _seconds(turned, day_first=False)
+    if np.isfinite(seconds).sum() < len(days) or (_longest_gap(seconds) > _UNEVEN and not (within and late)):
+        return usual
+    spans = [np.nanmax(one) - np.nanmin(one) for one in (seconds, usual)]
+    return seconds if _UNEVEN * spans[0] < spans[1] else usual
+
+
+def _read_day(text: str) -> _Day | None:
+    """Return a date, or None where there is none."""
+    if found := _DIGITS.match(text):
+        return _Day(int(found[1]), int(found[2]), int(found[3]))
+    if found := _NUMERIC_DAY.search(text):
+        one, sign, two, three = found.groups()
+        if len(one) == 4:
+            return _Day(_full_year(one), int(two), int(three or 1))
+        return _Day(_full_year(three or "0"), int(one), int(two), sign)
+    if found := re.search(r"(\d{4})[ -]?W(\d\d)", text):
+        monday = date.fromisocalendar(int(found[1]), 1, 1) + timedelta(weeks=int(found[2]) - 1)
+        return _Day(monday.year, monday.month, monday.day)
+    if found := re.search(r"Q([1-4])", text):
+        return _Day(int(re.findall(r"\d{4}", text)[0]), 3 * int(found[1]) - 2, 1)
+    numbers, months = re.findall(r"\d+", text), [month_of(word) for word in re.findall(r"[^\W\d_]{3,}", text)]
+    if len(numbers) not in (1, 2) or not months or months[-1] is None:
+        return None
+    if len(numbers) == 1:
+        return _Day(int(numbers[0]), months[-1], 1)
+    return _Day(_full_year(numbers[1]), months[-1], int(numbers[0]))
+
+
+def _full_year(text: str) -> int:
+    return int(text) + (0 if int(text) >= 100 else 2000 if int(text) < 69 else 1900)  # also of 0014
+
+
+def _seconds(written: Sequence[_Day | None], *, day_first: bool) -> np.ndarray:
+    """Return the seconds since 1970 of days (D,), NaN where the calendar has none."""
+    seconds = np.full(len(written), np.nan)
+    for number, one in enumerate(written):
+        if one is not None and one.year >= _FIRST_YEAR:
+            month, day = (one.day, one.month) if one.sign and day_first else (one.month, one.day)
+            with suppress(ValueError):
+                seconds[number] = (date(one.year, month, day).toordinal() - _DAY_OF_1970) * DAY
+    return seconds

@@ -1,0 +1,1 @@
+"""Inference of the columns' roles: time, agent, resource and amount."""

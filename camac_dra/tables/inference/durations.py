@@ -1,0 +1,132 @@
+"""How long each row lasts, and its time limit.
+
+J rows.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.cells.headings import is_submission, unit_of_time
+from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.columns import Column, Kind
+from camac_dra.tables.inference.ranks import DURATION
+from camac_dra.tables.inference.roles import Roles
+
+_FEW_SIZES, _SIZES = 20, 0.1  # different amounts of what is held, such as 8 GPUs; or their share of all rows
+_KNOWN = 0.8  # of all rows, that say how long they last, if this counts
+_WITHIN = 0.8  # least share of the jobs that end within their time limit
+_GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
+_CPU_TIME = r"(?i)CPUTime(RAW)?"  # sacct(1): the elapsed time multiplied by the number of CPUs
+_CPUS = (r"(?i)(Alloc|N)CPUS", r"(?i)ReqCPUS")
+_SLURM_LENGTH = "Elapsed|CPUTime|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
+_RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
+
+
+def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
+    """Return how long each row lasts (J,), in the unit of the times, and the columns that say so.
+
+    None if units are used up rather than held, unless rows are sessions or the user named an end.
+    """
+    when = roles.when
+    if not (are_held(roles) or roles.sessions):
+        return (when.lasts, when.end) if roles.ends else (None, ())
+    lengths = [one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _KNOWN]
+    waits = [one for one in lengths if one.says("waiting")]
+    lengths = [
+        one
+        for one in lengths
+        if not any(map(one.says, ("limit", "asked", "held", "start", "end", "waiting")))
+        and not (len(when.names) > 1 and _is_time_of_day(one))
+    ]
+    run = [column for column in lengths if column.says("run")]
+    if when.lasts is not None:
+        clocks = when.end[:1] == when.names[:1]  # two times of day do not say how many days lie between them
+        queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
+        lengths = run if clocks or (queued and not roles.ends) else []
+        if queued and waits and not run:
+            ran = when.lasts - np.nan_to_num(_in_seconds(waits[0], when.unit)) / when.unit
+            return np.where(ran < 0.0, np.nan, ran), [f"{when.end[0]} - {when.names[0]} - {waits[0].name}"]
+    elif roles.readings:
+        lengths = [one for one in run if not one.says("statistic")]  # not the average length of stay
+    if lengths:
+        column = [*run, *lengths][0]
+        in_days = when.dates and not np.nansum(when.times % DAY)
+        return _in_seconds(column, DAY if in_days else when.unit) / when.unit, [column.name]
+    if when.lasts is None and (elapsed := _from_cpu_time(columns)) is not None:
+        return elapsed[0] / when.unit, elapsed[1]
+    return when.lasts, when.end
+
+
+def time_limit(
+    roles: Roles, columns: Sequence[Column], lasts: np.ndarray, used: Sequence[str]
+) -> Column | None:
+    """Return the column with each job's requested time, if the runtimes ``lasts`` (J,) keep to one."""
+    ran = np.isfinite(lasts) & (lasts > 0.0)
+    for column in columns:
+        if column.name in used or not _names_time_limit(column):
+            continue
+        limits = limits_in(column, roles)
+        known = ran & (limits > 0.0)
+        within = lasts[known] <= limits[known] + _GRACE / roles.when.unit
+        if within.sum() > _WITHIN * max(len(within), ran.sum() / 2):
+            return column
+    return None
+
+
+def limits_in(column: Column, roles: Roles) -> np.ndarray:
+    """Return the time limits (J,) in the unit of the times; NaN for cells such as UNLIMITED."""
+    unit = 60.0 if column.name.casefold() == _RAW_LIMIT else roles.when.unit
+    return _in_seconds(column, unit) / roles.when.unit
+
+
+def are_held(roles: Roles) -> bool:
+    """Whether the amounts of a row are held for as long as it lasts, rather than used up."""
+    return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
+
+
+def _is_held(column: Column) -> bool:
+    """Whether amounts can be held for a time, like CPUs, by their heading or because they have few sizes."""
+    used_up = any(map(column.says, ("consumed", "money", "unit of time")))
+    if used_up or column.says("value") > column.says("held"):
+        return column.distinct == 1 and column.values[0] == 1
+    return column.says("held") or column.distinct <= max(_FEW_SIZES, _SIZES * len(column.codes))
+
+
+def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
+    """Return lengths of time (J,); plain numbers have the unit in their heading, or the default."""
+    if column.kind is Kind.CLOCK and re.fullmatch(_SLURM_LENGTH, column.name):
+        parts = pd.Series(column.texts.to_pylist()).str.extract(r"^(\d+):(\d\d)$").to_numpy(float)
+        return column.rows(np.where(np.isnan(parts[:, 0]), column.values, parts @ [60.0, 1.0]))
+    return column.rows() * (unit_of_time(column.name, default_unit) if column.kind is Kind.NUMBER else 1.0)
+
+
+def _names_time_limit(column: Column) -> bool:
+    """Whether a heading is like Timelimit, requested_time or walltime."""
+    if column.kind not in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH) or column.says("held"):
+        return False
+    name = column.name.casefold()
+    timed = any(map(column.says, ("length", "run", "unit of time"))) or name == _RAW_LIMIT
+    return timed and (column.says("asked") or any(word in name for word in ("limit", "wall")))
+
+
+def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]] | None:
+    """Return the seconds that Slurm's jobs ran (J,), by their CPU time, and the formula as a name."""
+    numeric = [one for one in columns if one.kind in (Kind.NUMBER, Kind.CLOCK)]
+    times = [one for one in numeric if re.fullmatch(_CPU_TIME, one.name)]
+    counts = [one for heading in _CPUS for one in numeric if re.fullmatch(heading, one.name)]
+    if not (times and counts):
+        return None
+    seconds = _in_seconds(times[0], 1.0) / np.maximum(counts[0].rows(), 1.0)
+    return seconds, [times[0].name, counts[0].name]
+
+
+def _is_time_of_day(column: Column) -> bool:
+    """Whether cells such as 09:30 are times of day rather than durations, which are mostly short."""
+    if column.kind is not Kind.CLOCK or column.says("run"):
+        return False
+    return bool(np.nanmedian(column.values) > DAY / 5 and np.nanmax(column.values) <= DAY)

@@ -1,0 +1,249 @@
+"""What the cells show about a column, whatever its heading.
+
+J rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import combinations
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.cells.timestamps import DAY
+from camac_dra.tables.columns import Column, Kind
+
+MOST = 1e15  # a larger number is a mistake or a code
+LOOKED_AT = 50_000  # rows from which evidence is taken
+COMPARED = 60  # columns that are compared with each other
+_WINDOWS = 10  # stretches of time from which a sample is taken
+_FEW = 8  # rows too few to show anything
+_MANY = 100  # rows that show how often values repeat
+_FEW_VALUES = 0.2  # chance of two equal values, from which on there are few
+_REGULAR = 0.8  # share of the gaps between times that are equal in a series
+_ALL = 0.97  # share of the rows that a key must tell apart
+_DENSE = 0.2  # least share of all times and keys that have a row
+_KEYS = 10  # columns among which a key is searched
+_APART = 10  # times the usual gap between numbers that may lie between two ranges
+_PART_VALUES = 100  # most different values of a part of the date
+_BY_CHANCE = 1e-9
+
+
+def combined(*codes: np.ndarray) -> np.ndarray:
+    """Return a number from 0 on (J,) for each combination of codes (J,)."""
+    both = np.zeros(len(codes[0]), np.int64)
+    for one in codes:
+        both = pd.factorize(both * (int(one.max(initial=0)) + 2) + one + 1)[0]
+    return both
+
+
+def pairs(*codes: np.ndarray) -> int:
+    """Return the number of different combinations of codes (J,)."""
+    return int(combined(*codes).max(initial=-1)) + 1
+
+
+def follows(codes: np.ndarray, key: np.ndarray) -> bool:
+    """Whether rows with the same key (J,) have the same codes (J,), too often for chance."""
+    again = len(key) - (keys := pairs(key))
+    by_chance = ((np.bincount(codes + 1) / len(codes)) ** 2).sum()
+    return bool(by_chance**again < _BY_CHANCE) and pairs(key, codes) == keys
+
+
+def settles(one: Column, other: Column) -> bool:
+    """Whether the other column is a property of the first, as a postcode is of a customer."""
+    if not 1 < other.distinct <= one.distinct < 0.5 * len(one.codes):
+        return False
+    return pairs(one.codes, other.codes) <= one.distinct + (one.filled < 1)
+
+
+def rises(values: np.ndarray) -> bool:
+    """Whether values (J,) never fall, and mostly rise."""
+    steps = np.diff(values[np.isfinite(values)][:LOOKED_AT])
+    return len(steps) > _FEW and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
+
+
+def vary(lasts: np.ndarray | None) -> bool:
+    """Whether durations (J,) differ, as those of jobs do and those of metering periods do not."""
+    if lasts is None or not np.isfinite(lasts).any():
+        return False
+    low, high = np.quantile(lasts[np.isfinite(lasts)], [0.2, 0.8])
+    return bool(high > 1.2 * low)
+
+
+def usual_gap(times: np.ndarray) -> tuple[float, float]:
+    """Return the most common gap between different times, and its share of all gaps."""
+    gaps, number = np.unique(np.diff(np.unique(times[np.isfinite(times)])).round(6), return_counts=True)
+    return (float(gaps[number.argmax()]), number.max() / number.sum()) if len(gaps) else (1.0, 0.0)
+
+
+def repeats(values: np.ndarray) -> np.ndarray:
+    """Return which values (J,) equal the one before, (J - 1,)."""
+    return np.asarray(values[1:] == values[:-1])
+
+
+def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
+    """Return the gaps between the different times (J,) of each series (J,)."""
+    order = np.lexsort((times, series))
+    own = repeats(series[order])
+    gaps = np.diff(times[order])
+    return gaps[own & (gaps > 0)]
+
+
+def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
+    """Whether values (J,), sorted by series (J,), differ from the one before, as reported changes do."""
+    _, number = np.unique(values, return_counts=True)
+    by_chance = ((number / len(values)) ** 2).sum()
+    alike = (np.diff(values) == 0)[np.diff(series) == 0]
+    return len(alike) >= _MANY - 1 and by_chance > _FEW_VALUES and alike.mean() <= by_chance / 2
+
+
+def are_ranges(numbers: Column, names: Column) -> bool:
+    """Whether names such as small and large only say in which range the number of a row is."""
+    if numbers.distinct < 2 * names.distinct:
+        return False
+    values, codes = numbers.rows(), names.codes
+    known = np.isfinite(values) & (codes >= 0)
+    order = np.lexsort((codes[known], values[known]))
+    ordered, gaps = codes[known][order], np.diff(values[known][order])
+    between = np.diff(ordered) != 0
+    if not between.any() or 1 + between.sum() != len(np.unique(ordered)):
+        return False
+    # Meters of large and small customers lie further apart than one reading and the next.
+    return bool(gaps[between].max() <= _APART * gaps.sum() / max(1, np.count_nonzero(gaps)))
+
+
+@dataclass(eq=False)
+class Sample:
+    """Up to about 50,000 rows in the order of time, from stretches all over a table."""
+
+    columns: list[Column]
+    times: np.ndarray  # (J,)
+    lasts: np.ndarray | None  # (J,)
+    dates: bool
+
+    @classmethod
+    def of(
+        cls, columns: Sequence[Column], times: np.ndarray, lasts: np.ndarray | None, *, dates: bool
+    ) -> Sample:
+        """Return a sample in which each time has all of its rows."""
+        rows = np.argsort(times, kind="stable")[: np.isfinite(times).sum()]
+        if len(rows) > LOOKED_AT:
+            ordered, size = times[rows], LOOKED_AT // _WINDOWS
+            begins = np.linspace(0, len(rows) - size, _WINDOWS).astype(int)
+            first = np.searchsorted(ordered, ordered[begins])
+            last = np.searchsorted(ordered, ordered[begins + size - 1], "right")
+            rows = rows[np.unique(np.concatenate([*map(np.arange, first, last)]))]
+        some = [one for column in columns if (one := column.only(rows)).distinct]
+        return cls(some, times[rows], None if lasts is None else lasts[rows], dates)
+
+    @cached_property
+    def instants(self) -> np.ndarray:
+        """A number (J,) for each different time."""
+        return pd.factorize(self.times)[0]
+
+    @cached_property
+    def has_durations(self) -> bool:
+        """Whether rows have an end, or a column may say how long they last."""
+        lengths = (one.kind in (Kind.CLOCK, Kind.LENGTH) or one.says("length") for one in self.columns)
+        return self.lasts is not None or any(lengths)
+
+    @cached_property
+    def are_periods(self) -> bool:
+        """Whether each row begins where the one before ends, or on the next day, as bills do."""
+        if self.lasts is None or not self.dates or len(self.times) <= _FEW or (self.times % DAY).any():
+            return False
+        apart = np.diff(self.times) - self.lasts[:-1]
+        return bool(((self.lasts[:-1] > DAY) & (apart >= 0) & (apart <= DAY)).mean() > _REGULAR)
+
+    @cached_property
+    def even(self) -> bool:
+        """Whether times are evenly spaced, or are months."""
+        gap, share = usual_gap(self.times)
+        return share > _REGULAR or (self.dates and gap >= 28 * DAY)
+
+    @cached_property
+    def _different(self) -> int:
+        """Number of rows that differ in their time or one of their numbers or names."""
+        repeated = [one.codes for one in self.columns[:COMPARED] if one.kind is not Kind.TIME]
+        different = pairs(self.instants, *repeated)
+        return different if different >= len(self.times) / 2 else len(self.times)
+
+    def key(self, candidates: Sequence[Column]) -> list[Column] | None:
+        """Return the fewest columns that have one row for each time; None if the rows are a log of events.
+
+        The list is empty if each time has one row anyway.
+        """
+        times, enough = pairs(self.instants), _ALL * self._different
+        for size in (1, 2, 3) if times < 0.999 * self._different else ():
+            for key in combinations(candidates[:_KEYS], size):
+                series = combined(*(column.codes for column in key))
+                first, last = (pd.Series(self.instants).groupby(series).agg(end) for end in ("min", "max"))
+                dense = len(series) >= max(_DENSE * (last - first + 1).sum(), _FEW * len(first))
+                if dense and self._tells_apart(series, enough):
+                    return list(key)
+        return [] if times >= enough and self.even else None
+
+    def _tells_apart(self, series: np.ndarray, enough: float) -> bool:
+        """Whether rows of one time are of different series (J,), far more often than by chance."""
+        at_once, different = np.bincount(self.instants), pairs(self.instants, series)
+        by_chance = (at_once * (at_once - 1) / 2).sum() * ((np.bincount(series) / len(series)) ** 2).sum()
+        return different >= enough and by_chance > 4 * (self._different - different + 1)
+
+    @cached_property
+    def _stamps(self) -> pd.DatetimeIndex:
+        return pd.DatetimeIndex(self.times.astype("int64").astype("datetime64[s]"))
+
+    @cached_property
+    def _calendar(self) -> list[np.ndarray]:
+        """The year, month, day, weekday, hour and time of day of each row (J,), as far as these vary."""
+        stamps = self._stamps
+        minutes = stamps.hour * 60 + stamps.minute
+        parts = (stamps.year, stamps.month, stamps.day, stamps.day_of_week, stamps.hour, minutes)
+        return [np.asarray(part) for part in parts if part.nunique() > 2]
+
+    def is_calendar(self, column: Column) -> bool:
+        """Whether a column only depends on the date or the time of day, like a season or a holiday."""
+        if not self.dates or column.distinct < 2:
+            return False
+        parts = [part for part in self._calendar if column.distinct <= part.max() - part.min() + 1]
+        return self.is_daily(column) or any(follows(column.codes, part) for part in parts)
+
+    def is_part_of_date(self, column: Column) -> bool:
+        """Whether numbers are the year, month, day or hour of their rows, in whatever language."""
+        if not (self.dates and column.whole and column.distinct <= min(_PART_VALUES, len(self.times) / 2)):
+            return False
+        stamps = self._stamps
+        parts = [stamps.year, *(one for one in (stamps.month, stamps.day, stamps.hour) if one.nunique() > 2)]
+        return any((column.rows() == part).mean() > _ALL for part in parts)
+
+    def is_daily(self, column: Column) -> bool:
+        """Whether a column is the same all day long, although rows have a time of day."""
+        return self.dates and bool((self.times % DAY).any()) and follows(column.codes, self._days)
+
+    @cached_property
+    def _days(self) -> np.ndarray:
+        return pd.factorize(self.times // DAY)[0]
+
+    def persistence(self, values: np.ndarray, series: np.ndarray) -> float:
+        """Return the rank correlation of values (J,) with the next one of their series (J,).
+
+        It is near 1 for a level that is read again and again, and near 0 for the sizes of requests.
+        """
+        order = np.argsort(series, kind="stable")
+        order = order[np.isfinite(values[order])]
+        shares = pd.Series(values[order]).groupby(series[order]).rank(pct=True)
+        ranks = (shares - shares.groupby(series[order]).transform("mean")).to_numpy()
+        own = np.diff(series[order]) == 0
+        spread = (ranks**2).sum()
+        return (
+            float((ranks[1:] * ranks[:-1])[own].sum() / spread) if own.sum() > _FEW and spread > 1e-9 else 0.0
+        )
+
+    def is_sticky(self, column: Column) -> bool:
+        """Whether names stay for a while and come back, like the weather or a tariff."""
+        changes = np.count_nonzero(np.diff(column.codes))
+        by_chance = 1 - ((np.bincount(column.codes + 1) / len(column.codes)) ** 2).sum()
+        return column.distinct < changes < 0.7 * by_chance * len(column.codes)

@@ -1,0 +1,191 @@
+"""Rank one column of numbers by how likely it is demand.
+
+Its heading gives it a first rank. Its cells can then rule it out or cast doubt on it.
+
+J rows.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+import numpy as np
+
+from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, is_count, unit_of_time, words
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.columns import Column, Kind
+from camac_dra.tables.inference.evidence import COMPARED, MOST, Sample, follows, rises, settles
+from camac_dra.tables.inference.time_columns import number_as_date
+
+DOUBT = 1.25  # points that a doubt costs
+_NEGATIVE = 0.2  # largest share of negative amounts
+_FEW = 8  # different values that may agree by chance
+_STATES = 30  # most different values of a status
+
+
+class Rank(NamedTuple):
+    """How likely a column is demand, and the reason to show if it is not used."""
+
+    points: float
+    why: str = "less likely"
+
+
+HELD = Rank(3.5)  # CPUs and the like, in a log of jobs
+QUANTITY = Rank(3.0)
+VALUE = Rank(2.7)  # "value", "total", "y"
+SECONDARY = Rank(2.4)  # a forecast, a stock, a rate
+MONEY = Rank(2.2)
+UNKNOWN = Rank(2.0)
+LIKELY = 1.0  # from here on, a number is the amount of an event
+SPARE = Rank(0.9, "free units")
+CAPACITY = Rank(0.6, "a limit")
+WORKED = Rank(0.55, "a length of time")  # hours or nights
+CONTEXT = Rank(0.5, "describes the circumstances")  # from here on, a number is the amount of a reading
+DURATION = Rank(0.4, WORKED.why)
+CALENDAR = Rank(0.1, "about the date")
+CODE = Rank(0.1, "a code")
+ROW_NUMBER = Rank(0.05, "numbers the rows")
+TOTAL, ZERO, NEGATIVE = Rank(0.0, "a total of the others"), Rank(0.0, "always 0"), Rank(0.0, "often negative")
+
+
+def rank_of(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank:
+    """Return the rank of a column of a sample, given the column of agents and the kind of rows."""
+    if (excluded := _ruled_out(column, sample, who, readings=readings)) is not None:
+        return excluded
+    rank = by_heading(column)
+    if rank.why == DURATION.why and rises(column.rows()):
+        return Rank(0.1, "a counter")
+    if rank == WORKED and unit_of_time(column.name) == HOUR and not (sample.times % DAY).any():
+        return Rank(VALUE.points - DOUBT, rank.why)  # a timesheet
+    held = rank == QUANTITY and column.says("held") and "per" not in words(column.name)
+    if held and (sample.has_durations or not readings):
+        return HELD if sample.has_durations and not readings else rank  # jobs may all be of one size
+    if rank.points < UNKNOWN.points or (readings and len(sample.columns) > COMPARED):
+        return rank
+    why = _doubt(column, sample, who, readings=readings, named=rank != UNKNOWN)
+    why = why or (_doubt_if_unnamed(column, sample, readings=readings) if rank == UNKNOWN else "")
+    return Rank(rank.points - DOUBT, why) if why else rank
+
+
+def by_heading(column: Column) -> Rank:
+    """Return the rank that the heading of a column suggests; the first topic that fits decides."""
+    says, own = column.says, {*words(column.name)}
+    quantity = says("quantity") or is_count(column.name)
+    if is_code(column.name) and own & {"id", "no", "code"}:  # a payment ID is no money
+        return CODE
+    if says("money") and not own & {"per", "unit"} and ("total" in own or not says("context")):
+        return MONEY
+    if says("context") or says("money") or (says("share") and not quantity):
+        return CONTEXT
+    if is_code(column.name):
+        return CODE
+    if says("length"):
+        return DURATION
+    if (says("spare") or says("limit")) and not says("taken"):
+        return SPARE if says("spare") else CAPACITY
+    if not quantity and (other := _without_quantity(column)) is not None:
+        return other
+    if not (quantity or says("value")):
+        return UNKNOWN
+    ratio = "rate" in own or (says("share") and not (says("held") or says("gauge")))
+    return SECONDARY if ratio or says("secondary") or says("limit") else QUANTITY if quantity else VALUE
+
+
+def _without_quantity(column: Column) -> Rank | None:
+    """Return the rank of a heading about time or a status, if its cells agree."""
+    low, high = np.nanmin(column.values), np.nanmax(column.values)
+    if is_calendar(column.name) and (
+        low >= 1900 or high <= 60 or (low <= 1 and column.distinct > 0.9 * high)
+    ):
+        return CALENDAR
+    if column.says("unit of time"):
+        return WORKED
+    if column.says("time") and not column.says("value"):
+        return Rank(0.1, "another time")
+    return Rank(0.1, "about the row") if column.says("about") and column.distinct <= _STATES else None
+
+
+def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank | None:
+    """Return the rank of a column whose cells cannot be demand; None if they can."""
+    values, alone = column.rows(), len(sample.columns) == 1
+    if (values < 0).sum() > _NEGATIVE * np.isfinite(values).sum():
+        return NEGATIVE
+    if not (values > 0).any() and not alone:
+        return ZERO
+    if column.filled < 0.05 and not readings and len(sample.columns) < COMPARED:
+        return Rank(0.0, "mostly empty")
+    if column.unit is not None:
+        return None
+    named = column.says("quantity") or column.says("value")
+    serial = column.distinct == 1 and column.values[0] > 1e6 and not (named or column.says("length"))
+    if column.padded or serial or np.nanmin(values) > MOST:
+        return Rank(0.0, "a code")
+    if not (named or alone) and sample.is_part_of_date(column):
+        return CALENDAR
+    if not named and not (alone and readings) and _numbers_rows(column):
+        return ROW_NUMBER
+    if not named and (who is not None or not readings) and _numbers_events(column):
+        return Rank(ROW_NUMBER.points, "a serial number")
+    other = number_as_date(column) if sample.dates else None
+    if other and abs(np.nanmedian(other.times) - np.median(sample.times)) < 30 * DAY:
+        return Rank(0.0, "another time")
+    return Rank(0.0, DURATION.why) if _are_durations(values, sample.lasts) else None
+
+
+def _numbers_rows(column: Column) -> bool:
+    """Whether each row has another whole number, with hardly any left out between them."""
+    if not column.whole or column.distinct < max(2, len(column.codes)):
+        return False
+    return bool((np.diff(np.sort(column.values)) == 1).mean() >= (1.0 if column.distinct < 100 else 0.9))
+
+
+def _numbers_events(column: Column) -> bool:
+    """Whether whole numbers go up by 1 with time, like those of receipts that have a row for each item."""
+    if not column.whole or column.distinct <= _STATES:
+        return False
+    steps = np.diff(column.rows())
+    changes = steps[steps != 0]
+    return bool(len(changes) and (changes == 1).mean() >= 0.9)
+
+
+def _are_durations(values: np.ndarray, lasts: np.ndarray | None) -> bool:
+    """Whether numbers (J,) are the seconds, minutes, hours or days that rows last (J,)."""
+    if lasts is None:
+        return False
+    known = np.isfinite(lasts) & (lasts > 0) & (values > 0)
+    own, lasts = values[known], lasts[known]
+    return len(np.unique(own)) > _FEW and any(
+        (np.abs(own * unit - lasts) <= 1.0 + 0.01 * lasts).mean() > 0.9 for unit in (1.0, 60.0, HOUR, DAY)
+    )
+
+
+def _doubt(column: Column, sample: Sample, who: Column | None, *, readings: bool, named: bool) -> str:
+    """Return what makes the cells of a column unlike demand; empty if nothing does."""
+    values = column.rows()
+    if column.distinct == 1:
+        return "the same everywhere"
+    if who is not None and settles(who, column) and (column.unit is None or column.says("total")):
+        return "a code" if column.whole and not named else "the same in all rows of one agent"
+    if who is not None and follows(column.codes, sample.instants):
+        return "the same for all at one time"
+    if not readings:
+        return "mostly empty or 0" if (values > 0).mean() < 0.5 else ""
+    if sample.is_daily(column):
+        return CALENDAR.why
+    return "sometimes negative" if (values < 0).mean() > 0.02 else ""
+
+
+def _doubt_if_unnamed(column: Column, sample: Sample, *, readings: bool) -> str:
+    """Return what speaks against a column whose heading says nothing."""
+    if {*column.values} <= {0.0, 1.0}:
+        return "yes or no"
+    if sample.is_calendar(column):
+        return CALENDAR.why
+    for names in (one for one in sample.columns[:COMPARED] if one.kind is Kind.NAME):
+        if settles(names, column) or (column.whole and names.distinct > _FEW and settles(column, names)):
+            return "a code"
+    if readings:
+        return ""
+    low, high = np.nanquantile(column.rows(), [0.01, 0.99])  # requests are mostly small, unlike codes
+    is_name = column.whole and is_about(column.name, "who")
+    return "a code" if is_name or low > max(0.5 * high, 10) else "sometimes negative" * bool(low < 0)

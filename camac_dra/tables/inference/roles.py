@@ -1,0 +1,372 @@
+"""Assign the roles: which columns say when, who, what and how much, and whether rows are readings or events.
+
+Where another choice is nearly as good, it is kept to be asked about or named.
+
+J rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+
+import numpy as np
+import pyarrow as pa
+
+from camac_dra.tables.cells.headings import is_about, says
+from camac_dra.tables.cells.texts import share
+from camac_dra.tables.columns import Column, Kind, of_numbers
+from camac_dra.tables.inference.agent_columns import Askers
+from camac_dra.tables.inference.amounts import Amounts
+from camac_dra.tables.inference.evidence import (
+    Sample,
+    combined,
+    gaps_within,
+    hardly_repeat,
+    pairs,
+    rises,
+    vary,
+)
+from camac_dra.tables.inference.ranks import (
+    CAPACITY,
+    CONTEXT,
+    DURATION,
+    MONEY,
+    NEGATIVE,
+    SPARE,
+    UNKNOWN,
+    by_heading,
+    rank_of,
+)
+from camac_dra.tables.inference.steps import FEWEST
+from camac_dra.tables.inference.time_columns import When, find_time
+from camac_dra.tables.options import FREE, ROWS, UNITS, Told
+from camac_dra.tables.table import Table
+from camac_dra.utils import shell
+from camac_dra.utils.errors import TraceError
+
+_SWITCH = dict.fromkeys(["on", "occupied", "busy", "in use"], 1.0)
+_SWITCH |= dict.fromkeys(["off", "vacant", "free", "idle", "available", "not in use"], 0.0)
+_LISTED = 9  # columns in a message
+_LONG = 200  # characters of a list of columns in a command
+_JUDGED = 50  # columns of numbers that show whether rows are readings
+_UNSURE = 0.2  # around 0.5, within which rows may be readings or events
+
+
+@dataclass(eq=False)
+class Roles:
+    """Which column says what, and why others are not used."""
+
+    when: When
+    who: Column | None = None  # None: each column of amounts is an agent, or there is only one
+    what: Column | None = None  # None: each column of amounts is a resource, or there is only one
+    amounts: list[Column] = field(default_factory=list)
+    readings: bool = False  # whether rows are readings rather than events
+    how: str = ""  # what the user wants made of the amounts: sum, mean, increase or held
+    ends: bool = False  # whether the user named the column in which rows end
+    counts_rows: bool = False  # whether each row counts as 1, since no column has amounts
+    sessions: bool = False  # whether rows use up energy from their start to their end
+    unused: dict[str, str] = field(default_factory=dict)  # by column: why
+    close: dict[str, tuple[str, str]] = field(default_factory=dict)  # by option: the best value and the next
+
+
+def give_out(table: Table, told: Told) -> Roles:
+    """Return the roles that fit best, apart from those that the user ``told``.
+
+    Raises:
+        TraceError: no column has usable times, or the one that is named like an amount is often negative.
+    """
+    when = _in_unit(_time_of(table, told), told.unit, table)
+    roles = Roles(when, close={"time": (",".join(when.names), when.rival)} if when.rival else {})
+    roles.how = "" if told.how == FREE else told.how
+    roles.ends = any(name in told.time and name not in when.names for name in when.end)
+    taken = {*when.names, *when.end, *told.others}
+    sample = Sample.of(
+        [one for one in table.columns if one.name not in taken], when.times, when.lasts, dates=when.dates
+    )
+    askers = Askers(sample, told)
+    _choose_askers(roles, askers, told)
+    numbers = [
+        one for one in sample.columns if one.kind is Kind.NUMBER and one not in (roles.who, roles.what)
+    ]
+    numbers = [
+        one for one in numbers if one not in (askers.key or ()) and one.name in (told.amounts or [one.name])
+    ]
+    sure = _as_readings(sample, roles, numbers, keyed=askers.key is not None)
+    roles.readings = sure > 0.5 or told.how == FREE
+    amounts = Amounts(sample, numbers, roles.who, readings=roles.readings)
+    names = _choose_amounts(roles, amounts, told, sample)
+    if told.amounts and not (names or roles.how or roles.ends):
+        roles.how = "sum"  # --amount rows counts requests; held:rows holds them
+    if roles.what and told.resource is None and not names and not askers.only_what(roles.what):
+        _drop_what(roles)  # the kind of an event is no resource
+    gauges = bool(names) and all(says(name, "gauge") and not says(name, "held") for name in names)
+    unsure = abs(sure - 0.5) < _UNSURE or (gauges and not roles.readings and not sample.has_durations)
+    if unsure and not told.how and not all(says(name, "consumed") for name in names):
+        ways = [f"{how}:{','.join(names)}" for how in ("mean", "sum")]
+        roles.close.setdefault("amount", (ways[not roles.readings], ways[roles.readings]))
+    return _in_table(roles, table, told, names, amounts)
+
+
+def _in_table(roles: Roles, table: Table, told: Told, names: Sequence[str], amounts: Amounts) -> Roles:
+    """Return roles with the whole columns in place of those of the sample, and the reasons for all others."""
+    rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
+    roles.who, roles.what = (one and table.column(one.name) for one in (roles.who, roles.what))
+    roles.amounts = [table.column(name) for name in names] or [_counted(table, rest, told, amounts)]
+    roles.counts_rows = not names and roles.amounts[0].distinct == 1
+    roles.readings &= bool(names)
+    roles.unused = {one.name: _why_not(one) for one in rest} | {
+        one.name: rank.why for one, rank in amounts.ranks.items()
+    }
+    first = roles.amounts[0]
+    if told.how == FREE or (not told.amounts and roles.unused.get(first.name) == SPARE.why):
+        _take_from_capacity(roles, table, required=told.how == FREE)
+    elif not told.amounts and roles.readings and by_heading(first) == UNKNOWN:
+        limit = _capacity_of(roles, table)
+        if limit is not None and limit.says("limit"):  # nothing says whether units are in use or free
+            roles.close.setdefault("amount", (first.name, f"{FREE}:{first.name}"))
+    if not told.amounts:
+        _take_metered(roles)
+    for column in filter(None, (roles.who, roles.what, *roles.amounts)):
+        roles.unused.pop(column.name, None)
+    if "amount" in roles.close:
+        best, other = roles.close["amount"]
+        roles.close["amount"] = _shortened(best, table), _shortened(other, table)
+    return roles
+
+
+def _shortened(option: str, table: Table) -> str:
+    """Return a long list of columns with their numbers in place of their headings."""
+    in_file = table.in_file or [one.name for one in table.columns]
+    numbers = {name: str(number) for number, name in enumerate(in_file, 1)}
+    names = option.split(",")
+    if len(option) <= _LONG or not {*names} <= {*numbers} or {*numbers} & {*numbers.values()}:
+        return option
+    return ",".join(numbers[name] for name in names)
+
+
+def _time_of(table: Table, told: Told) -> When:
+    """Return the time of the rows; row numbers do not stand in for dates that cannot be read."""
+    taken = {told.agent, told.resource, *told.amounts, *told.others}
+    when = find_time(
+        [column for column in table.columns if column.name not in taken], told.time, plain=bool(told.unit)
+    )
+    odd = next(filter(_has_odd_times, table.columns), None)
+    if when is not None and (when.dates or told.time or odd is None):
+        return when
+    if told.time and (odd is None or odd.name not in told.time):
+        got = f"{told.time[0]!r} ({table.column(told.time[0]).kind.value})"
+        rule = "must be a column of different times or numbers that no other option names"
+        raise TraceError(f"{table.name}: --time {rule}, got {got}")
+    if odd is not None:
+        other = f", or take --time {shell.quote(when.names[0])}" if when else ""
+        rule = "must have times such as 2024-12-31 23:00"
+        raise TraceError(f"{table.name}: {odd.name!r} {rule}, got {str(odd.texts[0])!r}: rewrite them{other}")
+    kinds = ", ".join(f"{column.name} ({column.kind.value})" for column in table.columns[:_LISTED])
+    raise TraceError(f"{table.name}: must have a column of times, got {kinds}: name it with --time COLUMN")
+
+
+def _in_unit(when: When, unit: str, table: Table) -> When:
+    """Return a time whose numbers have the unit that the user named, if any."""
+    if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
+        return when
+    if unit and (when.dates or when.note or len(when.names) > 1):
+        got = f"got dates or times of day in {','.join(when.names)!r}"
+        raise TraceError(f"{table.name}: --time: '{unit}:' needs plain numbers, {got}: leave the unit out")
+    return replace(when, unit=UNITS[unit], note=f"in {unit}", unit_is_named=True) if unit else when
+
+
+def _has_odd_times(column: Column) -> bool:
+    """Whether a column is named like a time and has digits, but in no known spelling."""
+    named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
+    return (
+        column.kind is Kind.NAME and named and column.distinct >= FEWEST and share(column.texts, r"\d") > 0.9
+    )
+
+
+def _choose_askers(roles: Roles, askers: Askers, told: Told) -> None:
+    """Set the columns of agents and resources, and note close calls."""
+    by_name = {column.name: column for column in askers.sample.columns}
+    roles.who, other = askers.who() if told.agent is None else (by_name.get(told.agent), None)
+    if roles.who and other:
+        roles.close["agent"] = roles.who.name, other.name
+    roles.what, other = (
+        askers.what(roles.who) if told.resource is None else (by_name.get(told.resource), None)
+    )
+    if roles.what and other:
+        roles.close["resource"] = roles.what.name, other.name
+
+
+def _drop_what(roles: Roles) -> None:
+    roles.what = None
+    roles.close.pop("resource", None)
+
+
+def _as_readings(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
+    """Return how sure it is, from 0 to 1, that rows read the same things again and again.
+
+    They do if each thing has one row for each time (``keyed``), or its rows come at nearly even intervals,
+    or its values are levels. Otherwise they record events.
+    """
+    series = combined(
+        np.zeros(len(sample.times), int), *(one.codes for one in (roles.who, roles.what) if one)
+    )
+    if vary(sample.lasts):  # a later time that is not called an end may say when a reading was fetched
+        when = roles.when
+        ends = roles.ends or not when.end or when.says("start") or any(says(one, "end") for one in when.end)
+        return float(
+            not ends and bool(numbers) and _as_levels(sample, roles.who, numbers[:_JUDGED], series) == 1
+        )
+    if keyed:
+        return 1.0
+    ids = any(one.kind is Kind.NAME and one.distinct > 0.9 * len(series) for one in sample.columns)
+    if ids or not numbers or pairs(sample.instants, series) < 0.8 * len(series):
+        return 0.0
+    ran = any(
+        one.says("run") and one.kind is not Kind.NAME and not rises(one.rows()) for one in sample.columns
+    )
+    gaps = gaps_within(sample.times, series)
+    enough = len(gaps) > len(series) / 4  # a few gaps may be even by chance
+    if enough and (np.abs(gaps / np.median(gaps) - 1) < 0.3).mean() > (0.9 if ran else 0.6):
+        return 1.0
+    return 0.0 if ran else _as_levels(sample, roles.who, numbers[:_JUDGED], series)
+
+
+def _as_levels(sample: Sample, who: Column | None, numbers: Sequence[Column], series: np.ndarray) -> float:
+    """Return 1 for amounts with a capacity or named like gauges, else their persistence in a series (J,)."""
+    ranks = {one: rank_of(one, sample, who, readings=True) for one in numbers}
+    top = max(rank.points for rank in ranks.values())
+    if top <= CONTEXT.points or top == MONEY.points:  # prices change slowly too
+        return 0.0
+    best = [one for one, rank in ranks.items() if rank.points == top]
+    bounded = any(rank == CAPACITY and one.distinct <= pairs(series) for one, rank in ranks.items())
+    if bounded or all(one.says("gauge") for one in best):
+        return 1.0
+    slow = {
+        one: sample.persistence(one.rows(), series)
+        for one, rank in ranks.items()
+        if rank.points >= CONTEXT.points
+    }
+    return float(max(np.median([*slow.values()]), np.median([slow[one] for one in best])))
+
+
+def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) -> list[str]:
+    """Return the names of the columns of amounts, or none if rows are counted; note a close call."""
+    columns = told.amounts or [one.name for one in amounts.several()[0] if one.says("held")]
+    if told.resource is None and len(columns) > 1:
+        _drop_what(roles)  # columns such as CPUs and memory are the resources
+    if told.amounts:
+        return [
+            name for name in told.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
+        ]
+    best, other = amounts.one() if roles.what else amounts.several()
+    names, others = [one.name for one in best], [one.name for one in other]
+    if vary(sample.lasts) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
+        roles.close["amount"] = ROWS, names[0]  # measured afterwards, so not what a job asked for
+        return []
+    if sample.are_periods and amounts.top <= MONEY.points:  # bills, whose columns may overlap
+        others = others or (names[:1] if len(names) > 1 else [])
+    elif not roles.readings and amounts.top <= MONEY.points and any(one.distinct > 1 for one in best):
+        # Events have many numbers that only describe them, and what is booked for a time also has a price.
+        beside = len(sample.columns) - len(best) - (roles.who is not None) - (roles.what is not None)
+        if vary(sample.lasts) if amounts.top == MONEY.points else beside > 2 + len(best) or len(best) > 3:
+            roles.close["amount"] = ROWS, ",".join(names)
+            return []
+        others = others if amounts.top == MONEY.points else [ROWS]
+    if others:
+        roles.close["amount"] = ",".join(names), ",".join(others)
+    return names
+
+
+def _counted(table: Table, columns: Sequence[Column], told: Told, amounts: Amounts) -> Column:
+    """Return amounts for a table without any: 1 for each row, or 1 while a switch is on.
+
+    Raises:
+        TraceError: a column that is named like an amount is often negative.
+    """
+    negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.says("quantity")]
+    if negative and not told.amounts:
+        raise TraceError(
+            f"{table.name}: must have amounts that are rarely negative, got many below 0 in "
+            f"{negative[0].name!r}: say --amount COLUMN for another one, or --amount {ROWS} to count rows"
+        )
+    for column in () if told.amounts else columns:
+        if switch := _as_switch(column, columns):
+            table.notes.append(f"No column says how much: {column.name!r} counts as 1 while it is on.")
+            return switch
+    table.notes.append("No column says how much: each row counts as 1.")
+    name = ROWS if any(column.name == "units" for column in columns) else "units"
+    return Column(name, np.zeros(len(table.lines), np.int32), pa.array(["1"]), Kind.NUMBER, np.ones(1))
+
+
+def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
+    """Return a column as 1 and 0 if it says on and off in turn, overall or for each name in another."""
+    if column.kind is not Kind.NAME or not 1 < column.distinct <= 4:
+        return None
+    values = np.array([_SWITCH.get(name.casefold(), np.nan) for name in column.names()])
+    if not {0.0, 1.0} <= {*values.tolist()}:
+        return None
+    whose = [one.codes for one in others if one.kind is Kind.NAME and one is not column]
+    for series in (np.zeros(len(column.codes), int), *whose):
+        order = np.argsort(series, kind="stable")
+        if hardly_repeat(column.codes[order], series[order]):
+            return replace(column, kind=Kind.NUMBER, values=values)
+    return None
+
+
+def _capacity_of(roles: Roles, table: Table) -> Column | None:
+    """Return the column that is named like a capacity and covers the only column of amounts, if any."""
+    free = roles.amounts[0]
+    limits = [
+        one for one in table.columns if one.kind is Kind.NUMBER and (one.says("limit") or one.says("total"))
+    ]
+    for limit in limits if len(roles.amounts) == 1 else ():
+        if limit is not free and (limit.rows() >= free.rows()).mean() > 0.9:
+            return limit
+    return None
+
+
+def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
+    """Turn the free units of a car park or the like into those in use, if a column has its capacity.
+
+    Raises:
+        TraceError: a capacity is ``required``, and there is none.
+    """
+    free = roles.amounts[0]
+    if (limit := _capacity_of(roles, table)) is not None:
+        _take_difference(roles, limit, free)
+    elif required:
+        rule = "needs one column of free units, and a larger one with a heading such as capacity or total"
+        raise TraceError(f"{table.name}: --amount {FREE}: {rule}, got none for {free.name!r}")
+    else:
+        table.notes.append(f"{free.name!r} seems to count free units, not those in use. Is that the demand?")
+
+
+def _take_metered(roles: Roles) -> None:
+    """Turn a meter's readings at the start and end of each row, as in OCPP, into what was used."""
+    first, last = (
+        [one for one in roles.amounts if one.says("counter") and one.says(at)] for at in ("start", "end")
+    )
+    if len(roles.amounts) == 2 and first and last and (last[0].rows() > first[0].rows()).mean() > 0.5:
+        _take_difference(roles, last[0], first[0])
+        roles.how = "sum"
+        roles.close.pop("amount", None)
+
+
+def _take_difference(roles: Roles, larger: Column, smaller: Column) -> None:
+    roles.amounts = [of_numbers(f"{larger.name} - {smaller.name}", larger.rows() - smaller.rows())]
+    for column in (larger, smaller):
+        roles.unused.pop(column.name, None)
+
+
+def _why_not(column: Column) -> str:
+    """Return why a column that is no amount is not used."""
+    if column.kind in (Kind.CLOCK, Kind.LENGTH):
+        return DURATION.why
+    if column.kind is Kind.NUMBER and by_heading(column) == DURATION and not rises(column.rows()):
+        return DURATION.why  # columns are not ranked where the user names the amounts
+    if column.distinct == 1:
+        return "the same everywhere"
+    if column.kind is Kind.TIME:
+        return "another time"
+    return "different in each row" if column.distinct > 0.9 * len(column.codes) else "less likely"

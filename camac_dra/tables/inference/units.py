@@ -1,0 +1,156 @@
+"""The unit of a resource: held, such as GPUs, or used up, such as kWh, GPU-hours and money."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from enum import Enum
+from functools import partial
+
+from camac_dra.tables.cells.headings import rate, says, unit_time, words
+from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.columns import Column
+from camac_dra.tables.inference.roles import Roles
+from camac_dra.tables.inference.steps import Form
+from camac_dra.tables.options import ROWS
+
+_KILOWATT_HOURS = {"k": 1.0, "m": 1e3, "g": 1e6}  # by the prefix of Wh
+_PREFIXED_ENERGY = re.compile(
+    r"(?i)[kmg]wh|(?<![a-z])[kmg]w[ _·*-]h(?![a-z])|(?:kilo|mega|giga)watt[ _-]?hour"
+)
+_USED_UP = {
+    "energy",
+    "hours",
+    "hrs",
+    "minutes",
+    "requests",
+    "credits",
+    "su",
+    "sus",
+}  # beside the vocabulary's
+POWER = "kW"
+UNITS = "units"  # the resource of a table whose columns are agents
+
+
+class Measure(Enum):
+    """How an amount relates to time."""
+
+    HELD = "held"  # a level, whatever the length of a step
+    USED_UP = "used up"  # a sum over a step
+    MONEY = "money"  # likewise, but nothing queues for it
+    UNKNOWN = "unknown"  # treated as held
+
+
+@dataclass(frozen=True)
+class Unit:
+    """The unit of a resource's amounts.
+
+    Some amounts are a level held for a time: 1 kWh is 1 kW for an hour, and 1 GPU-hour is 1 GPU for an hour.
+    """
+
+    name: str
+    measure: Measure = Measure.UNKNOWN
+    level: str = ""  # such as kW or GPUs; empty: there is none
+    level_seconds: float = 0.0  # for which one of the level is held to use up an amount of 1
+    period: float | None = None  # seconds, if the heading names its own, as "kWh per day" does
+
+    @property
+    def is_consumed(self) -> bool:
+        """Whether amounts count per some period: the heading's own, or else the step."""
+        return self.measure in (Measure.USED_UP, Measure.MONEY)
+
+    @property
+    def adds_up(self) -> bool:
+        """Whether the amount of a long step is the sum of its parts, rather than their mean."""
+        return self.is_consumed and self.period is None
+
+
+def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: bool) -> list[Unit]:
+    """Return the unit of each resource; ``metered`` amounts are the increases of a counter."""
+    headings = [_with_cell_unit(one) for one in roles.amounts]
+    measure = Measure.UNKNOWN
+    if form in (Form.JOBS, Form.LEVELS):
+        measure = Measure.HELD
+    elif form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
+        measure = Measure.USED_UP
+    unit = partial(_unit, measure=measure)
+    if roles.what is not None:
+        return [unit(name, [*headings, name]) for name in resources]
+    if roles.counts_rows and measure is Measure.USED_UP:
+        return [Unit(ROWS, measure)]
+    if len(headings) > 1 and list(resources) == [UNITS]:  # an agent called "Sales" says nothing of the others
+        units = {unit(UNITS, [heading]) for heading in headings}
+        return [units.pop() if len(units) == 1 else Unit(UNITS, measure)]
+    names = headings if len(headings) == len(resources) == 1 else resources
+    if form is Form.JOBS:  # GPU-hours were divided by the runtime
+        return [Unit((unit_time(name) or (name,))[0], measure) for name in names]
+    return [unit(name, [name]) for name in names]
+
+
+def adds_up(heading: str) -> bool:
+    """Whether a heading names an amount that is used up, or money."""
+    return _by_heading(heading, heading).adds_up
+
+
+def is_energy(column: Column) -> bool:
+    """Whether a column's heading or cells name a unit of energy, such as kWh."""
+    heading = _with_cell_unit(column)
+    return rate(heading) is None and _by_quantity(heading, heading).level == POWER
+
+
+def _with_cell_unit(column: Column) -> str:
+    """Return a column's heading, with the unit of energy that all its cells are written in, if any."""
+    if column.unit is None or _kilowatt_hours(column.name):
+        return column.name
+    units = {re.sub(r"[^a-zA-Z]", "", text) for text in column.texts.to_pylist()}
+    unit = units.pop()
+    return f"{column.name} ({unit})" if not units and _kilowatt_hours(unit) else column.name
+
+
+def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
+    """Return the unit that the first telling heading names, unless the rows' form fixes the ``measure``."""
+    named = (_by_heading(name, heading) for heading in headings)
+    unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
+    agrees = unit.adds_up if measure is Measure.USED_UP else unit.period is not None
+    if measure is Measure.UNKNOWN or agrees:
+        return unit
+    return Unit(name, measure)
+
+
+def _by_heading(name: str, heading: str) -> Unit:
+    """Return the unit that a heading names. Throughput, such as tokens per second, is held."""
+    if (per := rate(heading)) is None:
+        return _by_quantity(name, heading)
+    quantity, seconds = per
+    unit = _by_quantity(name, quantity)
+    if unit.measure is Measure.HELD or (
+        seconds < HOUR and not unit.level and unit.measure is not Measure.MONEY
+    ):
+        return Unit(name, Measure.HELD)
+    measure = Measure.USED_UP if unit.measure is Measure.UNKNOWN else unit.measure
+    return replace(unit, measure=measure, period=None if math.isnan(seconds) else seconds)
+
+
+def _by_quantity(name: str, heading: str) -> Unit:
+    """Return the unit of a heading without a period."""
+    if says(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are no money
+        return Unit(name, Measure.MONEY)
+    if energy := _kilowatt_hours(heading):
+        return Unit(name, Measure.USED_UP, POWER, energy * HOUR)
+    if (held := unit_time(heading)) is not None:
+        return Unit(name, Measure.USED_UP, *held)
+    if says(heading, "held") or says(heading, "gauge"):
+        return Unit(name, Measure.HELD)
+    if says(heading, "money"):
+        return Unit(name, Measure.MONEY)
+    used_up = says(heading, "consumed") or not _USED_UP.isdisjoint(words(heading))
+    return Unit(name, Measure.USED_UP if used_up else Measure.UNKNOWN)
+
+
+def _kilowatt_hours(heading: str) -> float:
+    """Return the kWh in the unit of energy that a heading names; 0 if it names none."""
+    if found := _PREFIXED_ENERGY.search(heading):
+        return _KILOWATT_HOURS[found[0][0].lower()]
+    return 1e-3 * ("wh" in words(heading))

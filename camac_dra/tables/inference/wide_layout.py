@@ -1,0 +1,128 @@
+"""Tables with times above their columns: a row for each customer and day, a column for each half hour.
+
+J rows, C columns with a time.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+
+import numpy as np
+import pyarrow as pa
+
+from camac_dra.tables.cells.headings import is_about
+from camac_dra.tables.cells.texts import floats, parts
+from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of, read_lengths, read_moments, respelt
+from camac_dra.tables.columns import Column, Kind
+from camac_dra.tables.inference.steps import FEWEST
+from camac_dra.tables.inference.time_columns import number_as_date
+from camac_dra.tables.table import Table
+
+_FEWEST = 4  # columns with a time
+_YEARS = 1900, 2100
+_A_DAY = (48, 96, 144, 288, 1440)  # steps that are numbered
+_WEEKS = r"(?i)^(?:w|wk|week|cw|kw|woche|semaine|semana)[ _.-]?(?P<week>[0-5]?\d)$"
+_HOURS = r"(?i)^(?:h|he|hr|hour|stunde)?[ _]?(?P<h>\d{1,4})$"
+
+
+def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
+    """Return a table with a row for each time that stands above a column; others stay as they are."""
+    headings = respelt(pa.array([column.name for column in table.columns]))
+    clocks = [(column.values % DAY > 0.0).any() for column in table.columns if column.kind is Kind.TIME]
+    dates = read_moments(headings, day_first=day_first)
+    others = _times_of(headings, numbered=all(clocks) and bool(clocks), dated=bool(clocks))
+    weeks = None if clocks or others else _weeks_of(table, headings)
+    others = others if weeks is None else (Kind.NUMBER, weeks)
+    kind, values = others or (Kind.TIME, dates.seconds)  # (C,)
+    across = np.isfinite(values) & [column.kind is Kind.NUMBER for column in table.columns]
+    if across.sum() < _FEWEST:
+        return table
+    rows, many = len(table.lines), int(across.sum())
+    times = [column for column, is_time in zip(table.columns, across, strict=True) if is_time]
+    beside = [  # what stands beside the times describes the row, unless it is an amount itself
+        replace(column, codes=np.repeat(column.codes, many), kind=_kind_beside(column))
+        for column, is_time in zip(table.columns, across, strict=True)
+        if not is_time and (column.whole or column.kind is not Kind.NUMBER)
+    ]
+    above = np.tile(np.arange(many, dtype=np.int32), rows)
+    times_above = Column(
+        "headings", above, headings.filter(pa.array(across)), kind, _begins(values[across], kind)
+    )
+    if kind is Kind.TIME:
+        times_above.unclear = dates.unclear and read_moments(times_above.texts).unclear
+    elif kind is Kind.NUMBER:
+        times_above.name = "year" if weeks is None else "week"
+    elif kind is Kind.NAME:
+        times_above.name = "month"
+    elif kind is Kind.CLOCK and any(one.kind is Kind.NAME and one.distinct == rows for one in table.columns):
+        times_above.name, times_above.kind = "time", Kind.NUMBER  # of one day, with a row for each name
+    columns = [*beside, times_above, _stacked(times)]
+    return replace(table, columns=columns, lines=np.repeat(table.lines, many))
+
+
+def _stacked(columns: Sequence[Column]) -> Column:
+    """Return the cells of columns of numbers as one column (J * C,), row by row and in one unit."""
+    unit = Counter(one.unit for one in columns).most_common(1)[0][0]
+    texts = pa.concat_arrays([one.texts for one in columns]).dictionary_encode()
+    places = np.split(texts.indices.to_numpy(), np.cumsum([one.distinct for one in columns])[:-1])
+    values, codes = np.empty(len(texts.dictionary)), np.empty((len(columns[0].codes), len(columns)), np.int32)
+    for number, (one, place) in enumerate(zip(columns, places, strict=True)):
+        values[place] = one.values * (one.unit or 1.0) / (unit or 1.0)
+        codes[:, number] = np.append(place, -1)[one.codes]
+    unclear = next((one.unclear for one in columns if one.unclear), "")
+    return Column("amount", codes.ravel(), texts.dictionary, Kind.NUMBER, values, unit=unit, unclear=unclear)
+
+
+def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind, np.ndarray] | None:
+    """Return times of day, years or months in headings (C,), NaN for others; None if there are none.
+
+    Where rows have a time of day already, names that are ``numbered`` from 1 to 24 are no hours; where
+    they are ``dated``, numbers such as 2024 are no years.
+    """
+    hours = floats(parts(headings, _HOURS)["h"])
+    if (
+        not numbered and np.isfinite(hours).sum() in (24, 25) and np.nanmax(hours) <= 25
+    ):  # HE01 to HE24; 25 when clocks go back
+        return Kind.CLOCK, np.where(hours <= 24, hours * HOUR, np.nan)
+    counted = hours[np.isfinite(hours)]
+    in_turn = len(counted) >= _FEWEST and counted.max() - counted.min() == len(counted) - 1
+    if in_turn and not dated and _YEARS[0] <= counted.min() <= counted.max() <= _YEARS[1]:
+        return Kind.NUMBER, hours
+    if not numbered and in_turn and len(counted) in _A_DAY and counted.min() <= 1:  # half hours, or minutes
+        return Kind.CLOCK, (hours - counted.min()) * DAY / len(counted)
+    months = np.array([month_of(name) or np.nan for name in headings.to_pylist()])
+    if len({*months[np.isfinite(months)]}) == 12 and not dated:
+        return Kind.NAME, months
+    lengths = read_lengths(headings)
+    return (Kind.CLOCK, lengths) if np.isfinite(lengths).any() else None
+
+
+def _weeks_of(table: Table, headings: pa.Array) -> np.ndarray | None:
+    """Return the weeks in headings (C,) such as W0 to W51, NaN for others; None if there are none.
+
+    Beside a column of times, they are rather wards or workers.
+    """
+    weeks = floats(parts(headings, _WEEKS)["week"])
+    numbers = weeks[np.isfinite(weeks)]
+    timed = any(
+        is_about(one.name, part) for one in table.columns for part in ("time", "day", "hour", "month")
+    )
+    timed |= any(one.says("week") and np.isnan(week) for one, week in zip(table.columns, weeks, strict=True))
+    return weeks if len(numbers) >= FEWEST and (np.diff(numbers) == 1).all() and not timed else None
+
+
+def _begins(values: np.ndarray, kind: Kind) -> np.ndarray:
+    """Return when steps begin whose times of day (C,) may be those of their ends."""
+    if kind is not Kind.CLOCK:
+        return values
+    if values.min() == 0 and abs(values.argmin() - values.argmax()) == 1:  # 0:00 after 23:30
+        values = np.where(values == 0, DAY, values)
+    return values - np.diff(np.sort(values)).min() * (values.max() == DAY)
+
+
+def _kind_beside(column: Column) -> Kind:
+    """Return what whole numbers are beside times above columns: days, or who."""
+    is_date = column.whole and (number_as_date(column) or any(map(column.says, ("year", "month", "day"))))
+    return Kind.NAME if column.whole and not is_date else column.kind

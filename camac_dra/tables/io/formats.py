@@ -1,0 +1,299 @@
+"""Formats other than delimited text: Parquet, JSON, the Standard Workload Format, and aligned columns."""
+
+from __future__ import annotations
+
+import csv
+import io
+import json
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+import numpy as np
+import pandas as pd
+import pyarrow as pa
+import pyarrow.compute as pc
+from pyarrow import parquet
+
+from camac_dra.tables.cells.timestamps import is_moment
+from camac_dra.utils.errors import TraceError
+from camac_dra.utils.tabular.limits import check_size
+
+_MOST_JSON = 2**26  # bytes, which take many times as much in memory
+# Of the Standard Workload Format: Feitelson's Parallel Workloads Archive.
+_SWF = """job submit_time wait_time run_time allocated_processors average_cpu_time used_memory
+    requested_processors requested_time requested_memory status user group executable queue partition
+    preceding_job think_time"""
+_SWF_USED = "submit_time run_time allocated_processors requested_processors user requested_time"
+_SWF_LINE = rb"^\s*\d+(\s+-?[\d.]+){17}\s*$"
+_SWF_PARTIAL = (2, 3, 4)  # statuses of the parts of a preempted job
+_YEAR_2100 = 4_102_444_800  # seconds since 1970
+_ZONED_YEARS = np.datetime64("0002"), np.datetime64("9999")  # beyond them, local dates may overflow
+# Of Grid Engine's accounting files: the fields that count, by their places.
+_GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_time", 34: "slots"}
+# A task of a parallel job runs on the job's slots. Its pe_taskid is such as 1.node7, and not NONE.
+_GRID_ENGINE_TASK = rb"(?m)^(?:[^:\n]*:){41}\d+\.[a-zA-Z].*"
+_PBS_RECORD = (
+    rb"\d\d/\d\d/\d{4} \d\d:\d\d:\d\d;[A-Za-z];[^;\n]+;(?:[\w.]+[=:]|\r?\n)"  # time;kind;job;key=value
+)
+
+
+def from_parquet(name: str, raw: bytes) -> pa.Table:
+    """Return the columns of a Parquet file, as texts.
+
+    Raises:
+        TraceError: it is damaged or too large.
+    """
+    try:
+        facts = parquet.read_metadata(pa.BufferReader(raw))
+        check_size(name, facts.num_rows, facts.num_columns)
+        words = [one.name for one in facts.schema.to_arrow_schema() if pa.types.is_string(one.type)]
+        # Texts that are stored once stay so: unpacked, each row could have a long one.
+        table = _as_texts(
+            parquet.ParquetFile(pa.BufferReader(raw), read_dictionary=words).read(use_threads=False)
+        )
+    except (pa.ArrowException, OSError) as error:
+        raise TraceError(f"{name}: must be a whole Parquet file, got: {error}") from None
+    if not table.num_columns:
+        raise TraceError(f"{name}: must have columns of numbers, times or texts, got none")
+    return table
+
+
+def _as_texts(table: pa.Table) -> pa.Table:
+    """Return columns of any type as codes and different texts; lists and the like are left out."""
+    found = {}
+    for name, column in zip(table.column_names, table.columns, strict=True):
+        if not pa.types.is_nested(column.type):
+            column = column.cast(pa.string()) if pa.types.is_null(column.type) else column
+            column = column.dictionary_encode().unify_dictionaries().combine_chunks()
+            found[name] = pa.DictionaryArray.from_arrays(column.indices, _spelt(column.dictionary))
+    return pa.table(found)
+
+
+def _spelt(values: pa.Array) -> pa.Array:
+    """Return values of any type as texts."""
+    kind = values.type
+    if pa.types.is_timestamp(kind):
+        return _iso_texts(values)
+    if pa.types.is_duration(kind):
+        seconds = values.cast(pa.duration("s"), safe=False).cast(pa.int64()).cast(pa.string())
+        return pc.binary_join_element_wise(seconds, "s", "")
+    return values.cast(pa.string())
+
+
+def _iso_texts(stamps: pa.Array) -> pa.Array:
+    """Return timestamps in ISO 8601 to the microsecond, with the offset if they have a zone.
+
+    Arrow's strftime needs a time zone database of its own, even for UTC, which Windows may lack.
+    """
+    times = stamps.cast(pa.timestamp("us"), safe=False)
+    suffixes = ""
+    if stamps.type.tz is not None:
+        utc = times.to_numpy()  # (T,)
+        offsets = _offset_minutes(utc, stamps.type)  # (T,)
+        times = pa.array(utc + offsets.astype("timedelta64[m]"))
+        distinct, codes = np.unique(offsets, return_inverse=True)
+        names = [f"{'-' if one < 0 else '+'}{abs(one) // 60:02d}{abs(one) % 60:02d}" for one in distinct]
+        suffixes = pa.array(names, pa.string()).take(codes)
+    texts = pc.replace_substring(times.cast(pa.string()), " ", "T")
+    return pc.binary_join_element_wise(texts, suffixes, "")
+
+
+def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
+    """Return the offsets (T,) from UTC in the zone of a type, at times (T,) in UTC."""
+    times = pd.DatetimeIndex(utc.clip(*_ZONED_YEARS))
+    try:
+        zone = kind.to_pandas_dtype().tz
+    except pa.ArrowInvalid:  # its message blames a missing package
+        raise pa.ArrowInvalid(f"the unknown time zone {kind.tz!r}") from None
+    local = times.tz_localize("UTC").tz_convert(zone).tz_localize(None)
+    return (local - times).to_numpy().astype("timedelta64[m]").astype(int)
+
+
+def from_json(name: str, text: bytes) -> pa.Table:
+    """Return the records in a JSON file, or in one for each line, as texts.
+
+    Of an answer of Prometheus, each value is a record with its time and labels.
+
+    Raises:
+        TraceError: it is damaged or too large, or has no records.
+    """
+    if len(text) > _MOST_JSON:
+        raise TraceError(f"{name}: must have at most {_MOST_JSON:,} bytes of JSON, got {len(text):,}")
+    try:
+        lines = text.splitlines()
+        several = len(lines) > 1 and lines[0].rstrip().endswith(b"}") and lines[0].startswith(b"{")
+        found: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
+        records = [*_series(found)] or _records(found)
+    except (ValueError, TypeError, RecursionError) as error:
+        raise TraceError(f"{name}: must be whole JSON, got: {error}") from None
+    if not any(records):
+        raise TraceError(f"{name}: must have a list of records with names and values, got none")
+    names = dict.fromkeys(key for record in records for key in record)
+    check_size(name, len(records), len(names))
+    return pa.table(
+        {key: pa.array([_text(one.get(key)) for one in records]).dictionary_encode() for key in names}
+    )
+
+
+def _series(found: Any) -> Iterator[dict[str, Any]]:
+    """Yield the values of what Prometheus answers to a query."""
+    data = found.get("data") if isinstance(found, Mapping) else None
+    result = data.get("result") if isinstance(data, Mapping) else None
+    for one in result if isinstance(result, list) else ():
+        if isinstance(one, Mapping) and isinstance(one.get("metric"), Mapping):
+            for time, value in one.get("values") or filter(None, [one.get("value")]):
+                yield {"time": time, **one["metric"], "value": value}
+
+
+def _records(found: Any, depth: int = 3) -> Sequence[Mapping[str, Any]]:
+    """Return the longest list of records at the top, or some levels below it."""
+    if isinstance(found, list) and found and all(isinstance(row, Mapping) for row in found):
+        return found
+    if not isinstance(found, Mapping) or not depth:
+        return []
+    return max((_records(below, depth - 1) for below in found.values()), key=len, default=[])
+
+
+def _text(value: Any) -> str:
+    text = "" if value is None or isinstance(value, list | dict) else str(value)
+    return text if text.isascii() else text.encode(errors="replace").decode()  # half of an emoji
+
+
+def from_workload(name: str, text: bytes) -> pa.Table | None:
+    """Return the jobs in a file of the Standard Workload Format, Grid Engine or PBS; None for others."""
+    if re.match(_PBS_RECORD, text):
+        return _from_pbs(name, text)
+    commented = re.match(rb"\s*;", text) and re.search(_SWF_LINE, text[: 2**20], re.MULTILINE)
+    first_line = text[: 2**10].partition(b"\n")[0]
+    bare = re.match(_SWF_LINE, first_line) and b"-1" in first_line.split()  # some field is always unknown
+    return _from_swf(text) if commented or bare else _from_grid_engine(text)
+
+
+def _from_swf(text: bytes) -> pa.Table:
+    """Return the jobs in a file of the Standard Workload Format, one row each, as texts."""
+    used = _SWF_USED.split()
+    frame = pd.read_csv(
+        io.BytesIO(text),
+        sep=r"\s+",
+        comment=";",
+        names=_SWF.split(),
+        usecols=["job", "status", *used],
+        quoting=csv.QUOTE_NONE,
+    ).apply(pd.to_numeric, errors="coerce")
+    frame = _one_row_per_job(frame.where(frame != -1))[used].fillna({"user": 0})  # -1: unknown
+    if frame["requested_processors"].notna().any():
+        frame = frame.fillna({"requested_processors": frame["allocated_processors"]})
+    if begin := re.search(rb"UnixStartTime:\s*([1-9]\d*)", text[: 2**20]):
+        frame["submit_time"] = _utc_dates(frame["submit_time"] + float(begin[1]))
+    return _as_texts(pa.Table.from_pandas(frame.convert_dtypes(), preserve_index=False))
+
+
+def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
+    """Drop the partial executions of jobs that have a summary line, and join those of other jobs.
+
+    ``Preemption: Double`` logs have both; ``Preemption: Yes`` logs have only the parts.
+    """
+    partial = lines["status"].isin(_SWF_PARTIAL)
+    summaries = lines[~partial]
+    parts = lines[partial & ~lines["job"].isin(summaries["job"])]
+    joined = parts.drop_duplicates("job")  # only the first part has the submit time
+    run_times = parts.groupby("job")["run_time"].sum(min_count=1)
+    return pd.concat([summaries, joined.assign(run_time=joined["job"].map(run_times))]).sort_index()
+
+
+def _utc_dates(seconds: pd.Series) -> pd.Series:
+    """Return seconds since 1970 in ISO 8601; as plain numbers, those before 2000 would not pass for dates."""
+    known = seconds.between(0, _YEAR_2100)
+    stamps = (seconds.where(known, 0) * 1000).round().to_numpy(np.int64).astype("datetime64[ms]")
+    return pd.Series(np.datetime_as_string(stamps, timezone="UTC"), seconds.index).where(known)
+
+
+def _from_grid_engine(text: bytes) -> pa.Table | None:
+    """Return the jobs in a file of Grid Engine's accounting(5), as texts; None if it is none."""
+    if not re.match(rb"(#.*\n)*[^:\n]+(:[^:\n]*){7}:\d{9,}:\d+:\d+(:[^:\n]*){24}", text):
+        return None
+    records = re.sub(rb"(?m)^#.*", b"", text)  # elsewhere, a # is part of the name of a job
+    lines = io.BytesIO(re.sub(_GRID_ENGINE_TASK, b"", records))
+    frame = pd.read_csv(
+        lines, sep=":", header=None, usecols=[*_GRID_ENGINE], dtype=str, quoting=csv.QUOTE_NONE
+    )
+    return _as_texts(pa.Table.from_pandas(frame.rename(columns=_GRID_ENGINE), preserve_index=False))
+
+
+def _from_pbs(name: str, text: bytes) -> pa.Table:
+    """Return the jobs that ended in an accounting file of Torque or PBS, as texts.
+
+    Raises:
+        TraceError: there are none, or none says how many processors it had.
+    """
+    jobs = []
+    arrays = set(re.findall(rb";E;(\d+)\[\d+\]", text))
+    for record in re.finditer(rb"(?m)^[^;\n]+;E;([^;\n]+);(.*)", text):
+        if record[1].partition(b"[]")[0] in arrays:  # the array as a whole, beside its subjobs
+            continue
+        job = dict(pair.partition("=")[::2] for pair in record[2].decode().split())
+        start, end = job.get("start", ""), job.get("end", "")
+        ran = start.isdecimal() and end.isdecimal() and start != "0"
+        slots = job.get("total_execution_slots") or job.get("Resource_List.ncpus")
+        jobs.append(
+            (job.get("user"), job.get("qtime"), f"{float(end) - float(start):.0f}" if ran else "0", slots)
+        )
+    if not any(slots for *_, slots in jobs):
+        rule = "must have records of ended jobs (E) with total_execution_slots or Resource_List.ncpus"
+        raise TraceError(f"{name}: an accounting file of Torque or PBS {rule}, got none")
+    frame = pd.DataFrame(jobs, columns=["user", "submit_time", "run_time", "slots"])
+    return _as_texts(pa.Table.from_pandas(frame, preserve_index=False))
+
+
+def from_nem12(name: str, text: bytes) -> pa.Table | None:
+    """Return the readings in a file of NEM12, in which Australian meters are read; None if it is none.
+
+    A line 200 names a meter, its register and the minutes of a reading; lines 300 have its readings of a day.
+
+    Raises:
+        TraceError: a line is damaged.
+    """
+    if not re.match(rb"(100,NEM12.*\n)?200,([^,\n]*,){7}\d+[,\n]", text):
+        return None
+    parts, meter, minutes = list[pd.DataFrame](), "", 30
+    for number, line in enumerate(text.decode("utf-8", "replace").splitlines(), 1):
+        cells = line.split(",")
+        try:
+            if cells[0] == "200":
+                meter, minutes = f"{cells[1]} {cells[4]}", int(cells[8])
+            elif cells[0] == "300":
+                after = pd.to_timedelta(np.arange(1440 // minutes) * minutes, unit="min")
+                times, readings = pd.Timestamp(cells[1]) + after, cells[2 : 2 + len(after)]
+                parts.append(pd.DataFrame({"time": times, "meter": meter, "energy": readings}))
+        except (ValueError, IndexError, ZeroDivisionError) as error:
+            raise TraceError(f"{name}, line {number}: must be a whole line of NEM12, got: {error}") from None
+    return _as_texts(pa.Table.from_pandas(pd.concat(parts), preserve_index=False)) if parts else None
+
+
+def with_tabs(text: str) -> str:
+    """Return a text whose columns are aligned with spaces as tab-separated text.
+
+    A line of dashes below the names of columns, as ``sacct`` draws it, says where these begin.
+    Where a command was run again and again, such as ``kubectl top``, and the time stands above each of its
+    outputs, rows begin with their time.
+    """
+    lines = [line for line in text.splitlines() if line.strip()]
+    if len(lines) > 1 and re.fullmatch(r"\s*-+(\s+-+)+\s*", lines[1]):
+        starts = [dashes.start() for dashes in re.finditer("-+", lines[1])]
+        spans = list(zip(starts, [*starts[1:], None], strict=True))
+        return "\n".join("\t".join(line[a:b].strip() for a, b in spans) for line in [lines[0], *lines[2:]])
+    times = {number for number, line in enumerate(lines) if is_moment(line.strip())}
+    apart = r"\s{2,}" if sum("  " in line.strip() for line in lines) > len(lines) / 2 else r"\s+"
+    rows, time, head = list[str](), "", None
+    for number, line in enumerate(lines):
+        if number in times:
+            time = line.strip()
+            continue
+        row = re.sub(apart, "\t", line.strip())
+        if times and head is None:
+            head = row
+            rows.append(f"time\t{row}")
+        elif row != head:
+            rows.append(f"{time}\t{row}" if times else row)
+    return "\n".join(rows)

@@ -1,0 +1,1 @@
+"""Price tables, and their alignment with the steps of the demand."""

@@ -1,0 +1,314 @@
+"""Give each step of the demand its price: the mean over that step, on the same clock.
+
+T steps, R resources with a price, P prices in a series.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.demand import Demand
+from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.prices.reading import PriceSeries, PriceTable
+from camac_dra.tables.prices.tariffs import WEEK, WEEKDAYS
+from camac_dra.tables.prices.time_zones import dates_of, offset_name, seconds_of, wall_clock
+from camac_dra.utils.errors import TraceError
+
+MAX_GAP = DAY  # seconds in a row without a price that are filled
+MAX_MISSING = 0.1  # share of the demand's time without a price that is filled
+_MONDAY = 4 * DAY  # the first one of 1970
+_DIGITS = 8  # of the highest price; the rest is rounding error
+_TINY = 1e-6  # of a step
+
+
+@dataclass(frozen=True)
+class Prices:
+    """The price of resources in each step of the demand."""
+
+    times: list[str]  # (T,) as the demand has them
+    resources: list[str]
+    values: np.ndarray  # (T, R) zero or more, in the table's own unit
+    notes: list[str]  # how the table was read, in lines to show
+
+    def trace(self) -> pd.DataFrame:
+        """Return the rows of a price trace."""
+        return pd.DataFrame(
+            {
+                "timestamp": np.repeat(np.array(self.times, object), len(self.resources)),
+                "resource_type": np.tile(np.array(self.resources, object), len(self.times)),
+                "price": self.values.ravel(),
+            }
+        )
+
+
+@dataclass(frozen=True)
+class _Steps:
+    """The steps of the demand, on the clock of the prices."""
+
+    starts: np.ndarray  # (T,)
+    length: float
+
+
+def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> Prices:
+    """Return the prices in the steps of the demand; ``zone`` is that of times without an offset from UTC.
+
+    Finer prices are averaged and coarser ones hold. A day or a week repeats, and the same dates of another
+    year stand in for a period that the prices do not touch. Negative prices count as 0.
+
+    Raises:
+        TraceError: the times cannot be matched, too much of the demand has no price, or none is above 0.
+    """
+    notes = list(table.notes)
+    steps = _steps_of(demand, table, notes)
+    if demand.dated:
+        table, steps = _on_one_clock(table, steps, demand.utc_offset, zone, notes)
+    lines = []
+    found = dict[str, np.ndarray]()
+    for series in table.series:
+        values, summary = _align(table, series, steps, demand, notes)
+        found |= dict.fromkeys(series.resources, values)
+        owner = f" of {few(series.resources)}" * (len(demand.resources) > 1)
+        lines.append(
+            f"{'price':10}{series.name!r}{owner} by {few(map(repr, table.time_columns), ' and ')}: {summary}"
+        )
+    if not any(values.any() for values in found.values()):
+        raise TraceError(
+            f"{table.name}: must have a price above 0 in the time of the demand, got only zero or negative "
+            "prices: is --price_column another column?"
+        )
+    if free := [name for name in demand.resources if name not in found]:
+        notes.append(f"These resources have no price, and cost nothing: {few(free)}.")
+    if not any(np.ptp(values) for values in found.values()):
+        notes.append("The price is the same in every step, so waiting saves nothing.")
+    lines += [f"{'':10}{note}" for note in dict.fromkeys(notes)]
+    return Prices(demand.times, list(found), np.stack(list(found.values()), axis=1), lines)
+
+
+def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
+    """Return the steps in seconds, or as plain numbers if both tables only number them."""
+    numbered = not table.dated and table.cycle is None
+    if demand.dated and demand.step_seconds is not None:
+        if numbered:
+            raise TraceError(
+                f"{table.name}: must have dates, or the hours of one day or week, since the demand has "
+                f"dates; got plain numbers in {few(map(repr, table.time_columns))}, "
+                f"{_period(table, table.series[0])}"
+            )
+        return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds)
+    numbers = np.array(demand.times, float)
+    length = float(numbers[1] - numbers[0])
+    if numbered:
+        notes.append("Neither table has dates: their times are matched as plain numbers.")
+        return _Steps(numbers, length)
+    if table.cycle is None or demand.step_seconds is None:
+        hint = ", or name their unit, as in --time hours:COLUMN" * (table.cycle is not None)
+        raise TraceError(
+            f"{table.name}: cannot be matched with the demand, whose steps are only numbered "
+            f"({' to '.join(demand.period)}): give the demand dates, number the prices in the same way{hint}"
+        )
+    notes.append("The demand has no dates: its time 0 is assumed to be a Monday at 00:00.")
+    return _Steps(_MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
+
+
+def _on_one_clock(
+    table: PriceTable, steps: _Steps, offset: float | None, zone: str | None, notes: list[str]
+) -> tuple[PriceTable, _Steps]:
+    """Return prices and steps on one clock; the steps are ``offset`` seconds ahead of UTC, or local."""
+    own = table.utc_offset
+    repeats_locally = zone is not None and _dated_cycle(table.series[0]) is not None
+    if own is not None and offset is not None and not repeats_locally:
+        if own != offset:
+            notes.append(f"Times are converted from {offset_name(own)} to {offset_name(offset)}.")
+        return table, replace(steps, starts=steps.starts - offset + own)
+    if zone is None:
+        for local, other, known in (("demand", "prices", own), ("prices", "demand", offset)):
+            if known is not None:
+                notes.append(
+                    f"The times of the {local} have no zone: {offset_name(known)} is assumed, as in the "
+                    f"{other}. If they are local times, add --timezone ZONE, such as Europe/Berlin."
+                )
+        return table, steps
+    if offset is not None:
+        steps = replace(steps, starts=wall_clock(steps.starts - offset, zone))
+    if own is None:
+        notes.append(f"Times are read as local times in {zone}.")
+    else:
+        notes.append(f"Times are converted from {offset_name(own)} to {zone}.")
+        table = replace(table, series=[_in_zone(series, own, zone) for series in table.series])
+    return table, steps
+
+
+def _in_zone(series: PriceSeries, offset: float, zone: str) -> PriceSeries:
+    """Return prices in local time: a repeated hour has two, and a skipped one keeps the price before it."""
+    starts = wall_clock(series.starts - offset, zone)
+    ends = wall_clock(series.ends - offset, zone)
+    ends = np.where(ends > starts, ends, starts + series.ends - series.starts)
+    order = np.argsort(starts, kind="stable")
+    return replace(series, starts=starts[order], ends=ends[order], values=series.values[order])
+
+
+def _align(
+    table: PriceTable, series: PriceSeries, steps: _Steps, demand: Demand, notes: list[str]
+) -> tuple[np.ndarray, str]:
+    """Return the price of each step (T,), and a summary of the series."""
+    period = _period(table, series)
+    cycle = table.cycle
+    origin = _MONDAY
+    if table.dated and _covered(series, steps).min() < 1.0 - _TINY:
+        cycle = _dated_cycle(series)
+        origin = series.starts[0]
+        if cycle is None and not _covered(series, steps).any():
+            steps = _in_another_year(series, steps, notes)
+    if cycle is None:
+        covered = _covered(series, steps)
+        used = (series.ends > steps.starts.min()) & (series.starts < steps.starts.max() + steps.length)
+    else:
+        notes.append(f"The table has one {'day' if cycle == DAY else 'week'} of prices, which repeats.")
+        series = _one_cycle(series, cycle, origin if table.dated else 0.0)
+        steps = replace(steps, starts=steps.starts - origin)
+        covered = _covered(series, steps, cycle)
+        used = series.starts >= 0.0
+    _check_coverage(covered, demand, table.name, period, notes)
+    if negative := int((series.values[used] < 0.0).sum()):
+        notes.append(
+            f"Negative prices count as 0, so savings are understated: {negative:,} of {used.sum():,} in "
+            f"{series.name!r}."
+        )
+    known = np.flatnonzero(covered > _TINY)
+    totals = _integrals(series, series.values.clip(0.0), steps, cycle)[known]
+    seconds = _integrals(series, np.ones(len(series.values)), steps, cycle)[known]
+    values = np.interp(np.arange(len(covered)), known, totals / seconds)
+    highest = series.values[used].max()
+    values = values.round(_DIGITS - int(np.ceil(np.log10(highest)))) if highest > 0.0 else 0.0 * values
+    values = values.clip(0.0) + 0.0  # without -0.0
+    lasts = series.ends - series.starts
+    usual = float(np.median(lasts))
+    how = "held until the next"
+    if usual < steps.length:
+        how = f"averaged over each {spoken(demand.step_seconds)}"
+    timed = table.dated or cycle is not None
+    every = f", one every {spoken(usual)}" * bool(timed and np.mean(lasts == usual) > 0.9)
+    extent = f"{values.min():.4g} to {values.max():.4g}, {values.mean():.4g} on average"
+    return values, f"{period}{every}, {how}; {extent}"
+
+
+def _dated_cycle(series: PriceSeries) -> float | None:
+    """Return a day or a week if that is all that dated prices span, perhaps with one closing row."""
+    first = series.starts[0]
+    last = series.starts[-1] - first
+    span = series.ends.max() - first
+    lasts = series.ends - series.starts
+    uneven = np.ptp(lasts) > HOUR and first % DAY == 0.0  # a tariff, whose last price holds until midnight
+    for cycle in (DAY, WEEK):
+        slack = HOUR * (cycle == WEEK)  # clocks may change
+        closed = last == cycle and len(lasts) > 2
+        if abs(span - cycle) <= slack or closed or (uneven and cycle - DAY < last < cycle):
+            return cycle
+    return None
+
+
+def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
+    """Return prices in seconds since ``origin``; one that outlasts the cycle also stands at its beginning."""
+    inside = series.starts - origin < cycle
+    starts = series.starts[inside] - origin
+    ends = series.ends[inside] - origin
+    values = series.values[inside]
+    if origin:  # dated: the last price holds until the first comes again
+        ends = np.where(starts == starts[-1], cycle, ends)
+    over = ends > cycle
+    return replace(
+        series,
+        starts=np.append(starts[over] - cycle, starts),
+        ends=np.append(ends[over] - cycle, ends),
+        values=np.append(values[over], values),
+    )
+
+
+def _in_another_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
+    """Return the steps in the nearest year in which the prices cover them; unchanged if there is none."""
+    dates = dates_of(steps.starts)
+    year = dates[0].year
+    first, last = dates_of(series.starts[[0, -1]]).year
+    for other in sorted(range(first - 1, last + 1), key=lambda one: (abs(one - year), -one)):
+        moved = replace(steps, starts=seconds_of(dates + pd.DateOffset(years=other - year)))
+        covered = _covered(series, moved)
+        if 1.0 - covered.mean() <= MAX_MISSING + _TINY and _longest_gap(covered)[1] * steps.length <= MAX_GAP:
+            notes.append(
+                f"The demand begins in {year}, outside the prices: those of the same dates in {other} are "
+                "used. Their weekdays may differ."
+            )
+            return moved
+    return steps
+
+
+def _integrals(series: PriceSeries, values: np.ndarray, steps: _Steps, cycle: float | None) -> np.ndarray:
+    """Return the integral (T,) over each step of ``values`` (P,), which hold when the prices do."""
+    low = 0.0 if cycle else steps.starts.min()
+    high = cycle or steps.starts.max() + steps.length
+    inside = (series.ends > low) & (series.starts < high)
+    edges = np.concatenate([[low, high], series.starts[inside], series.ends[inside]]).clip(low, high) - low
+    changes = np.concatenate([[0.0, 0.0], values[inside], -values[inside]])
+    knots, place = np.unique(edges, return_inverse=True)
+    rates = np.bincount(place, changes).cumsum()[:-1]
+    total = np.append(0.0, (rates * np.diff(knots)).cumsum())
+    bounds = np.stack([steps.starts, steps.starts + steps.length]) - low  # (2, T)
+    turns, bounds = np.divmod(bounds, cycle) if cycle else (np.zeros_like(bounds), bounds)
+    before, after = np.interp(bounds, knots, total)
+    return np.asarray(after - before + (turns[1] - turns[0]) * total[-1])
+
+
+def _covered(series: PriceSeries, steps: _Steps, cycle: float | None = None) -> np.ndarray:
+    """Return the share (T,) of each step that has a price."""
+    return np.minimum(_integrals(series, np.ones(len(series.values)), steps, cycle) / steps.length, 1.0)
+
+
+def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
+    """Return the first step and the length of the longest run of steps (T,) without any price."""
+    edges = np.flatnonzero(np.diff(np.concatenate([[False], covered <= _TINY, [False]])))
+    if not len(edges):
+        return 0, 0
+    lengths = edges[1::2] - edges[::2]
+    return int(edges[::2][lengths.argmax()]), int(lengths.max())
+
+
+def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str, notes: list[str]) -> None:
+    """Note the steps (T,) that lack a price, or refuse them if they are too many to fill."""
+    missing = 1.0 - covered.mean()
+    first, length = _longest_gap(covered)
+    start = _shown(demand.times[first if length else int(covered.argmin())])
+    if missing > MAX_MISSING + _TINY or length * (demand.step_seconds or 0.0) > MAX_GAP:
+        run = f", with {length:,} steps in a row from {start}" * (0 < length < len(covered))
+        raise TraceError(
+            f"{name}: must cover the demand, {' to '.join(map(_shown, demand.period))}, got prices for "
+            f"{period}: {missing:.0%} of the demand's time has none{run}. At most a day in a row and "
+            f"{MAX_MISSING:.0%} in all are filled: export prices for the demand's dates, or for one whole "
+            "day or week"
+        )
+    if empty := int((covered <= _TINY).sum()):
+        notes.append(
+            f"Steps without a price are filled from the nearest prices: {empty:,} of {len(covered):,}, at "
+            f"most {length:,} in a row, from {start}."
+        )
+    if partly := int(((covered > _TINY) & (covered < 1.0 - _TINY)).sum()):
+        notes.append(f"Steps with prices for only a part get the mean of that part: {partly:,}.")
+
+
+def _period(table: PriceTable, series: PriceSeries) -> str:
+    """Return the times of the first and the last price."""
+    ends = series.starts[[0, -1]]
+    if table.dated:
+        return " to ".join(dates_of(ends).strftime("%Y-%m-%d %H:%M"))
+    if table.cycle is None:
+        return " to ".join(f"{end:g}" for end in ends)
+    days = [f"{WEEKDAYS[int(end // DAY)]} " * (table.cycle == WEEK) for end in ends]
+    return " to ".join(day + clock for day, clock in zip(days, dates_of(ends).strftime("%H:%M"), strict=True))
+
+
+def _shown(time: str) -> str:
+    """Return a time of the demand as its summary shows it."""
+    return time.removesuffix(":00").replace("T", " ")

@@ -1,0 +1,275 @@
+"""Read a table of time and price: a tariff, a spot price or a carbon intensity.
+
+J rows, P prices in a series.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from pathlib import Path
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.cells.headings import is_calendar, is_code, words
+from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.columns import Column, Kind
+from camac_dra.tables.inference.time_columns import find_time
+from camac_dra.tables.inference.wide_layout import with_times_in_rows
+from camac_dra.tables.io.files import Cells, read_cells, sheets_of
+from camac_dra.tables.options import Columns, Told, day_first
+from camac_dra.tables.prices.tariffs import WEEK, find_cycle, with_weekdays_in_rows
+from camac_dra.tables.table import Table
+from camac_dra.utils.errors import TraceError
+
+_PRICE = re.compile(
+    r"\w*price|\w*preis|prices|prix|precio|preco|prezzo|prijs|cena|tariff?|tarifa|rate|cost|lmp|rrp|spot"
+    r"|carbon|co2|emissions?|intensity|moer"
+)
+_CURRENCY = re.compile(r"eur|usd|gbp|chf|ct|cents?|[$€£]")
+_FORECAST = re.compile(r"forecast\w*|predict\w*|prognos\w*|expected|estimated?")
+_SHEETS = 5  # of a workbook that are tried
+_REGULAR = 0.6  # least share of the rows that come one step apart, in a table that has a step
+_FEWEST = 8  # rows that can show a step
+_LATE = 1.5  # steps until the next row, above which there is a gap
+_REPEATED = 0.02  # largest share of dated rows that share their time with another price
+
+
+@dataclass(frozen=True)
+class PriceOptions:
+    """A table of prices, and the options that say how to read it."""
+
+    file: str
+    column: str | None = None  # by name or number
+    time: str | None = None  # as `Columns.time`
+    decimal: str | None = None  # used only if the table leaves it open
+
+
+@dataclass(frozen=True)
+class PriceSeries:
+    """Prices, each with the interval in which it holds."""
+
+    name: str  # of the column
+    resources: list[str]  # that have this price
+    starts: np.ndarray  # (P,) rising
+    ends: np.ndarray  # (P,)
+    values: np.ndarray  # (P,) in the table's own unit; may be negative
+
+
+@dataclass(frozen=True)
+class PriceTable:
+    """The prices in a file. Times are seconds since 1970, seconds into a cycle, or plain numbers."""
+
+    name: str  # for messages
+    series: list[PriceSeries]
+    time_columns: list[str]
+    dated: bool
+    cycle: float | None  # seconds after which a table without dates repeats; a week begins on Monday
+    utc_offset: float | None  # seconds by which dates are ahead of UTC; None: they are local
+    notes: list[str]
+
+
+@dataclass(frozen=True)
+class _Times:
+    """The times of the rows that have one; see `PriceTable`."""
+
+    names: list[str]
+    rows: np.ndarray  # (P,)
+    starts: np.ndarray  # (P,)
+    lasts: np.ndarray | None  # (P,)
+    dated: bool = False
+    cycle: float | None = None
+    utc_offset: float | None = None
+
+
+def read_prices(options: PriceOptions, resources: Sequence[str]) -> PriceTable:
+    """Return the prices of ``resources`` in a table of any common form.
+
+    Raises:
+        TraceError: the file is no table, has no time or no price, or leaves open which price is meant.
+    """
+    path = Path(options.file)
+    try:
+        return _read(read_cells(path), options, resources)
+    except TraceError:
+        for sheet in sheets_of(path)[1:_SHEETS]:  # the first may be a cover
+            with suppress(TraceError):
+                return _read(read_cells(path, sheet), options, resources)
+        raise
+
+
+def _read(cells: Cells, options: PriceOptions, resources: Sequence[str]) -> PriceTable:
+    table = _long_table(cells, options)
+    chosen = options.column and table.column(table.named(options.column, "--price_column"))
+    if chosen and chosen.kind is not Kind.NUMBER:
+        raise TraceError(
+            f"{table.name}: --price_column must be a column of numbers, got {chosen.name!r} "
+            f"({chosen.kind.value})"
+        )
+    prices = [one for one in table.columns if one.kind is Kind.NUMBER and _price_rank(one) > 0]
+    try:
+        times = _find_times(table, [one for one in table.columns if one not in (chosen, *prices)], options)
+    except TraceError as error:  # the shared layers name the option of the demand
+        raise TraceError(str(error).replace("--time ", "--price_time ")) from None
+    numbers = [one for one in table.columns if one.kind is Kind.NUMBER and one.name not in times.names]
+    numbers = [chosen] if chosen else numbers
+    series = []
+    for column, owners, own in _assign(table, numbers, resources):
+        table.refuse_unclear(column)
+        table.leave_out(own & np.isnan(column.rows()), "no price in", column, most=1.0)
+        series.append(_series(table, times, column, owners, own))
+    if unused := [one.name for one in numbers if all(one.name != used.name for used in series)]:
+        table.notes.append(f"Not used: {few(unused)}. --price_column COLUMN takes another.")
+    return PriceTable(
+        table.name, series, times.names, times.dated, times.cycle, times.utc_offset, table.notes
+    )
+
+
+def _long_table(cells: Cells, options: PriceOptions) -> Table:
+    """Return the table with one time in each row, even if times or weekdays head its columns."""
+    order = day_first(Columns(time=options.time))
+    table = Table.of(options.file, cells, day_first=order)
+    if options.decimal and any(one.unclear for one in table.columns if one.kind is Kind.NUMBER):
+        table = Table.of(options.file, cells, options.decimal, day_first=order)
+    long = with_times_in_rows(table, day_first=order)
+    if long is not table and long.columns[-2].name == "time":  # times of day, as seconds
+        long.columns[-2] = replace(long.columns[-2], kind=Kind.CLOCK)
+    return with_weekdays_in_rows(long)
+
+
+def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _Times:
+    """Return the dates in some ``columns``, or else the times of a tariff, or else plain numbers."""
+    told = Told.of(replace(table, roles={}), Columns(time=options.time)).time
+    columns = [table.column(name) for name in told] or columns
+    when = find_time(columns, told)
+    if when is not None and when.dates:
+        for name in when.names:
+            table.refuse_unclear(table.column(name))
+        if when.rival:
+            table.notes.append(f"The time may also be {when.rival!r}: say which with --price_time.")
+        table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))
+        rows = np.flatnonzero(np.isfinite(when.times))
+        lasts = None if when.lasts is None else when.lasts[rows]
+        offset = None if when.local else when.utc_offset
+        return _Times([*when.names, *when.end], rows, when.times[rows], lasts, dated=True, utc_offset=offset)
+    if (cycle := find_cycle(table, columns)) is not None:
+        table.notes += cycle.notes
+        return _Times(cycle.names, cycle.rows, cycle.starts, cycle.lasts, cycle=cycle.length)
+    if when is None:
+        raise TraceError(
+            f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
+            f"different times, got {few(repr(one.name) for one in table.columns)}: say --price_time COLUMN, "
+            "or write times of day on the 24-hour clock, as in 07:00-22:00"
+        )
+    rows = np.flatnonzero(np.isfinite(when.times))
+    return _Times(when.names, rows, when.times[rows], None)
+
+
+def _price_rank(column: Column) -> int:
+    """Return how clearly a heading names a price: 0 not at all, 4 by that word alone."""
+    own = words(column.name)
+    if any(map(_FORECAST.fullmatch, own)):
+        return 0
+    if any(map(_PRICE.fullmatch, own)):
+        return 4 if own == ("price",) else 2
+    return int(any(map(_CURRENCY.fullmatch, own)))
+
+
+def _best(table: Table, numbers: Sequence[Column]) -> Column:
+    """Return the only column that can be the price."""
+    able = [one for one in numbers if _price_rank(one) or not (is_code(one.name) or is_calendar(one.name))]
+    able = able or list(numbers)
+    if not able:
+        got = few(f"{one.name!r} ({one.kind.value})" for one in table.columns)
+        raise TraceError(f"{table.name}: must have a column of numbers with the price, got {got}")
+    highest = max(map(_price_rank, able))
+    best = [one for one in able if _price_rank(one) == highest]
+    if len(best) > 1:
+        raise TraceError(
+            f"{table.name}: the price may be {few((repr(one.name) for one in best), ' or ')}: "
+            "say which with --price_column COLUMN"
+        )
+    return best[0]
+
+
+def _assign(
+    table: Table, numbers: Sequence[Column], resources: Sequence[str]
+) -> list[tuple[Column, list[str], np.ndarray]]:
+    """Return each column of prices with the resources that it is for, and their rows (J,)."""
+    for column in (one for one in table.columns if one.kind is Kind.NAME):
+        codes = {name.casefold(): code for code, name in enumerate(column.names())}
+        if named := [name for name in resources if name.casefold() in codes]:
+            price = _best(table, numbers)
+            return [(price, [name], column.codes == codes[name.casefold()]) for name in named]
+    every_row = np.ones(len(table.lines), bool)
+    if len(resources) > 1 or not any(_price_rank(one) == 4 for one in numbers):
+        headed = {name: [one for one in numbers if _mentions(one.name, name)] for name in resources}
+        if len(resources) == 1 and any(map(_price_rank, numbers)):  # "gpus" beside "cost" is an amount
+            headed = {name: [one for one in own if _price_rank(one)] for name, own in headed.items()}
+        if any(headed.values()):
+            return [(_best(table, own), [name], every_row) for name, own in headed.items() if own]
+    return [(_best(table, numbers), list(resources), every_row)]
+
+
+def _mentions(heading: str, resource: str) -> bool:
+    """Whether a heading has the name of a resource, in the singular or plural."""
+    name = re.escape(resource.casefold().removesuffix("s"))
+    return re.search(rf"(?<![^\W_]){name}s?(?![^\W_])", heading.casefold()) is not None
+
+
+def _series(
+    table: Table, times: _Times, column: Column, resources: list[str], own: np.ndarray
+) -> PriceSeries:
+    """Return the prices in some rows (J,) of a column; the time of an empty cell is a gap."""
+    order = np.flatnonzero(own[times.rows])
+    order = order[np.argsort(times.starts[order], kind="stable")]
+    starts = times.starts[order]
+    values = column.rows()[times.rows[order]]
+    known = np.isfinite(values)
+    if not known.any():
+        raise TraceError(f"{table.name}: must have a price of {few(resources)} in {column.name!r}, got none")
+    _check_repeats(table, times, order[known], values[known])
+    different, place = np.unique(starts, return_inverse=True)
+    lasts = _durations(different, times.cycle, dated=times.dated)[place]
+    if times.lasts is not None:
+        given = times.lasts[order]
+        lasts = np.where(np.isfinite(given) & (given > 0.0), given, lasts)
+    return PriceSeries(column.name, resources, starts[known], (starts + lasts)[known], values[known])
+
+
+def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.ndarray) -> None:
+    """Refuse several prices (P,) for one time, except for a few, as on the night when clocks go back."""
+    again = np.flatnonzero((np.diff(times.starts[order]) == 0.0) & (np.diff(values) != 0.0))
+    if not len(again):
+        return
+    first, second = (int(table.lines[row]) for row in times.rows[order[again[0] : again[0] + 2]])
+    example = (
+        f"{values[again[0]]:g} in {table.place_of(first)} and {values[again[0] + 1]:g} in "
+        f"{table.place_of(second)}"
+    )
+    if not times.dated or len(again) > max(1.0, _REPEATED * len(values)):
+        raise TraceError(
+            f"{table.name}: must have one price for each time in {few(map(repr, times.names), ' and ')}, got "
+            f"{example}: keep the rows of one region, season or product"
+        )
+    table.notes.append(f"Prices with the same time are averaged: {len(again):,}, such as {example}.")
+
+
+def _durations(starts: np.ndarray, cycle: float | None, *, dated: bool) -> np.ndarray:
+    """Return how long the prices at different times (P,) hold: until the next, unless rows are missing."""
+    apart = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
+    if not len(apart):
+        return np.array([DAY if dated else 1.0])
+    usual = float(np.median(apart))
+    regular = len(apart) >= _FEWEST and np.isclose(apart, usual, rtol=0.1).mean() >= _REGULAR
+    if regular and (cycle is None or usual <= HOUR):
+        nearby = pd.Series(apart).rolling(7, center=True, min_periods=1).median().to_numpy()
+        step = np.maximum(nearby, usual)  # a market may go from hours to quarters of an hour
+        apart = np.where(apart > _LATE * step, step, apart)
+    elif dated:  # rows come when the price changes, but not after weeks if they usually take hours
+        apart = np.where(apart > max(WEEK, 10.0 * usual), usual, apart)
+    return apart if cycle is not None else np.append(apart, np.median(apart[-3:]))

@@ -1,0 +1,200 @@
+"""Times without dates, as tariffs have them: hours, times of day and days of the week.
+
+J rows, D different cells of a column, P prices in a cycle.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+
+import numpy as np
+import pyarrow as pa
+
+from camac_dra.tables.cells.headings import words
+from camac_dra.tables.cells.timestamps import DAY, HOUR, read_lengths, respelt
+from camac_dra.tables.columns import Column, Kind, of_numbers
+from camac_dra.tables.table import Table
+from camac_dra.utils.errors import TraceError
+
+WEEK = 7 * DAY
+WEEKDAYS = ("Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
+# In English, German, French and Spanish. A name may be cut to two letters or more.
+_DAY_NAMES = (
+    "monday montag lundi lunes",
+    "tuesday dienstag mardi martes",
+    "wednesday mittwoch mercredi miercoles",
+    "thursday donnerstag jeudi jueves",
+    "friday freitag vendredi viernes",
+    "saturday samstag samedi sabado",
+    "sunday sonntag dimanche domingo",
+)
+_GROUPS = {"weekday": range(5), "workday": range(5), "weekend": range(5, 7), "daily": range(7)}
+_UNTIL = r"\s*[-–—]\s*|\s+(?:to|bis)\s+"
+_DAY_HEADINGS = {"day", "weekday", "dow", "wochentag"}
+_SLOTS = {24: HOUR, 48: 1800.0, 96: 900.0}  # seconds of the numbered parts of a day
+
+
+@dataclass(frozen=True)
+class Cycle:
+    """The times at which the rows of a tariff begin."""
+
+    names: list[str]  # of the columns that give them
+    length: float  # seconds: a day or a week
+    rows: np.ndarray  # (P,) a row for "Mon-Fri" occurs five times
+    starts: np.ndarray  # (P,) seconds since midnight; in a week, since Monday's
+    lasts: np.ndarray | None  # (P,) seconds, if the table gives ends
+    notes: list[str]
+
+
+def weekdays_of(text: str) -> list[int]:
+    """Return the days that a text such as Mon, Mon-Fri or weekend names; Monday is 0."""
+    found = list[int]()
+    for part in re.split(r"[,/&+]| and ", re.sub(r"\d.*", "", text)):
+        ends = [_days_named(" ".join(words(end))) for end in re.split(_UNTIL, part)]
+        if len(ends) > 2 or not all(ends):
+            return []
+        first = ends[0][0]
+        found += [(first + later) % 7 for later in range((ends[-1][-1] - first) % 7 + 1)]
+    return found
+
+
+def with_weekdays_in_rows(table: Table) -> Table:
+    """Return a table with a row for each day that heads a column; other tables stay as they are."""
+    daily = [one for one in table.columns if one.kind is Kind.NUMBER and weekdays_of(one.name)]
+    if len(daily) < 2 or sorted(day for one in daily for day in weekdays_of(one.name)) != list(range(7)):
+        return table
+    for column in daily:
+        table.refuse_unclear(column)
+    beside = [replace(one, codes=np.tile(one.codes, len(daily))) for one in table.columns if one not in daily]
+    codes = np.repeat(np.arange(len(daily)), len(table.lines))
+    days = Column("headings", codes, pa.array([one.name for one in daily]))
+    prices = of_numbers("price", np.concatenate([one.rows() for one in daily]))
+    return replace(table, columns=[*beside, days, prices], lines=np.tile(table.lines, len(daily)))
+
+
+def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
+    """Return the day or week that some of the ``columns`` describe; None if they describe neither.
+
+    Raises:
+        TraceError: a day of the week has no row, or a row has a price but no readable time.
+    """
+    notes = list[str]()
+    day_column, days = _find_weekdays(columns, notes)
+    clocks = [(one, found) for one in columns if one is not day_column if (found := _clock(one)) is not None]
+    if day_column is not None and day_column.kind is Kind.NAME and not clocks:  # Mon 07:00
+        texts = [re.sub(r"^\D*", "", text) for text in day_column.names()]
+        clocks = [(day_column, day_column.rows(_seconds(texts)))] if any(texts) else []
+    if day_column is None and not clocks:
+        return _numbered_week(columns)
+    clocks.sort(key=lambda pair: (pair[0].says("end"), pair[0].kind is not Kind.CLOCK))
+    starts = clocks[0][1] if clocks else np.zeros(len(table.lines))
+    names = [one.name for one in (day_column, clocks[0][0] if clocks else None) if one is not None]
+    lasts = None
+    if clocks:
+        ends = _ends(clocks[0][0])
+        if len(clocks) > 1 and clocks[1][0].says("end"):
+            ends = clocks[1][1]
+            names.append(clocks[1][0].name)
+        if np.isfinite(ends).any():
+            ends = ends + 60.0 * (ends % 300.0 == 240.0)  # until 06:59 is until 07:00
+            lasts = DAY - (starts - ends) % DAY
+        elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
+            notes.append("The last time of the prices is 24:00: each time is taken as the end of its step.")
+            starts = starts - np.nanmin(starts)
+        _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
+    rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
+    if day_column is None:
+        return Cycle(names, DAY, rows, starts[rows], None if lasts is None else lasts[rows], notes)
+    unnamed = np.array([not days[code] for code in day_column.codes])
+    _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
+    rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
+    if absent := [name for number, name in enumerate(WEEKDAYS) if number not in day]:
+        raise TraceError(
+            f"{table.name}: {day_column.name!r} must name every day of the week, got no {', '.join(absent)}"
+        )
+    names = list(dict.fromkeys(names))
+    return Cycle(names, WEEK, rows, day * DAY + starts[rows], None if lasts is None else lasts[rows], notes)
+
+
+def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
+    """Refuse rows (J,) with a number but no time: the price before would hold in their place."""
+    numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
+    rows = np.flatnonzero(unread & np.any(numbers, axis=0))
+    if len(rows):
+        code = int(column.codes[rows[0]])
+        got = repr(str(column.texts[code])) if code >= 0 else "an empty cell"
+        place = table.place_of(int(table.lines[rows[0]]))
+        raise TraceError(f"{table.name}, {place}: {column.name!r} must have {form}, got {got}")
+
+
+def _days_named(name: str) -> list[int]:
+    """Return the days of one word."""
+    if group := _GROUPS.get(name.replace(" ", "").removesuffix("s")):
+        return list(group)
+    for language in zip(*map(str.split, _DAY_NAMES), strict=True):
+        days = [day for day, full in enumerate(language) if len(name) > 1 and full.startswith(name)]
+        if days:
+            return days[:1]
+    return []
+
+
+def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
+    """Return the column of weekdays, and the days of each different cell (D + 1,); the last is empty."""
+    for column in columns:
+        if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:
+            days = [weekdays_of(text) for text in column.names()]
+            if 2 * sum(map(bool, days)) > len(days):
+                return column, [*days, []]
+        elif column.whole and _DAY_HEADINGS & {*words(column.name)} and column.distinct == 7:
+            first = np.nanmin(column.values)
+            if first <= 1 and np.ptp(column.values) == 6:
+                notes.append(
+                    f"Day {first:g} in {column.name!r} is assumed to be Monday. If not, write names."
+                )
+                return column, [*([int(value - first)] for value in column.values), []]
+    return None, []
+
+
+def _clock(column: Column) -> np.ndarray | None:
+    """Return the seconds since midnight (J,) in a column of times of day or of hours; None for others."""
+    if column.kind is Kind.CLOCK:
+        return column.rows() if np.nanmax(column.values) <= DAY else None
+    named = any(map(column.says, ("hour", "start", "end")))
+    if column.kind is Kind.NAME and named and column.distinct <= 24:  # 7-22
+        seconds = _seconds([re.split(_UNTIL, text)[0] for text in column.names()])
+        return column.rows(seconds) if np.isfinite(seconds).all() else None
+    if not column.whole or np.nanmin(column.values) < 0:
+        return None
+    first = np.nanmin(column.values)
+    last = np.nanmax(column.values)
+    complete = first <= 1 and last - first + 1 == column.distinct and column.distinct in _SLOTS
+    in_hours = bool({"hour", "hours"} & {*words(column.name)})
+    if complete and (column.distinct == 24 or (named and not in_hours)) and not column.says("day"):
+        return column.rows() * _SLOTS[column.distinct]
+    return column.rows() * HOUR if named and last <= 24 else None
+
+
+def _seconds(texts: Sequence[str]) -> np.ndarray:
+    """Return the seconds since midnight (D,) of texts such as 07:00, 7 pm or 7; NaN for others."""
+    clocks = [f"{text}:00" if text.isdecimal() else text for text in texts]
+    return read_lengths(respelt(pa.array(clocks, pa.string())))
+
+
+def _ends(column: Column) -> np.ndarray:
+    """Return the ends (J,) in cells such as 07:00-22:00; NaN if a cell has none."""
+    halves = [re.split(_UNTIL, re.sub(r"^\D*", "", text)) for text in column.names()]
+    return column.rows(_seconds([both[1] if len(both) == 2 else "" for both in halves]))
+
+
+def _numbered_week(columns: Sequence[Column]) -> Cycle | None:
+    """Return the week of a column that counts its 168 hours."""
+    for column in columns:
+        counts = column.whole and column.distinct == 168 and np.ptp(column.values) == 167
+        if counts and column.values.min() <= 1 and (column.says("hour") or column.says("week")):
+            starts = (column.rows() - column.values.min()) * HOUR
+            rows = np.flatnonzero(np.isfinite(starts))
+            note = f"The 168 hours in {column.name!r} are assumed to begin on Monday at 00:00."
+            return Cycle([column.name], WEEK, rows, starts[rows], None, [note])
+    return None

@@ -1,0 +1,66 @@
+"""Time zones: check a name, and move times from one clock to another. Times are seconds since 1970."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from zoneinfo import ZoneInfo, ZoneInfoNotFoundError, available_timezones
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.tables.cells.timestamps import HOUR
+from camac_dra.tables.demand import Demand
+from camac_dra.utils.errors import ConfigurationError, did_you_mean
+
+
+def check_zone(name: str) -> None:
+    """Raise `ConfigurationError` unless ``name`` is a zone of the IANA database."""
+    try:
+        ZoneInfo(name)
+    except (ZoneInfoNotFoundError, ValueError, OSError):
+        hint = did_you_mean(name, sorted(available_timezones()))
+        raise ConfigurationError(
+            f"--timezone: must be a time zone such as Europe/Berlin or UTC, got {name!r}.{hint}"
+        ) from None
+
+
+def seconds_of(dates: pd.DatetimeIndex) -> np.ndarray:
+    """Return dates without a zone as seconds."""
+    return np.asarray((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1), float)
+
+
+def dates_of(seconds: np.ndarray) -> pd.DatetimeIndex:
+    """Return seconds as dates without a zone."""
+    return pd.DatetimeIndex(np.rint(seconds * 1e3).astype("int64").astype("datetime64[ms]"))
+
+
+def wall_clock(utc: np.ndarray, zone: str) -> np.ndarray:
+    """Return the local times in a zone at times in UTC."""
+    return seconds_of(dates_of(utc).tz_localize("UTC").tz_convert(ZoneInfo(zone)).tz_localize(None))
+
+
+def offset_name(offset: float) -> str:
+    """Return seconds ahead of UTC as UTC or UTC+01:00."""
+    hours, minutes = divmod(round(abs(offset) / 60), 60)
+    return f"UTC{'-' if offset < 0 else '+'}{hours:02}:{minutes:02}" if offset else "UTC"
+
+
+def fixed_zone(offset: float | None) -> str | None:
+    """Return the zone that is always so many seconds ahead of UTC; None if there is no such zone."""
+    if offset is None or offset % HOUR or not -12 * HOUR <= offset <= 14 * HOUR:
+        return None
+    return f"Etc/GMT{-round(offset / HOUR):+}" if offset else "UTC"  # these names reverse the sign
+
+
+def in_zone(demand: Demand, zone: str) -> Demand:
+    """Return demand at the offset that a zone has at its first step; local times stay as they are."""
+    if demand.utc_offset is None:
+        return demand
+    utc = seconds_of(pd.DatetimeIndex(demand.times)) - demand.utc_offset
+    offset = float(np.rint(wall_clock(utc[:1], zone)[0] - utc[0]))
+    if offset == demand.utc_offset:
+        return demand
+    form = "%Y-%m-%dT%H:%M:%S" + ".%f" * ("." in demand.times[0])
+    note = f"The trace has these times at {offset_name(offset)}, the offset of {zone} at the first step."
+    times = list(dates_of(utc + offset).strftime(form))
+    return replace(demand, times=times, utc_offset=offset, notes=[*demand.notes, note])

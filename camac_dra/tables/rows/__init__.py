@@ -1,0 +1,1 @@
+"""Selection and repair of a table's rows."""

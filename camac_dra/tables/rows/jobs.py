@@ -1,0 +1,56 @@
+"""The jobs in a table, each with its own times rather than added up in steps.
+
+J jobs or rows, A columns of amounts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+
+from camac_dra.tables.rows.selection import Rows
+
+
+@dataclass(frozen=True)
+class JobLog:
+    """Jobs in the order of the table's rows; times are in seconds, or in the table's own unknown unit."""
+
+    submit: np.ndarray  # (J,)
+    runtime: np.ndarray  # (J,)
+    limit: np.ndarray  # (J,) the requested time, at least the runtime
+    agent: np.ndarray  # (J,) index in the demand's agents
+    resource: np.ndarray  # (J,) index in its resources; a job that holds several has an entry for each
+    size: np.ndarray  # (J,) units, above 0
+    step: float  # length of the demand's steps
+    limit_column: str | None  # None: the table has no time limits, and each limit is the runtime
+
+
+def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: float, step: float) -> JobLog:
+    """Return the rows that hold units for some time.
+
+    Args:
+        rows: with their durations.
+        cells: for each column of amounts, the index of the rows' agent and resource; -1: left out.
+        unit: seconds in one unit of the times.
+        step: in the unit of the times.
+    """
+    lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
+    limits = lasts
+    if rows.limits is not None:  # a job without a limit gets the longest one
+        limits = np.where(rows.limits > 0.0, rows.limits, np.nanmax(rows.limits, initial=0.0))
+    agent = np.stack([np.broadcast_to(who, lasts.shape) for who, _ in cells], axis=1)  # (J, A)
+    resource = np.stack([np.broadcast_to(what, lasts.shape) for _, what in cells], axis=1)  # (J, A)
+    held = (rows.amounts > 0.0) & (lasts[:, None] > 0.0) & (agent >= 0) & (resource >= 0)
+    row = np.nonzero(held)[0]
+    return JobLog(
+        submit=unit * rows.times[row],
+        runtime=unit * lasts[row],
+        limit=unit * np.maximum(limits, lasts)[row],
+        agent=agent[held],
+        resource=resource[held],
+        size=rows.amounts[held],
+        step=unit * step,
+        limit_column=rows.limit_column,
+    )

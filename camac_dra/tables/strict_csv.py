@@ -1,0 +1,285 @@
+"""Read traces strictly: every error names the file, the line, the rule and the faulty value. J rows."""
+
+from __future__ import annotations
+
+import copy
+import difflib
+import re
+from collections.abc import Callable, Iterator, Sequence
+from datetime import timedelta, timezone, tzinfo
+from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pandas as pd
+
+from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.errors import TraceError, case_twins, check_one_of, did_you_mean
+from camac_dra.utils.schema.base import BUILTIN, shown
+from camac_dra.utils.shipping import local_copy
+from camac_dra.utils.tabular import decimals
+from camac_dra.utils.tabular.header import Header, data_above, folded, header_with
+from camac_dra.utils.tabular.limits import MOST_BYTES
+from camac_dra.utils.tabular.rows import read_rows
+from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
+
+_SIMILAR = 0.75  # difflib's ratio from which a heading may be a misspelt one
+_DATA = Path(__file__).parents[1] / "environment" / "data"
+_OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
+
+
+class Trace:
+    """One table with fixed columns, with checked conversions of its columns.
+
+    Each conversion reads the file once more, piece by piece: only the arrays that it returns grow with the
+    number of rows. Where these are too large as well, convert one of the `parts` after the other.
+
+    Attributes:
+        columns: names in the header; the required and optional ones as they were asked for, others `folded`.
+    """
+
+    def __init__(self, path: str, required: Sequence[str], optional: Sequence[str] = ()) -> None:
+        """Look through ``path``, a file that `TextFile` opens, or ``builtin:NAME`` for the package's data.
+
+        Raises:
+            TraceError: the file cannot be read, is empty, or lacks a required column or has one twice.
+        """
+        self._path = path
+        self._file = TextFile(Path(_found(path)), MOST_BYTES)
+        self._part: pd.DataFrame | None = None  # the cells, where this is a part of a file
+        self._header = self._find_header(required)
+        self.columns = _as_asked(self._header.names, [*required, *optional])
+        for note in self._file.notes + self._header.notes:
+            self.warn(note)
+        self._check_required(required)
+        self._check_unused(required, optional)
+        self._size = 0
+        self._first: list[str] = []  # the cells of the first row
+        self._decimal_signs = self._survey()
+        if not self._size:
+            raise TraceError(f"{path}: must have rows below its header, got none")
+
+    def parts(self) -> Iterator[Trace]:
+        """Yield some thousands of rows after the other, each time as a trace of its own."""
+        for cells in self._pieces(range(len(self.columns))):
+            part = copy.copy(self)
+            part._part = cells
+            part._size = len(cells)
+            yield part
+
+    def warn(self, message: str, rows: Any = None) -> None:
+        """Log a warning about the file, once; with the line of the first of some ``rows`` (J,) bool."""
+        place = self._path
+        if rows is not None:
+            lines = np.concatenate([cells.index for cells in self._pieces([0])])
+            place += f", line {lines[np.argmax(rows)]}"
+        say_once(f"{place}: {message}")
+
+    def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
+        """Raise ``TraceError`` for the first row that is ``wrong`` (J,), with its line and cell.
+
+        Of the ``known`` names, the one nearest to that cell is suggested.
+        """
+        rows = np.flatnonzero(wrong)
+        if len(rows):
+            row = rows[0]
+            for cells in self._cells(column):
+                self._refuse(cells, np.arange(len(cells)) == row, column, rule, known)
+                row -= len(cells)
+
+    def text(self, column: str, optional: bool = False) -> pd.CategoricalIndex:
+        """Return a column (J,) as text with sorted categories; it must not be empty unless ``optional``."""
+        names: dict[str, int] = {}
+
+        def convert(cells: pd.Series) -> np.ndarray:
+            self._refuse(cells, (cells == "") & (not optional), column, "must not be empty")
+            codes, here = pd.factorize(cells)
+            return np.array([names.setdefault(name, len(names)) for name in here])[codes]
+
+        codes = self._converted(column, convert, np.int32)
+        if twins := case_twins(names):
+            rule = "which differ only in case but count as two"
+            self.warn(f"{column} has {twins[0]!r} and {twins[1]!r}, {rule}.", codes == names[twins[1]])
+        text = pd.Categorical.from_codes(codes, pd.Index(list(names), dtype=str))
+        return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
+
+    def places(self, column: str, known: Sequence[str], settings: str) -> np.ndarray:
+        """Return the place (J,) of each row's name among the ``known`` ones, which some settings name."""
+        few = known if len(known) <= 8 else [*known[:3], "...", known[-1]]
+        rule = f"must be one of {', '.join(few)} ({settings} name them)"
+
+        def convert(cells: pd.Series) -> np.ndarray:
+            found = pd.Index(known).get_indexer(pd.Index(cells))
+            self._refuse(cells, found < 0, column, rule, known)
+            return found
+
+        return self._converted(column, convert, np.int32)
+
+    def numbers(self, column: str, least: float = 0.0) -> np.ndarray:
+        """Return a column (J,) of finite numbers, ``least`` or more."""
+        rule = "must be a finite number" + ", zero or more" * (least == 0.0)
+
+        def convert(cells: pd.Series) -> np.ndarray:
+            values = self._as_numbers(cells, column)
+            self._refuse(cells, ~(np.isfinite(values) & (values >= least)), column, rule)
+            return values
+
+        return self._converted(column, convert, np.float64)
+
+    def moments(self, column: str) -> pd.Series:
+        """Return a column (J,) of numbers, or of dates at the offset from UTC that the first one has."""
+        first = pd.Series([self._first[self.columns.index(column)]])
+        if re.fullmatch(decimals.NUMBER, first[0]):
+            return pd.Series(self.numbers(column, -np.inf))
+        return self.times(column, pd.to_datetime(first, format="ISO8601", errors="coerce").dt.tz)
+
+    def times(self, column: str, zone: str | tzinfo | None = None, optional: bool = False) -> pd.Series:
+        """Return a column of dates in ISO 8601 (J,), in the time ``zone`` or at the offset from UTC that all
+        have.
+
+        Times without any offset are local in the zone, or UTC without one; a local time that does not exist,
+        or exists twice, because clocks were changed, is refused. Where ``optional``, an empty cell is no
+        time.
+        """
+        first = pd.Series([self._first[self.columns.index(column)]])
+        usual = ahead_of_utc(first)[0] if first[0] else None  # seconds ahead of UTC, as the first time says
+
+        def convert(cells: pd.Series) -> pd.Series:
+            nonlocal usual
+            given = (cells != "").to_numpy() | (not optional)
+            times = pd.to_datetime(cells, format="ISO8601", errors="coerce", utc=True).dt.tz_localize(None)
+            rule = "must be a date and time as in 2019-05-01T08:15:00-07:00"
+            self._refuse(cells, given & times.isna(), column, rule)
+            ahead = ahead_of_utc(cells)
+            if usual is None:
+                usual = next(iter(ahead[given]), None)
+            local = usual is None or np.isnan(usual)
+            rule = f"must have {'no' if local else 'an'} offset from UTC, as others have"
+            self._refuse(cells, given & (np.isnan(ahead) != local), column, rule)
+            if not local and zone is None:
+                rule = "must have the same offset from UTC in all rows, unless there is a timezone"
+                self._refuse(cells, given & (ahead != usual), column, rule)
+            if not local or zone is None:
+                return times
+            times = times.dt.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").dt.tz_convert(None)
+            rule = f"must be a time that {zone} has once: write its offset from UTC"
+            self._refuse(cells, given & times.isna(), column, rule)
+            return times
+
+        times = pd.Series(self._converted(column, convert, "datetime64[us]")).dt.tz_localize("UTC")
+        own = timedelta(seconds=0.0 if usual is None or np.isnan(usual) else usual)
+        return times.dt.tz_convert(zone or timezone(own))
+
+    def _find_header(self, required: Sequence[str]) -> Header:
+        head = head_of(next(with_line_feeds(self._file.chunks()), b""))
+        header = header_with(head, required)
+        if header is None:
+            raise TraceError(f"{self._path}: must have the columns {', '.join(required)}, got an empty file")
+        if (line := data_above(head, header)) is not None:
+            rule = f"must be below the header, which is in line {header.line}"
+            raise TraceError(f"{self._path}, line {line}: {rule}, got a row of data above it")
+        return header
+
+    def _check_required(self, required: Sequence[str]) -> None:
+        if wrong := [name for name in required if self.columns.count(name) != 1]:
+            names = self._header.names
+            raise TraceError(
+                f"{self._path}, line {self._header.line}: must have the column{'s' * (len(wrong) > 1)} "
+                f"{', '.join(wrong)} once each, got {', '.join(names)}.{did_you_mean(wrong[0], names)}"
+            )
+
+    def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
+        """Warn of ignored columns that repeat one that is read, or resemble a missing optional one."""
+        asked = [*required, *optional]
+        used = {self.columns.index(name): folded(name) for name in asked if name in self.columns}
+        missing = [name for name in optional if name not in self.columns]
+        for index, heading in enumerate(self._header.names):
+            if index in used:
+                continue
+            if folded(heading) in used.values():
+                self.warn(f"column {index + 1}, {heading!r}, is ignored: another one has the same name.")
+            elif near := difflib.get_close_matches(folded(heading), missing, 1, _SIMILAR):
+                self.warn(f"the column {heading!r} is ignored. Did you mean {near[0]!r}?")
+
+    def _survey(self) -> list[str]:
+        """Count the rows and keep the first; return the decimal sign of each column, empty if unknown."""
+        separator = self._header.separator
+        signs = [set[str]() for _ in self.columns]
+        for cells in self._pieces(range(len(self.columns))):
+            self._first = self._first or cells.iloc[0].tolist()
+            self._size += len(cells)
+            for index, found in enumerate(signs):
+                if not found:
+                    found |= decimals.signs_shown_by(cells[index], separator)
+        return decimals.decimal_signs(signs, separator)
+
+    def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
+        """Return the values of some cells of a column; NaN for those that are no number, or have a unit."""
+        sign = self._decimal_signs[self.columns.index(column)]
+        if not sign:
+            self._refuse(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, decimals.AMBIGUITY)
+        codes, different = pd.factorize(cells)
+        texts = decimals.with_decimal_point(pd.Series(different), sign or ".")
+        return pd.to_numeric(texts, errors="coerce").to_numpy(np.float64)[codes]
+
+    def _converted(self, column: str, convert: Callable[[pd.Series], Any], kind: Any) -> np.ndarray:
+        """Return what ``convert`` makes of a column's text (J,), piece by piece."""
+        values, done = np.empty(self._size, kind), 0
+        for cells in self._cells(column):
+            values[done : done + len(cells)] = convert(cells)
+            done += len(cells)
+        return values
+
+    def _refuse(
+        self, cells: pd.Series, wrong: Any, column: str, rule: str, known: Sequence[str] = ()
+    ) -> None:
+        """Raise ``TraceError`` for the first of some cells of a column that is ``wrong``."""
+        rows = np.flatnonzero(wrong)
+        if len(rows):
+            line, cell = cells.index[rows[0]], cells.iloc[rows[0]]
+            raise TraceError(
+                f"{self._path}, line {line}: {column} {rule}, got {shown(cell)}.{did_you_mean(cell, known)}"
+            )
+
+    def _cells(self, column: str) -> Iterator[pd.Series]:
+        """Yield the text of a column's rows, by their lines."""
+        index = self.columns.index(column)
+        return (cells[index] for cells in self._pieces([index]))
+
+    def _pieces(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
+        """Yield the cells of at least these columns as text, by their lines."""
+        if self._part is not None:
+            return iter([self._part])
+        return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)
+
+
+def ahead_of_utc(times: pd.Series) -> np.ndarray:
+    """Return how many seconds the offsets that texts end with, such as Z or -07:00, are ahead of UTC (J,).
+
+    NaN: there is none.
+    """
+    codes, ends = pd.factorize(times.str.slice(11).str.slice(-6))  # few are different
+    ahead = np.full(len(ends), np.nan)
+    for number, end in enumerate(ends):
+        if found := _OFFSET.search(end):
+            sign, hours, minutes = found.groups(default="0")
+            ahead[number] = (int(hours) * 3600 + int(minutes) * 60) * (-1.0 if sign == "-" else 1.0)
+    return ahead[codes]
+
+
+def _as_asked(headings: Sequence[str], asked: Sequence[str]) -> list[str]:
+    """Return headings in the spelling that was asked for; one that has it exactly comes before others."""
+    inexact = {folded(name): name for name in asked if name not in headings}
+    taken = {folded(name) for name in asked}
+    return [
+        name if name in asked else inexact.get(key, name if key in taken else key)
+        for name, key in zip(headings, map(folded, headings), strict=True)
+    ]
+
+
+def _found(path: str) -> str:
+    """Return where a file is."""
+    if not path.startswith(BUILTIN):
+        return local_copy(path)
+    known = {BUILTIN + file.relative_to(_DATA).as_posix(): str(file) for file in _DATA.glob("*/*.csv*")}
+    return known[check_one_of(f"{path}:", path, known, TraceError)]

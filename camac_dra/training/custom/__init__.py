@@ -1,0 +1,1 @@
+"""Support for user-defined models and environments in a `Trainer`."""

@@ -1,0 +1,145 @@
+"""Training and evaluation on the user's own environment object, when copies of it cannot be made."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any
+
+import numpy as np
+
+from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.adapters.sequential import SequentialEnvironment
+from camac_dra.environment.rewards.metrics import Totals
+from camac_dra.environment.rewards.objective import Objective
+from camac_dra.environment.state import Played
+from camac_dra.environment.step import Step
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.acting import JointPolicy
+from camac_dra.training.algorithm import ArrayAlgorithm
+from camac_dra.training.algorithms.learner import Learner
+from camac_dra.training.custom.overrides import core_change
+from camac_dra.training.evaluation.episodes import EvaluationResult
+from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.schema import Config
+from camac_dra.utils.time_limit import refuse_late
+
+
+class SequentialAlgorithm(ArrayAlgorithm):
+    """Learns from a round of whole episodes of the user's environment in each iteration."""
+
+    def __init__(self, config: Config, env: Environment, learner: Learner) -> None:
+        """``config`` must ask for one copy, no workers, and fragments that are whole episodes."""
+        length = config.environment.max_episode_length
+        num_episodes = learner.sampled(config)[1] // length
+        self._credit = _TrainingCredit(env.core, config.training.deferral_price)
+        self._env = SequentialEnvironment(env, num_episodes, length, self._credit.assign)
+        super().__init__(config, lambda num_envs, seed: self._env, learner)
+
+    def train(self) -> dict[str, Any]:
+        """Play a new round and learn from it; see `ArrayAlgorithm.train`."""
+        self.env_runner.begin_anew(self.counters.iterations)
+        with self._credit.recording():
+            result = super().train()
+        self.counters.env_steps -= self._env.idle_steps
+        return result
+
+
+class _TrainingCredit:
+    """Works out the rewards that agents learn from in copies, while the user's ``step`` sees the usual ones.
+
+    They are used as long as that ``step`` passes rewards on unchanged, so that a subclass which only logs
+    learns what its parent does. From the first changed reward on, agents learn from what ``step`` returns.
+    """
+
+    def __init__(self, core: VectorEnvironment, deferral_price: float | None) -> None:
+        self._core = core
+        self._deferral_price = deferral_price
+        self._paid: np.ndarray | None = None  # (N,) the core's rewards in its last step
+        self._credited = np.zeros(core.num_agents)  # (N,) the same with credit assigned
+        self._changed = False
+
+    @contextmanager
+    def recording(self) -> Iterator[None]:
+        """Stand in for the core's rewarder within the block."""
+        self._rewarder = self._core.rewarder
+        stand_in: Any = copy.copy(self._rewarder)
+        stand_in.rewards = self._rewards
+        self._core.rewarder = stand_in
+        try:
+            yield
+        finally:
+            self._core.rewarder = self._rewarder
+
+    def assign(self, returned: np.ndarray) -> np.ndarray:
+        """Return the rewards (N,) to learn from, given those that the user's ``step`` returned."""
+        self._changed |= self._paid is None or not np.array_equal(returned, self._paid)
+        return returned if self._changed else self._credited
+
+    def _rewards(
+        self, step: Step, played: Played, objective: Objective, earned: np.ndarray, totals: Totals
+    ) -> Any:
+        answer = self._rewarder.rewards(step, played, objective, earned, totals)
+        self._paid = answer[0][0].copy()
+        if self._changed:
+            return answer
+        crediting = copy.copy(self._rewarder)
+        if crediting.credit == "individual":
+            crediting.credit = self._core.config.credit or "marginal"
+        if self._deferral_price is not None and not objective.defers:
+            objective = objective.deferring(step.state.weights, self._deferral_price)
+            earned = objective.values(step.state.price, played.resolution.grants, played.outcome)
+        self._credited = crediting.rewards(step, played, objective, earned, copy.deepcopy(totals))[0][0]
+        return answer
+
+
+def evaluate_sequentially(
+    policy: JointPolicy, env: Environment, num_episodes: int, seed: int
+) -> EvaluationResult:
+    """Play the first ``num_episodes`` after ``env.reset(seed)``, and return their metrics.
+
+    Raises:
+        OutOfTimeError: it takes longer than the time limit in force.
+    """
+    played = SequentialEnvironment(env, num_episodes, env.core.episode_length)
+    rewarder = env.core.rewarder
+    credit = rewarder.credit
+    rewarder.credit = "individual"  # evaluation counts what was earned
+    episodes: list[dict[str, float]] = []
+    try:
+        played.reset(seed)
+        policy.seed(seed)
+        policy.begin(played)
+        while len(episodes) < num_episodes:
+            result = played.step(policy.actions_in(played))
+            policy.forget(result.done)
+            episodes += result.episodes
+            refuse_late()
+    finally:
+        rewarder.credit = credit
+    metrics = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
+    return EvaluationResult(name=policy.name, decides="alone", episodes=metrics)
+
+
+@contextmanager
+def held_out_data(core: VectorEnvironment) -> Iterator[None]:
+    """Have a core play the days or traces that are kept apart for evaluation, within the block."""
+    held_out = core.config.held_out()
+    if held_out == core.config:
+        yield
+    elif change := core_change(core):
+        say_once(
+            f"evaluate plays the training data, because held-out episodes would lack the changed {change}"
+        )
+        yield
+    else:
+        other = VectorEnvironment(held_out, agreement=core.agreement, autoreset=False)
+        other.topology.changes = core.topology.changes
+        # Assigning env.core would not reach the environment inside a wrapper.
+        contents = core.__dict__
+        core.__dict__ = other.__dict__
+        try:
+            yield
+        finally:
+            core.__dict__ = contents

@@ -1,0 +1,180 @@
+"""Finds the user's code in the objects given to a `Trainer`, so that none of it is skipped in silence."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+import numpy as np
+import torch
+
+from camac_dra.coordination.agreement import ProtocolAgreement
+from camac_dra.environment.adapters.dicts import Environment
+from camac_dra.environment.agreement import AGREEMENTS
+from camac_dra.environment.allocation.constraints import Constraints
+from camac_dra.environment.dynamics import dynamics_class
+from camac_dra.environment.rewards.reward import Rewarder
+from camac_dra.environment.vector_environment import VectorEnvironment
+from camac_dra.models.base import BaseModel, has_own_forward
+from camac_dra.models.devices import device_of
+from camac_dra.models.dqn_agent import DQNAgent
+from camac_dra.models.policy_network import PolicyNetwork
+from camac_dra.models.value_networks import QNetwork
+from camac_dra.utils.config.validation import plain, say_once, shown
+from camac_dra.utils.errors import ConfigurationError, ModelError
+
+# The methods that an episode goes through. Kept from import time, so that patching the class shows too.
+_EPISODE_METHODS = {
+    name: getattr(Environment, name)
+    for name in ("step", "reset", "advance", "observations", "infos", "_rows", "_keep", "_by_agent")
+}
+_NEEDED = (
+    "step",
+    "reset",
+    "core",
+    "topology",
+    "agent_ids",
+    "resource_ids",
+    "observation_space",
+    "action_space",
+)
+_PROBE_ROWS = 64
+
+
+def overridden(instance: Any, base: type, names: Iterable[str]) -> list[str]:
+    """Return the methods among ``names`` that a subclass of ``base``, or the instance itself, replaces."""
+    return [name for name in names if _function(instance, name) is not getattr(base, name)]
+
+
+def _function(instance: Any, name: str) -> Any:
+    return getattr(getattr(instance, name, None), "__func__", None)
+
+
+# Environments
+
+
+def check_environment(env: Any) -> None:
+    """Raise `ConfigurationError` unless ``env`` is an `Environment`, or a wrapper that forwards to one."""
+    if missing := [name for name in _NEEDED if not hasattr(env, name)]:
+        raise ConfigurationError(
+            "env must be an Environment, or a wrapper that forwards attributes to one with __getattr__, got "
+            f"a {type(env).__name__} without {missing[0]!r}; for a PettingZoo environment, start a run with "
+            "environment.factory"
+        )
+
+
+def environment_change(env: Environment) -> str | None:
+    """Return the name of something in ``env`` that copies made of its configuration would lack, or None."""
+    inner = getattr(env.step, "__self__", env)  # a wrapper that leaves step alone hands out the inner one's
+    for name, function in _EPISODE_METHODS.items():
+        if _function(env if name in ("step", "reset") else inner, name) is not function:
+            return name
+    core = env.core
+    if env.observation_space != core.single_observation_space or env.action_space != core.single_action_space:
+        return "spaces"
+    return core_change(core)
+
+
+def core_change(core: VectorEnvironment) -> str | None:
+    """Return the name of something in a core that its configuration does not describe, or None."""
+    config = core.config
+    configured = Constraints.from_config(config)
+    limits = ("capacity", "agent_limit", "access")
+    usual_agreement = (
+        core.agreement in (None, *AGREEMENTS.values()) or type(core.agreement) is ProtocolAgreement
+    )
+    unchanged = {
+        "core": _is_plain(core, VectorEnvironment),
+        "core.dynamics": _is_plain(core.dynamics, dynamics_class(config)),
+        "core.rewarder": _is_plain(core.rewarder, Rewarder)
+        and core.rewarder.credit == (config.credit or "individual"),
+        "core.constraints": all(
+            np.array_equal(getattr(core.constraints, name), getattr(configured, name)) for name in limits
+        ),
+        "core.agreement": usual_agreement,
+        "preference": core._preferences.fixed is None,
+        "deferral price": core._deferral_price is None,
+    }
+    return next((name for name, same in unchanged.items() if not same), None)
+
+
+def _is_plain(instance: Any, kind: Any) -> bool:
+    """Return whether an object is of exactly this class, with no method replaced on the instance."""
+    return type(instance) is kind and not any(callable(getattr(kind, name, None)) for name in vars(instance))
+
+
+def warn_of_unused_changes(env: Environment) -> None:
+    """Warn of changes to an environment that have no effect on its ``step``, and so none on training."""
+    if not isinstance(env, Environment):
+        return
+    name = type(env).__name__
+    if overridden(env, Environment, ["step_requests"]) and not overridden(env, Environment, ["step"]):
+        say_once(f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step")
+    problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
+    records = {
+        "env.config": (env.config, problem.model_dump()),
+        "env.resources.capacities": (env.resources.capacities, problem.capacities),
+    }
+    for path, (record, settings) in records.items():
+        if not isinstance(record, Mapping) or record == settings:
+            continue
+        for key, value in settings.items():
+            if plain(record.get(key, value)) != plain(value):
+                say_once(
+                    f"{path}[{key!r}] was changed to {shown(record[key])}, which has no effect on env or on "
+                    "training: make a new environment with that setting"
+                )
+
+
+# Models
+
+
+def changes_outputs(model: BaseModel) -> bool:
+    """Return whether a `DQNAgent` or `PolicyNetwork` computes other outputs than its built-in layers do."""
+    base = _built_in(model)
+    if base is None:
+        return False
+    if isinstance(model, DQNAgent) and overridden(model.online, QNetwork, ["forward"]):
+        return True
+    if not has_own_forward(model, base):
+        return False
+    built_in = ("online.", "target.") if base is DQNAgent else ("actor.", "value.")
+    if any(not name.startswith(built_in) for name, _ in model.named_parameters()):
+        return True  # an added layer may start at zero, and so pass the comparison below
+    states = torch.randn(_PROBE_ROWS, model.input_size, generator=torch.Generator().manual_seed(0))
+    states = (states * torch.logspace(-2, 2, _PROBE_ROWS)[:, None]).to(device_of(model))
+    with torch.no_grad():
+        expected = base.forward(model, states)  # type: ignore[arg-type]
+        outputs = model.outputs(states)
+    return not (isinstance(outputs, torch.Tensor) and torch.equal(outputs, expected))
+
+
+def check_model(model: BaseModel) -> None:
+    """Warn of overridden methods that training does not call.
+
+    Raises:
+        ModelError: the Q-values of a `DQNAgent` are not those of its built-in layers.
+    """
+    base = _built_in(model)
+    if base is None:
+        return
+    name = type(model).__name__
+    skipped = ["update", "select_action", "get_q_values"] if base is DQNAgent else ["values"]
+    if not changes_outputs(model):
+        skipped += ["forward", "outputs"]
+    elif base is DQNAgent:
+        raise ModelError(
+            f"{name}.forward must return the Q-values of the built-in layers, which a Trainer trains, got "
+            "others: put your layers into online.torso and target.torso, or derive from BaseModel, whose "
+            "forward is trained by PPO"
+        )
+    if methods := overridden(model, base, skipped):
+        say_once(
+            f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it acts and learns with "
+            "the model's layers, as the configuration says. To use your code, write your own loop around "
+            "env.step"
+        )
+
+
+def _built_in(model: BaseModel) -> type[DQNAgent | PolicyNetwork] | None:
+    return next((base for base in (DQNAgent, PolicyNetwork) if isinstance(model, base)), None)

@@ -1,0 +1,1 @@
+"""Sampling of training fragments, in this process or in Ray actors."""

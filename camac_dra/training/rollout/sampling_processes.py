@@ -1,0 +1,217 @@
+"""Env runners in processes of their own, which sample while the main process learns."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Any
+
+import ray
+from ray.exceptions import ActorDiedError, RayError, RayTaskError
+from ray.util import get_current_placement_group
+
+from camac_dra.training.algorithms.learner import Fragment
+from camac_dra.training.metrics import Counters
+from camac_dra.training.rollout.sampling import EnvRunner
+from camac_dra.utils.cluster.ray_session import in_short
+from camac_dra.utils.errors import ConfigurationError
+
+START_TIMEOUT = 600.0  # seconds until a process has started
+SAMPLE_TIMEOUT = 600.0  # seconds until a fragment is no longer waited for
+LATE = 5.0  # seconds, and three times as long as the slowest fragment so far: then others go on without
+TRANSFER = 1.0  # seconds that a late fragment has to arrive, once its process answers again
+UNREACHABLE = 20.0  # seconds after which a process that may still live is replaced
+RETRY = 30.0  # seconds from one start of a process that fails to start to the next
+ROOM_TIMEOUT = 2.0  # seconds until cores are free that belonged to processes which have just ended
+STOP_TIMEOUT = 10.0  # seconds in which environments are closed
+
+logger = logging.getLogger(__name__)
+
+
+class SamplingProcesses:
+    """Env runners as Ray actors, spread over the nodes, each with at most one fragment on its way.
+
+    The weights travel with the request, so that a fragment is sampled with exactly those. A process that
+    dies, hangs or is cut off delays `sample` once at most, and is then left out until it answers again or has
+    been replaced. A fragment from older weights than ``most_lag`` updates allow is thrown away.
+
+    Attributes:
+        actors: one for each process.
+    """
+
+    def __init__(self, count: int, most_lag: int, *given: Any) -> None:
+        """Start so many processes; ``given`` are the arguments of `EnvRunner`, without the worker's index.
+
+        Raises:
+            ConfigurationError: none of them started.
+        """
+        free = _free_cores(count)
+        self._runner = ray.remote(num_cpus=1, scheduling_strategy="SPREAD")(EnvRunner)
+        self._given = given  # sent by value: Ray may try to fetch a shared object from a lost node
+        self._most_lag = most_lag
+        self._asked: dict[ray.ObjectRef, int] = {}  # fragments on their way, each with its place in `actors`
+        self._late: list[ray.ObjectRef] = []  # those of them that are no longer waited for
+        self._absent: dict[ray.ObjectRef, int] = {}  # pings of processes that are starting or unreachable
+        self._down: dict[int, float] = {}  # since when, by place
+        self._slowest = 0.0  # seconds that sampling a fragment took at most; 0: none has come yet
+        self._started = [0.0] * count  # when each was last started; 0: it has answered since
+        self.actors: list[Any] = [None] * count
+        for place in range(count):
+            self._start(place)
+        self._wait_for_start(free)
+
+    def _start(self, place: int) -> None:
+        self.actors[place] = self._runner.remote(*self._given, place + 1)
+        self._started[place] = time.monotonic()
+        self._ping(place)
+
+    def _ping(self, place: int) -> None:
+        if place not in self._absent.values():
+            self._absent[self.actors[place].__ray_ready__.remote()] = place
+
+    def _wait_for_start(self, free: int) -> None:
+        """Wait until as many run as there were ``free`` cores, but for one at least."""
+        count = len(self.actors)
+        if free < count:
+            logger.warning(
+                "%d cores are needed for sampling, and %d are free: starting with %d. Others join when there "
+                "is room; --min_workers %d waits for all",
+                *(count, free, max(free, 1), count),
+            )
+        ray.wait(list(self._absent), num_returns=min(max(free, 1), count), timeout=START_TIMEOUT)
+        failures = self._look_after_absent()
+        if len(self._absent) == count:
+            self.stop()
+            reason = next(iter(failures.values()), f"Ray has had no room for them in {START_TIMEOUT:g} s")
+            raise ConfigurationError(
+                f"training.num_workers: none of {count} sampling processes started: {reason}"
+            )
+
+    def _look_after_absent(self) -> dict[int, str]:
+        """Take back the processes that answer, and replace the dead; return why they failed, by place."""
+        ready, _ = ray.wait(list(self._absent), num_returns=len(self._absent), timeout=0)
+        failures = {}
+        for ping in ready:  # all are here: getting them one by one takes no time
+            place = self._absent.pop(ping)
+            try:
+                ray.get(ping)
+            except RayError as error:
+                failures[place] = in_short(error)
+                if self._is_to_be_replaced(place, error):
+                    ray.kill(self.actors[place])
+                    self._give_up_fragment(place, 0.0)
+                    self._start(place)
+                else:
+                    self._ping(place)
+            else:
+                self._started[place] = 0.0
+                self._give_up_fragment(place, TRANSFER)
+                if self._down.pop(place, None) is not None:
+                    logger.warning("Sampling process %d is back", place + 1)
+        return failures
+
+    def _give_up_fragment(self, place: int, seconds: float) -> None:
+        """Forget a late fragment unless it arrives in time: Ray may take a minute to retry its transfer."""
+        own = [answer for answer, whose in self._asked.items() if whose == place]
+        if own and not ray.wait(own, timeout=seconds)[0]:
+            del self._asked[own[0]]
+
+    def _is_to_be_replaced(self, place: int, error: RayError) -> bool:
+        """Replace the dead, and if a core is free the unreachable, which Ray gives up only much later."""
+        now = time.monotonic()
+        if self._started[place] and now - self._started[place] < RETRY:
+            return False
+        if isinstance(error, ActorDiedError):
+            return True
+        return now - self._down.get(place, now) > UNREACHABLE and ray.available_resources().get("CPU", 0) >= 1
+
+    def _report(self, place: int, reason: str) -> None:
+        if place not in self._down:
+            self._down[place] = time.monotonic()
+            logger.warning("Sampling process %d is down: %s", place + 1, reason)
+
+    def take_over(self, weights: dict[str, Any], counters: Counters) -> None:
+        """Have the next fragments sampled with these weights, see `EnvRunner.take_over`."""
+        self._acting, self._updates = ray.put((weights, counters)), counters.iterations
+
+    def sample(self) -> list[Fragment]:
+        """Wait for a fragment of every process; return them by worker index.
+
+        Where ``most_lag`` allows it, all begin with the next ones, by the weights of this time. What an
+        environment raises is raised here.
+        """
+        self._ask()
+        fragments = [fragment for fragment in self._take() if self._is_fresh(fragment)]
+        if self._most_lag:
+            self._ask()
+        return sorted(fragments, key=attrgetter("worker_index"))
+
+    def _ask(self) -> None:
+        for place, reason in self._look_after_absent().items():
+            self._report(place, reason)
+        busy = {*self._asked.values(), *self._absent.values()}
+        for place, actor in enumerate(self.actors):
+            if place not in busy:
+                self._asked[actor.sample.remote(self._acting)] = place
+
+    def _take(self) -> Iterator[Fragment]:
+        asked = self._asked
+        awaited = [answer for answer in asked if answer not in self._late]
+        limit = min(SAMPLE_TIMEOUT, LATE + 3.0 * self._slowest) if self._slowest else SAMPLE_TIMEOUT
+        if awaited:
+            ray.wait(awaited, num_returns=len(awaited), timeout=limit)
+        elif asked:
+            ray.wait(list(asked), num_returns=1, timeout=min(limit, LATE))
+        ready, self._late = ray.wait(list(asked), num_returns=len(asked), timeout=0)
+        self._asked = {answer: asked[answer] for answer in self._late}
+        for place in self._asked.values():
+            self._report(place, f"no answer in {limit:.0f} s")
+            self._ping(place)  # a fragment stored on a lost node does not fail until Ray gives the node up
+        for answer in ready:  # all are here: getting them one by one takes no time
+            try:
+                fragment = ray.get(answer)
+            except RayTaskError as error:
+                raise error.cause from error
+            except RayError as error:
+                self._report(asked[answer], in_short(error))
+                self._ping(asked[answer])
+            else:
+                self._slowest = max(self._slowest, fragment.seconds)
+                yield fragment
+
+    def _is_fresh(self, fragment: Fragment) -> bool:
+        lag = self._updates - fragment.weights_number
+        if lag > self._most_lag:
+            logger.warning(
+                "Threw away a fragment of sampling process %d: weights %d updates old, %d are allowed",
+                *(fragment.worker_index, lag, self._most_lag),
+            )
+        return lag <= self._most_lag
+
+    def begin_anew(self, env_steps: int) -> None:
+        """Forget the fragments on their way, and have all begin new episodes, see `EnvRunner.begin_anew`."""
+        self._asked.clear()
+        for actor in self.actors:
+            actor.begin_anew.remote(env_steps)
+
+    def stop(self) -> None:
+        """Close the environments, and end the processes."""
+        silent = {*self._absent.values(), *self._down}
+        closed = [actor.stop.remote() for n, actor in enumerate(self.actors) if n not in silent]
+        ray.wait(closed, num_returns=len(closed), timeout=STOP_TIMEOUT)
+        for actor in self.actors:
+            ray.kill(actor)
+
+
+def _free_cores(count: int) -> int:
+    """Return how many cores are free for so many processes. A trial has its own, which are reserved."""
+    deadline, free = time.monotonic() + ROOM_TIMEOUT, count
+    while get_current_placement_group() is None:
+        free = math.floor(ray.available_resources().get("CPU", 0.0))
+        if free >= count or time.monotonic() > deadline:
+            break
+        time.sleep(0.2)
+    return free

@@ -1,0 +1,1 @@
+"""Run directories, locally and in remote storage."""

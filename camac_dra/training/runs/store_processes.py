@@ -1,0 +1,104 @@
+"""Calls to a remote store run in child processes, so that they can be given up.
+
+PyArrow cannot cancel a call, and a process cannot exit during one: PyArrow's exit handler waits for the lock
+that S3 calls hold (``S3ClientFinalizer::Finalize`` in Arrow's ``s3fs.cc``), and its thread pool waits for
+uploads and listings. A silent store keeps a call going for minutes.
+"""
+
+from __future__ import annotations
+
+import pickle
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+from typing import IO, Any, cast
+
+from camac_dra.training.runs import store_worker
+
+
+class StoreProcesses:
+    """Runs the methods of an `ArrowFolder` at a URL, with one process for each concurrent call.
+
+    Processes are reused, and a lost one is replaced. They end with `close`, or with this process.
+    """
+
+    def __init__(self, url: str) -> None:
+        """Open the URL in the first process, and raise PyArrow's error if that fails."""
+        self._url = url
+        self._lock = threading.Lock()
+        self._workers: list[_Worker] = []
+        self._idle: list[_Worker] = []
+        self._closed = False
+        try:
+            self.call("open")
+        except BaseException:
+            self.close()
+            raise
+
+    def call(self, method: str, *arguments: object) -> Any:
+        """Return the method's result, or raise its error; raise `OSError` if its process is lost."""
+        worker = self._take()
+        try:
+            reply = worker.ask((self._url, method, arguments))
+        except BaseException:
+            worker.close()  # its reply must not reach the next caller
+            raise
+        with self._lock:
+            self._idle.append(worker)
+        if isinstance(reply, Exception):
+            raise reply
+        return reply
+
+    def close(self) -> None:
+        """End the processes at once; calls under way, and later ones, raise `OSError`."""
+        with self._lock:
+            self._closed = True
+        for worker in self._workers:
+            worker.close()
+
+    def _take(self) -> _Worker:
+        with self._lock:
+            if self._closed:
+                raise OSError("the store is closed")
+            while self._idle:
+                worker = self._idle.pop()
+                if worker.alive:
+                    return worker
+                worker.close()
+            worker = _Worker()
+            self._workers.append(worker)
+            return worker
+
+
+class _Worker:
+    """One process of `store_worker`."""
+
+    def __init__(self) -> None:
+        self._process = subprocess.Popen(
+            [sys.executable, "-P", store_worker.__file__],  # -P: its neighbours must not shadow other modules
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            start_new_session=True,  # out of reach of the terminal's Ctrl-C and hangup
+        )
+        self._requests = cast("IO[bytes]", self._process.stdin)
+        self._replies = cast("IO[bytes]", self._process.stdout)
+
+    @property
+    def alive(self) -> bool:
+        return self._process.poll() is None
+
+    def ask(self, request: object) -> Any:
+        try:
+            pickle.dump(request, self._requests)
+            self._requests.flush()
+            return pickle.load(self._replies)
+        except (OSError, EOFError, ValueError, pickle.UnpicklingError) as error:  # ValueError: a closed pipe
+            raise OSError("the process that talks to the store has ended") from error
+
+    def close(self) -> None:
+        self._process.kill()
+        self._process.wait()
+        self._replies.close()
+        with suppress(OSError):  # part of a request may be unsent
+            self._requests.close()

@@ -1,0 +1,1 @@
+"""Starting and joining Ray, and checks of a cluster's nodes."""

@@ -1,0 +1,152 @@
+"""Starts or joins Ray, which takes about ten seconds and half a gigabyte. If everything runs in this process,
+Ray is not even imported.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import socket
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from camac_dra.utils.cluster.ray_settings import (
+    TOKEN,
+    TOKEN_FILE,
+    has_token,
+    is_node,
+    join_ray,
+    set_surroundings,
+    start_ray,
+)
+from camac_dra.utils.config.requirements import PROCESS, Needs
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.machine import available_cores
+from camac_dra.utils.schema import Config
+from camac_dra.utils.signals import HANGUP, as_ctrl_c
+
+if TYPE_CHECKING:
+    from ray.tune import PlacementGroupFactory
+
+CONNECT_SECONDS = 5.0
+# Ray's head speaks gRPC, so it answers the preface with a frame of this type (RFC 9113, section 3.4).
+HTTP2_PREFACE, HTTP2_SETTINGS = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\x04"
+NOISY = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._common.deprecation")
+
+
+@contextmanager
+def ray_session(processes: int, address: str | None = None, files: Iterable[str] = ()) -> Iterator[None]:
+    """Run the block with a Ray for so many ``processes``: the one at ``address``, one started here, or none.
+
+    A Ray that runs already in this process is used and left running. Data ``files`` travel to the nodes of a
+    cluster.
+
+    Raises:
+        ConfigurationError: no Ray cluster answers at ``address``, one of its nodes lacks a package, or this
+            machine has no memory for so many processes.
+    """
+    set_surroundings()
+    if (processes == 0 and address is None) or import_module("ray").is_initialized():
+        yield
+        return
+    import ray
+
+    from camac_dra.utils.cluster.nodes import check_nodes
+
+    if address is None:
+        Needs(processes * PROCESS).refuse_excess(f"training.num_workers {processes}")
+        # As many logical CPUs as there are processes, whatever the machine has: else Ray would wait
+        # forever.
+        _start(max(processes + 1, available_cores()))
+    else:
+        _connect(address, files)
+    try:
+        # Once Ray runs, SIGTERM would abort the process with a dump.
+        with as_ctrl_c((signal.SIGTERM, *HANGUP)):
+            if address is not None:
+                check_nodes()
+            yield
+    finally:
+        ray.shutdown()
+
+
+def _start(num_cpus: int) -> None:
+    try:
+        start_ray(num_cpus=num_cpus)
+    except Exception as error:  # Ray raises plain ones, when its processes do not come up in time say
+        raise ConfigurationError(
+            f"other processes need Ray, which did not start here: {_reason(error)}; doctor says what is "
+            "amiss, and a training with training.num_workers 0 does without"
+        ) from error
+
+
+def _reason(error: Exception) -> str:
+    """Return the first line of a message, or all of it on one line if the first only announces the rest."""
+    first = str(error).strip().partition("\n")[0]
+    return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
+
+
+def _connect(address: str, files: Iterable[str]) -> None:
+    """Join a cluster as Ray does by itself, with the user's ``RAY_AUTH_MODE`` and token."""
+    from ray.exceptions import RayError
+
+    try:
+        _knock(address)
+        join_ray(address, files)
+    except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: without its token
+        place, wrong = " or ".join((TOKEN, f"~/{TOKEN_FILE}")), type(error) is ConnectionError  # not _knock's
+        token = f"; is the token in {place} the cluster's?" if has_token() else f"; {place} has no token"
+        raise ConfigurationError(
+            "--address: must be where a Ray cluster answers (HOST:PORT, or auto), "
+            f"got {address!r}: {_reason(error)}{token * wrong}"
+        ) from None
+
+
+def _knock(address: str) -> None:
+    """Find out at once whether HOST:PORT can be joined from here: Ray would keep trying for minutes."""
+    if address.startswith(("http://", "https://")):
+        raise ValueError("that is a dashboard, which takes `ray job submit`; the head's port is usually 6379")
+    host, _, port = address.rpartition(":")
+    if not host or not port.isdecimal():
+        return
+    if int(port) > 65535:
+        raise ValueError("a port is at most 65535")
+    with socket.create_connection((host, int(port)), timeout=CONNECT_SECONDS) as connection:
+        if os.environ.get("RAY_USE_TLS", "0").lower() not in ("1", "true"):
+            connection.sendall(HTTP2_PREFACE)
+            if connection.recv(64)[3:4] != HTTP2_SETTINGS:
+                raise ValueError("that is not the port of Ray's head, which is usually 6379")
+    if not is_node():
+        raise ValueError(
+            f"this machine is not one of its nodes; run `ray start --address {address}` first, or use "
+            "`ray job submit`"
+        )
+
+
+def resources_of(config: Config) -> PlacementGroupFactory:
+    """Return what a run takes of a cluster: a core for itself, and one for each process that samples or
+    learns; GPUs go to the learners.
+    """
+    from ray.tune import PlacementGroupFactory
+
+    training, core = config.training, {"CPU": 1.0}
+    learning = {**core, "GPU": training.num_gpus}
+    bundles = [core, *[learning] * training.num_learners] if training.num_learners else [learning]
+    bundles += [core] * training.num_workers
+    return PlacementGroupFactory([{k: v for k, v in bundle.items() if v} for bundle in bundles])
+
+
+def in_short(error: Exception) -> str:
+    """Return what went wrong in a run without the traceback that Ray makes part of the message."""
+    cause = getattr(error, "cause", None) or error
+    return str(cause).strip().rpartition("\n")[2] or type(cause).__name__
+
+
+def quiet_ray() -> None:
+    """Keep RLlib's remarks about its own past and Tune's tables off the screen; errors still come through."""
+    os.environ.setdefault("RAY_AIR_NEW_OUTPUT", "0")
+    for name in NOISY:
+        logging.getLogger(name).setLevel(logging.ERROR)

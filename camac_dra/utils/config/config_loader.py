@@ -1,0 +1,358 @@
+"""``ConfigLoader``: configuration files and dicts; and the typed configuration made of them."""
+
+from __future__ import annotations
+
+import copy
+import importlib
+import os
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from datetime import date
+from functools import cache
+from pathlib import Path
+from types import ModuleType, NoneType
+from typing import Any, NoReturn
+
+from camac_dra.utils.config.config_file import SHIPPED, Origin, dump_yaml, read_config_file
+from camac_dra.utils.config.loaded_config import LoadedConfig
+from camac_dra.utils.config.validation import checked, plain, shown, validated
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema import TWO_NAMES, About, Config
+from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
+from camac_dra.utils.schema.catalog import MOST_LISTED, settings
+
+COMMAND_LINE = "command line"
+# Settings that may be a function itself, in the place of its dotted path.
+FUNCTIONS = (
+    ("environment", "reward_fn"),
+    ("environment", "mechanism"),
+    ("coordination", "conflict_resolver"),
+)
+_SAVED_TYPES = (str, int, float, NoneType, bytes, set, date)  # in YAML, besides lists and mappings
+Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
+
+
+class ConfigLoader:
+    """Configuration file handling; speaks plain dicts."""
+
+    @staticmethod
+    def load_config(path: str | os.PathLike[str]) -> dict[str, Any]:
+        """Return the configuration in a YAML or JSON file (by its extension), defaults filled in.
+
+        Change what you like: what follows from a setting changes with it, see `LoadedConfig`. The
+        ``environment`` section is complete by itself; an `Environment` of it is that of the whole.
+
+        Raises:
+            ConfigurationError: the file cannot be read or is malformed, or a setting is wrong.
+        """
+        data, origin = _read(path)
+        validated(data, origin)
+        return LoadedConfig.of(data)
+
+    @staticmethod
+    def validate_config(config: Mapping[str, Any]) -> bool:
+        """Return True for a valid configuration.
+
+        Raises:
+            ConfigurationError: lists every setting that is wrong.
+        """
+        if config is None:
+            raise ConfigurationError("config: must be a mapping of sections, got None")
+        build_config(config)
+        return True
+
+    @staticmethod
+    def merge_configs(base: Mapping[str, Any], override: Mapping[str, Any]) -> dict[str, Any]:
+        """Return ``base`` with the values of ``override``; mappings are merged, all else is replaced.
+
+        Neither argument is changed, and the result shares nothing with them.
+        """
+        merged = copy.deepcopy(base if isinstance(base, dict) else dict(base))
+        _merge_into(merged, override)
+        return merged
+
+    @staticmethod
+    def get_default_config() -> dict[str, Any]:
+        """Return the default configuration, every setting of it, as `load_config` does."""
+        return LoadedConfig.of({})
+
+
+class EnvironmentValidator:
+    """Checks a configuration."""
+
+    def __init__(self, config: Mapping[str, Any] | Config) -> None:
+        self.config = config
+
+    def validate(self) -> Config:
+        """Return the typed configuration.
+
+        Raises:
+            ConfigurationError: lists every setting that is wrong.
+        """
+        return build_config(self.config)
+
+
+def build_config(
+    source: Source = None, overrides: Mapping[str, Any] | None = None, size: str | None = None
+) -> Config:
+    """Return the typed, checked configuration of a file, a dict or nothing, with overrides.
+
+    Args:
+        source: path of a YAML or JSON file, the name of one that comes with the package (``cloud``), a dict,
+            or a ``Config``.
+        overrides: values by dotted path, as on the command line.
+        size: one of those that a file describes under ``sizes``, by what differs; None: as it is.
+
+    Raises:
+        ConfigurationError: the file cannot be read or is malformed, or settings are wrong; all are listed,
+            with file and line.
+    """
+    data, origin = _read(source, size)
+    if isinstance(data, Config) and overrides:
+        data = as_dict(data)
+    if overrides:
+        data = apply_overrides(data, overrides)
+        places = {path: place for path, place in origin.places.items() if not _is_overridden(path, overrides)}
+        origin = Origin(origin.name, {**places, **dict.fromkeys(overrides, COMMAND_LINE)})
+    return validated(data, origin)
+
+
+def _merge_into(merged: dict[str, Any], override: Mapping[str, Any]) -> None:
+    for key, value in override.items():
+        inside = merged.get(key)
+        if isinstance(value, Mapping) and isinstance(inside, dict):
+            _merge_into(inside, value)
+        else:
+            merged[key] = copy.deepcopy(value)
+
+
+def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
+    """Return the settings that a source holds, unchecked, and where they stand; a ``Config`` as it is."""
+    data, origin = source, Origin()
+    if isinstance(source, str | os.PathLike):
+        data, origin = read_config_file(SHIPPED.get(os.fspath(source), Path(source)))
+    elif source is None:
+        data = {}
+    if not isinstance(data, Mapping):
+        return data, origin
+    if "about" in data:
+        checked(About, data["about"], "about", origin)
+    return _of_size(data, origin, size)
+
+
+def _of_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
+    """Return the settings in one of their ``sizes``, and where they stand."""
+    plainly = {name: section for name, section in data.items() if name not in ("about", "sizes")}
+    if size is None:
+        return plainly, origin
+    given = data.get("sizes")
+    sizes = {str(name): settings for name, settings in given.items()} if isinstance(given, Mapping) else {}
+    if not isinstance(sizes.get(size), Mapping):
+        known = ", ".join(sizes) or "it has none"
+        raise ConfigurationError(
+            f"--size: must be one of the `sizes` in {origin.name or 'a --config'} ({known}), got {size!r}"
+        )
+    begin = f"sizes.{size}."
+    own = {path.removeprefix(begin): place for path, place in origin.places.items() if path.startswith(begin)}
+    return ConfigLoader.merge_configs(plainly, sizes[size]), Origin(origin.name, {**origin.places, **own})
+
+
+def scenarios() -> dict[str, tuple[About, Config]]:
+    """Return, by name, the problems that come with the package: what their files say ``about`` them."""
+    found = {name: read_config_file(file)[0].get("about") for name, file in SHIPPED.items()}
+    return {name: (About(**about), build_config(name)) for name, about in found.items() if about}
+
+
+def _is_overridden(path: str, overrides: Mapping[str, Any]) -> bool:
+    return any(path.startswith(f"{override}.") for override in overrides)
+
+
+def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of ``data`` in which each dotted path has the value given for it.
+
+    A value replaces what was there, mappings too; ``environment.resource_limits.cpu`` changes one entry and
+    keeps the others, which are the defaults where ``data`` has none. Where a setting has two names, as
+    ``environment.mechanism`` and ``coordination.conflict_resolver``, overriding one takes the other along.
+
+    Raises:
+        ConfigurationError: a path leads through something that is not a section.
+    """
+    result = plain(data)
+    for path, value in overrides.items():
+        _put(result, path, value)
+    for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
+        if overrides.get(name) is not None and other not in overrides:
+            section, _, key = other.partition(".")
+            if isinstance(result.get(section), dict):
+                result[section].pop(key, None)
+    return result
+
+
+def _put(data: dict[str, Any], path: str, value: Any) -> None:
+    *parents, last = path.split(".")
+    place, walked = data, ""
+    for name in parents:
+        walked = f"{walked}.{name}".lstrip(".")
+        if place.get(name) is None:
+            # Entries of a setting that maps names to values.
+            default = settings().get(walked, {}).get("default")
+            place[name] = dict(default) if isinstance(default, dict) else {}
+        place = place[name]
+        if not isinstance(place, dict):
+            raise ConfigurationError(f"--{path}: {walked} must be a mapping, got {place!r}")
+    place[last] = value
+
+
+def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
+    """Return the configuration as a plain dict, with every setting or only those that are not the default.
+
+    Where ``environment.agreement`` stands alone no protocol is named: even ``none`` would overrule it.
+    """
+    data = plain(config.model_dump(exclude_defaults=changed_only))
+    if config.environment.agreement is not None:
+        data.get("coordination", {}).pop("protocol", None)
+    return data
+
+
+def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
+    """Return what `as_dict` does as JSON can hold it: a callable becomes the dotted path to import it by.
+
+    One that cannot be imported (a lambda, say) becomes ``unimportable:NAME``, which loading refuses with a
+    request to pass the function again.
+
+    Raises:
+        ConfigurationError: an option of the user's own class is a function, or another object.
+    """
+    data = as_dict(config, changed_only=changed_only)
+    for section, name in FUNCTIONS:
+        function = data.get(section, {}).get(name)
+        if callable(function):
+            data[section][name] = import_path(function)
+    _check_plain(data, "")
+    return data
+
+
+def _check_plain(value: Any, path: str) -> None:
+    if isinstance(value, dict | list):
+        for key, entry in value.items() if isinstance(value, dict) else enumerate(value):
+            _check_plain(entry, f"{path}.{key}".lstrip("."))
+    elif not isinstance(value, _SAVED_TYPES):
+        raise ConfigurationError(
+            f"{path}: must be a number, string, list or mapping to be saved, got {shown(value)}; pass a name "
+            "instead, and look the object up in your class"
+        )
+
+
+def unimportable_functions(config: Config) -> list[str]:
+    """Return the settings of the environment that hold a function which a saved configuration cannot name."""
+    paths = (f"{section}.{name}" for section, name in FUNCTIONS if section == "environment")
+    functions = {path: config.value_at(path) for path in paths if callable(config.value_at(path))}
+    return [path for path, function in functions.items() if import_path(function).startswith(UNIMPORTABLE)]
+
+
+def with_stand_ins(settings: Mapping[str, Any]) -> dict[str, Any]:
+    """Return saved settings that load although some of their functions cannot be imported.
+
+    A policy acts without the problem's functions. Their stand-ins raise `ConfigurationError` when called.
+    """
+    data: dict[str, Any] = plain(settings)
+    stand_in = cache(_StandIn)  # a setting with two names must have the same value under both
+    for section, name in FUNCTIONS:
+        values = data.get(section)
+        if isinstance(values, dict) and str(values.get(name)).startswith(UNIMPORTABLE):
+            values[name] = stand_in(values[name])
+    return data
+
+
+class _StandIn:
+    def __init__(self, saved: str) -> None:
+        self.saved = saved  # as `import_path` named the function
+
+    def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
+        raise ConfigurationError(f"a function of the saved problem {not_importable(self.saved)}")
+
+
+def as_yaml(config: Config, *, changed_only: bool = False) -> str:
+    """Return the configuration as YAML text that loads to an equal configuration: every setting, or only
+    those that are not the default.
+    """
+    return dump_yaml(as_portable_dict(config, changed_only=changed_only))
+
+
+def import_path(function: Callable[..., Any]) -> str:
+    """Return the dotted path of a function, or what `as_portable_dict` has in its place."""
+    if isinstance(function, _StandIn):
+        return function.saved
+    module = getattr(function, "__module__", None) or "?"
+    name = getattr(function, "__qualname__", type(function).__qualname__)
+    with suppress(ImportError, AttributeError):
+        if module != "__main__" and _resolve(f"{module}.{name}") is function:
+            return f"{module}.{name}"
+    return f"{UNIMPORTABLE}{module}.{name}"
+
+
+class ScriptPath(str):
+    """The dotted path of a class in a script or notebook, together with that class.
+
+    Other processes cannot import it, but Ray sends it to them by value along with this path.
+    """
+
+    target: Callable[..., Any]
+
+    @classmethod
+    def of(cls, path: str, target: Callable[..., Any]) -> ScriptPath:
+        """Return a path that `import_callable` resolves to ``target`` in any process."""
+        carrying = cls(path)
+        carrying.target = target
+        return carrying
+
+
+def import_callable(path: str, setting: str) -> Callable[..., Any]:
+    """Return the callable at a dotted path such as ``my_package.my_module.my_function``.
+
+    The module is imported: give it only what the user wrote.
+
+    Raises:
+        ConfigurationError: the path does not lead to a callable, or its module raises when it is imported;
+            ``setting`` is named.
+    """
+    if isinstance(path, ScriptPath):
+        return path.target
+    try:
+        found = _resolve(path)
+    except Exception as error:  # whatever somebody else's module raises, a SyntaxError of its own included
+        if path.startswith(SCRIPT):
+            raise ConfigurationError(
+                f"{setting}: {path} belongs to a script or notebook, and this process has not defined it: "
+                f"define it here first, or move it into a module and set {setting} to its path there (other "
+                "processes can only import modules)"
+            ) from error
+        raise ConfigurationError(
+            f"{setting}: must be the dotted path of a function that can be imported, got {path!r} "
+            f"({type(error).__name__}: {error})"
+        ) from error
+    if isinstance(found, ModuleType):
+        inside = [key for key, value in vars(found).items() if callable(value) and key[0] != "_"]
+        raise ConfigurationError(
+            f"{setting}: must be the dotted path of a function or class, got the module {path!r}, which has "
+            f"{', '.join(inside[:MOST_LISTED])}"
+        )
+    if not callable(found):
+        raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(found).__name__}")
+    result: Callable[..., Any] = found
+    return result
+
+
+def _resolve(path: str) -> Any:
+    """Return the object at a dotted path: a module, a name in a module, or a name in a class."""
+    parent, _, name = path.rpartition(".")
+    try:
+        home = importlib.import_module(parent)
+    except ModuleNotFoundError:
+        with suppress(ImportError, AttributeError, ValueError):
+            if isinstance(outer := _resolve(parent), type):
+                return getattr(outer, name)
+        raise
+    with suppress(ImportError):  # unless the whole path is a module
+        importlib.import_module(path)
+    return getattr(home, name)

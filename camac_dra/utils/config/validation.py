@@ -1,0 +1,185 @@
+"""Turn plain data into a typed configuration, or into one error that lists every problem.
+
+A problem reads ``environment.num_agents: must be a whole number of at least 1, got -3 (line 4)``: path, rule,
+value, and the place it came from where that is known.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+from collections.abc import Iterator, Mapping
+from functools import cache
+from typing import Any, TypeVar
+
+import numpy as np
+from pydantic import ValidationError
+
+from camac_dra.migrations.settings import migrated
+from camac_dra.utils.config.config_file import Origin
+from camac_dra.utils.config.requirements import refuse_excess, to_play
+from camac_dra.utils.errors import ConfigurationError, did_you_mean
+from camac_dra.utils.schema import Config, ContradictionError, Section
+from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable, shown
+from camac_dra.utils.schema.catalog import Node, nearest, rule_of, section_of, step_into, tree_of
+
+logger = logging.getLogger(__name__)
+
+_Section = TypeVar("_Section", bound=Section)
+_TAG = re.compile(r"[\[(]")  # in what pydantic calls an alternative of a union that has no plain name
+
+
+def validated(data: Any, origin: Origin | None = None) -> Config:
+    """Return the typed configuration of plain data, defaults filled in.
+
+    Tuples, NumPy numbers and arrays are taken for the lists and numbers they stand for, and settings of
+    earlier versions for today's. A setting that has no effect, by itself or beside the others, is said once,
+    as a warning in the log, and has its default afterwards.
+
+    Raises:
+        ConfigurationError: lists every unknown, mistyped, out-of-range or contradictory setting, or says what
+            an episode would need that is not there.
+    """
+    if isinstance(data, Config):
+        return data
+    config, ignored = settled(data, origin)
+    for path, reason in ignored.items():
+        say_once(f"{path}: {reason}{(origin or Origin()).place_of(path)}")
+    return config
+
+
+def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, str]]:
+    """Return what `validated` does, and by path why settings have no effect, which nobody was told yet.
+
+    Raises:
+        ConfigurationError: as `validated` does.
+    """
+    origin = origin or Origin()
+    if not isinstance(data, Mapping):
+        raise invalid({"": f"must be a mapping of sections, got {shown(data)}"}, origin)
+    settings, retired = migrated(plain(data))
+    problems, ignored = retired.refused, retired.ignored
+    try:
+        config = Config.model_validate(settings, context=ignored)
+    except ValidationError as error:
+        problems |= problems_of(error, Config)
+    if problems:
+        raise invalid(problems, origin)
+    refuse_excess(config, to_play)
+    return config, ignored
+
+
+def checked(
+    kind: type[_Section], options: Mapping[str, Any], path: str, origin: Origin | None = None
+) -> _Section:
+    """Return settings that the schema of the whole configuration does not know, at ``path`` in it.
+
+    Raises:
+        ConfigurationError: lists every setting that ``kind`` does not have, or whose value is wrong.
+    """
+    try:
+        return kind.model_validate(plain(options))
+    except ValidationError as error:
+        problems = problems_of(error, kind).items()
+        raise invalid({f"{path}.{name}".rstrip("."): rule for name, rule in problems}, origin) from None
+
+
+@cache
+def say_once(message: str) -> None:
+    """Log a warning, unless this process has had it."""
+    logger.warning(message)
+
+
+def plain(value: Any) -> Any:
+    """Return the value with mappings as dicts, tuples and arrays as lists, NumPy scalars as Python's."""
+    if isinstance(value, Mapping):
+        return {plain(key): plain(entry) for key, entry in value.items()}
+    if isinstance(value, list | tuple):
+        return [plain(entry) for entry in value]
+    if isinstance(value, np.ndarray | np.generic):
+        return value.tolist()
+    return os.fspath(value) if isinstance(value, os.PathLike) else value
+
+
+def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> ConfigurationError:
+    """Return one error for what is wrong, by the setting's path; an empty one is the whole."""
+    origin = origin or Origin()
+    lines = [
+        (f"{path}: " if path else "") + message + origin.place_of(path) for path, message in problems.items()
+    ]
+    head = f"Invalid configuration {origin.name}".rstrip()
+    if len(lines) == 1:
+        return ConfigurationError(f"{head}: {lines[0]}")
+    return ConfigurationError("\n  ".join([f"{head} ({len(lines)} problems):", *lines]))
+
+
+def problems_of(error: ValidationError, kind: type[Section]) -> dict[str, str]:
+    """Translate what pydantic found in a section: what is wrong, by the setting's path.
+
+    Several errors about one value (the kinds of a union) become one.
+    """
+    found: dict[str, str] = {}
+    for detail in error.errors(include_url=False):
+        for path, message in _translate(detail, kind):
+            found.setdefault(path, message)
+    # Where a value may be a section or something else, what is wrong inside the section says it all.
+    inside = {path: any(other.startswith(f"{path}.") for other in found) for path in found if path}
+    return {path: message for path, message in found.items() if not inside.get(path)}
+
+
+def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
+    cause, value = detail.get("ctx", {}).get("error"), detail["input"]
+    names, node = _locate(detail["loc"], tree_of(kind))
+    path = ".".join(names)
+    if isinstance(cause, ContradictionError):
+        yield from ((f"{path}.{below}".lstrip("."), rule) for below, rule in cause.problems)
+    elif isinstance(value, str) and value.startswith(UNIMPORTABLE):
+        yield path, not_importable(value)
+    elif cause is not None:
+        yield path, str(cause)
+    elif detail["type"] == "extra_forbidden":
+        yield path, f"is not a setting.{nearest(path, kind)}"
+    elif detail["type"] == "missing" and node is not None:
+        yield path, f"is missing; it must be {rule_of(node)}"
+    elif detail["type"] == "invalid_key" or (detail["loc"] and detail["loc"][-1] == "[key]"):
+        yield path, f"must be a name, so a string, got {shown(value)}: put it in quotes"
+    elif node is None:
+        yield path, f"{detail['msg']}, got {shown(value)}"
+    else:
+        yield path, f"must be {rule_of(node)}, got {shown(value)}{_hint(node, value)}"
+
+
+def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[str], Node | None]:
+    """Return the names on the way to a location, without pydantic's own tags, and the schema's node there."""
+    names: list[str] = []
+    for i, key in enumerate(location):
+        below = step_into(node, key) if node is not None else None
+        last = i == len(location) - 1
+        if key == "[key]":
+            break
+        if node is not None and "anyOf" in node and _TAG.search(str(key)):
+            continue
+        if below is None and not (last and node is not None and section_of(node)):
+            continue  # the tag of an alternative of a union, such as 'int' or 'callable'
+        names.append(str(key))
+        node = below
+    return names, node
+
+
+def _hint(node: Node, value: Any) -> str:
+    """Return a hint at the intended value: text, a number, a dotted path, or the nearest of the choices."""
+    if not isinstance(value, str):
+        takes_text = any(option.get("type") == "string" for option in (node, *node.get("anyOf", ())))
+        if takes_text and callable(value):
+            return " (define it in a module, and give its dotted path, as in 'my_module.name')"
+        return " (text needs quotes)" if takes_text and isinstance(value, int | float) else ""
+    options = [option for part in (node, *node.get("anyOf", ())) for option in part.get("enum", ())]
+    if options:
+        near = did_you_mean(value, options)
+        return f".{near}" if near else ""
+    try:
+        float(value)
+    except ValueError:
+        return ""
+    return " (a string: remove the quotes)"

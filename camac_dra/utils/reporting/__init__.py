@@ -1,0 +1,1 @@
+"""Progress displays, HTML reports, plots and statistics."""

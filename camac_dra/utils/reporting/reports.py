@@ -1,0 +1,261 @@
+"""``MetricsExporter`` and ``Visualizer``: metrics as files for programs, pages and pictures for people."""
+
+from __future__ import annotations
+
+import csv
+import io
+import math
+import re
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.file_handler import (
+    FileHandler,
+    StrPath,
+    atomic_write_bytes,
+    atomic_write_text,
+    json_bytes,
+)
+from camac_dra.utils.reporting.drawing import (
+    DOTS,
+    MOST_PANELS,
+    Panel,
+    draw_network,
+    image_bytes,
+    in_our_style,
+    panels,
+)
+from camac_dra.utils.reporting.page import Finding, Line, Page, Section, Table, brief
+
+if TYPE_CHECKING:
+    from matplotlib.figure import Figure
+
+FORMATS = ("json", "csv", "hdf5", "html")
+STATISTICS: dict[str, Any] = {"mean": np.mean, "std": np.std, "min": np.min, "max": np.max}
+ITERATION = "iteration"  # over which the other lists of its section are drawn
+COUNTS = (ITERATION, "env_steps", "agent_steps", "episodes")  # beside it, no curves
+_COLUMNS = ("last", "mean", "lowest", "highest")
+TIME = "episode or iteration"  # over which all others are drawn
+
+
+class MetricsExporter:
+    """Writes metrics: numbers and lists of them by name, also in sections, as in ``metrics.json``.
+
+    What cannot be written raises ``OutputError``.
+    """
+
+    def __init__(self, output_format: str = "json") -> None:
+        """``output_format`` is json, csv (a row of metric, index and value per number), hdf5 (an array for
+        each metric) or html (a report).
+        """
+        if output_format not in FORMATS:
+            raise ConfigurationError(f"output_format must be {', '.join(FORMATS)}, got {output_format!r}")
+        self.output_format = output_format
+
+    def export(self, metrics: Mapping[str, Any], path: StrPath) -> None:
+        """Write everything; the file is there whole, or all is as it was."""
+        if self.output_format == "html":
+            self.export_html_report(metrics, path)
+        elif self.output_format == "csv":
+            atomic_write_text(path, _table(metrics))
+        elif self.output_format == "hdf5":
+            FileHandler.save({**series_of(metrics), **_numbers(metrics)}, path)
+        else:
+            atomic_write_bytes(path, json_bytes(metrics))
+
+    def export_html_report(self, metrics: Mapping[str, Any], path: StrPath) -> None:
+        """Write a page that needs no other file: a row for each metric with its curve, and its last, mean,
+        lowest and highest number.
+        """
+        curves = {curve.title: curve for curve in _curves(metrics)}
+        summary, columns = self.generate_summary_statistics(metrics), ("last", "mean", "min", "max")
+        series, numbers = series_of(metrics), _numbers(metrics)
+        rows = [[name, *(brief(summary[f"{name}/{column}"]) for column in columns)] for name in series]
+        rows += [[name, brief(value), "", "", ""] for name, value in numbers.items()]
+        drawn = [
+            Line(name, curves[name].lines[name], curves[name].over) if name in curves else Line(name, [])
+            for name in (*series, *numbers)
+        ]
+        table = Table("From the first number to the last", ("metric", *_COLUMNS), rows, curves=drawn)
+        said = f"{len(rows)} metrics" if rows else "There are none"
+        Page([Finding(said, ["Metrics"], sections=[Section("All figures", table=table)] * bool(rows))]).write(
+            Path(path)
+        )
+
+    def generate_summary_statistics(self, metrics: Mapping[str, Any]) -> dict[str, float]:
+        """Return ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count`` of every list of numbers,
+        and single numbers by their names.
+
+        Numbers that are not finite are left out of all but ``last`` and ``count``.
+        """
+        summary: dict[str, float] = {}
+        for name, values in series_of(metrics).items():
+            finite = [value for value in values if math.isfinite(value)]
+            for statistic, function in STATISTICS.items():
+                summary[f"{name}/{statistic}"] = float(function(finite)) if finite else math.nan
+            summary[f"{name}/last"], summary[f"{name}/count"] = values[-1], float(len(values))
+        return summary | _numbers(metrics)
+
+
+def as_cell(text: str) -> str:
+    """Return a user's text for a CSV file, such that spreadsheets do not run it as a formula."""
+    return f"'{text}" if text.startswith(("=", "+", "-", "@", "\t", "\r")) else text
+
+
+def _table(metrics: Mapping[str, Any]) -> str:
+    text = io.StringIO()
+    writer = csv.writer(text, lineterminator="\n")
+    writer.writerow(["metric", "index", "value"])
+    for name, values in series_of(metrics).items():
+        writer.writerows([name, index, value] for index, value in enumerate(values))
+    writer.writerows([name, None, value] for name, value in _numbers(metrics).items())
+    return text.getvalue()
+
+
+class Visualizer:
+    """Draws results; the suffix of a path says the format: ``.png``, ``.svg``, ``.pdf``.
+
+    Lines that belong together are drawn in one panel; of more than 10 of them the median, where 80 % and
+    where all are, and the one that is highest on average.
+
+    Every method raises ``ConfigurationError`` where there is nothing to draw or what is given has the wrong
+    shape, and ``OutputError`` where the file cannot be written.
+    """
+
+    @staticmethod
+    @in_our_style()
+    def plot_training_curves(metrics: Mapping[str, Any], output_path: StrPath) -> None:
+        """Draw every list of numbers in ``metrics``, which `Trainer.train` returned or a file holds.
+
+        Each has a panel; where they are more than 60, those whose names differ in numbers only share one.
+        """
+        curves = _curves(metrics)
+        if len(curves) > MOST_PANELS:
+            together: dict[str, Panel] = {}
+            for curve in curves:
+                title = re.sub(r"\d+", "*", curve.title)
+                together.setdefault(title, Panel(title, {}, curve.label, curve.over)).lines.update(
+                    curve.lines
+                )
+            curves = list(together.values())
+        _save(panels(curves), output_path)
+
+    @staticmethod
+    @in_our_style()
+    def plot_agent_trajectories(
+        trajectories: Mapping[str, Any], output_path: StrPath = "agent_trajectories.png"
+    ) -> None:
+        """Draw all agents' (num_steps,) or (num_steps, state_dim) over the steps, a panel per dimension.
+
+        Of several dimensions, those in which no agent ever moves are left out.
+        """
+        _save(panels(_dimensions(trajectories)), output_path)
+
+    @staticmethod
+    @in_our_style()
+    def plot_resource_utilization(
+        utilization: Mapping[str, Any], output_path: StrPath = "resource_utilization.png"
+    ) -> None:
+        """Draw the utilisation of all resources over the steps."""
+        _save(panels(_dimensions(utilization)), output_path)
+
+    @staticmethod
+    @in_our_style()
+    def create_network_graph(topology: Any, save_path: StrPath) -> None:
+        """Draw who is connected with whom in a `Topology`, and by edges of which weight.
+
+        Longer edges are drawn longer, up to twice as long.
+        """
+        from matplotlib.figure import Figure
+
+        figure = Figure(figsize=(8.0, 8.0), dpi=DOTS, layout="constrained")
+        draw_network(figure.add_subplot(), topology)
+        _save(figure, save_path)
+
+
+def flat(metrics: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
+    """Yield what is in nested metrics as ``section/name`` and value."""
+    for name, value in metrics.items():
+        if isinstance(value, Mapping):
+            yield from ((f"{name}/{inner}", entry) for inner, entry in flat(value))
+        else:
+            yield str(name), value
+
+
+def _is_number(value: Any) -> bool:
+    return isinstance(value, int | float | np.number) and not isinstance(value, bool)
+
+
+def _numbers(metrics: Mapping[str, Any]) -> dict[str, float]:
+    return {name: float(value) for name, value in flat(metrics) if _is_number(value)}
+
+
+def series_of(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
+    """Return the lists of numbers in nested metrics by ``section/name``; NaN stands where there is null.
+
+    A list of rows, as ``evaluations`` in ``metrics.json``, is a section with a list for each of its columns.
+    """
+    found = {}
+    for name, values in flat(metrics):
+        if not isinstance(values, list | tuple | np.ndarray) or not len(values):
+            continue
+        lists = {name: values}
+        if all(isinstance(row, Mapping) for row in values):
+            columns = dict.fromkeys(column for row in values for column in row)
+            lists = {f"{name}/{column}": [row.get(column) for row in values] for column in columns}
+        for path, numbers in lists.items():
+            if all(value is None or _is_number(value) for value in numbers):
+                found[path] = [math.nan if value is None else float(value) for value in numbers]
+    return found
+
+
+def _curves(metrics: Mapping[str, Any]) -> list[Panel]:
+    """Return a panel for each list of numbers that is more than a count."""
+    series, curves = series_of(metrics), []
+    for name, values in series.items():
+        section, slash, own = name.rpartition("/")
+        over = series.get(f"{section}{slash}{ITERATION}", ())
+        if len(over) != len(values):
+            curves.append(Panel(name, {name: np.array(values)}, TIME))
+        elif own not in COUNTS:
+            curves.append(Panel(name, {name: np.array(values)}, ITERATION, np.array(over)))
+    return curves
+
+
+def _dimensions(trajectories: Mapping[str, Any]) -> list[Panel]:
+    """Return a panel for each dimension of (steps,) or (steps, dimensions), with a line for each name."""
+    arrays = {str(name): _checked(name, values) for name, values in trajectories.items()}
+    widest = max((array.shape[1] for array in arrays.values()), default=0)
+    found = [
+        Panel(
+            f"dimension {column}" if widest > 1 else "",
+            {name: array[:, column] for name, array in arrays.items() if column < array.shape[1]},
+            "step",
+        )
+        for column in range(widest)
+    ]
+    return [one for one in found if any(np.ptp(line) > 0.0 for line in one.lines.values())] or found[:1]
+
+
+def _checked(name: str, values: Any) -> np.ndarray:
+    """Return (steps, dimensions) as an array."""
+    try:
+        array = np.asarray(values, np.float64)
+    except (TypeError, ValueError):
+        raise ConfigurationError(f"plot: {name} must be numbers in equal rows, got {values!r:.80}") from None
+    if array.ndim not in (1, 2) or not len(array):
+        raise ConfigurationError(
+            f"plot: {name} must have shape (num_steps,) or (num_steps, state_dim), got {array.shape}"
+        )
+    return array.reshape(len(array), -1)
+
+
+def _save(figure: Figure, path: StrPath) -> None:
+    kind, known = Path(path).suffix.removeprefix("."), figure.canvas.get_supported_filetypes()
+    if kind not in known:
+        raise ConfigurationError(f"{path}: must end in .{', .'.join(known)}, got {kind!r}")
+    atomic_write_bytes(path, image_bytes(figure, kind))
