@@ -83,13 +83,15 @@ def _train(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     config = config.with_value("training.output_dir", lasting(config.training.output_dir))
     if known.storage is None:
         with Experiment.start(config, options) as experiment:
-            code, url = _work(experiment, display), None
+            code = _work(experiment, display)
+            url = None
     else:
         with (
             stored(config, known.storage) as run,
             Experiment.begin_or_resume(run.config, options, run.changes) as experiment,
         ):
-            code, url = _work(experiment, display, _python_command()), run.url
+            code = _work(experiment, display, _python_command())
+            url = run.url
     if options.address or known.storage:
         _say_where(experiment.run.path, url)
     return code
@@ -219,7 +221,8 @@ def _who_on_what(known: argparse.Namespace, overrides: dict[str, Any]) -> tuple[
             )
         return None, build_config(known.config, overrides, known.size)
     folder = find_checkpoint(_local(known.checkpoint), prefer_best=True)
-    text, name = config_text(read_manifest(folder)), f"{folder}/config.yaml"
+    text = config_text(read_manifest(folder))
+    name = f"{folder}/config.yaml"
     _refuse_what_is_trained(changed(text, name, overrides))
 
     def problem(settings: dict[str, Any]) -> Config:
@@ -258,7 +261,8 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if known.record is not None and Path(known.record).suffix != ".hdf5":
         raise ConfigurationError(f"--record: must end in .hdf5, got {known.record!r}")
     folder, config = _who_on_what(known, overrides)
-    names, problem = heuristics_for(config, known.heuristics), config.environment.held_out()
+    names = heuristics_for(config, known.heuristics)
+    problem = config.environment.held_out()
     policy: RequestPolicy
     if known.policy is not None or folder is None:
         policy = make_heuristic(known.policy, config)
@@ -328,7 +332,8 @@ def _deployment_request(known: argparse.Namespace, overrides: dict[str, Any]) ->
     from camac_dra.deployment.runtime.deploy import Request, lasting_log_folder, log_folder
     from camac_dra.deployment.runtime.deployment import Options
 
-    chaos, given = ChaosSpec.parse(known.chaos), ("agents_per_actor", "quorum", "interval", "shadow")
+    chaos = ChaosSpec.parse(known.chaos)
+    given = ("agents_per_actor", "quorum", "interval", "shadow")
     try:
         options = Options(**{name: getattr(known, name) for name in given}, chaos=chaos)
     except ConfigurationError as error:  # begins with the option's name
@@ -453,12 +458,14 @@ def _benchmark(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.studies.benchmark_report import NOTES, Findings
     from camac_dra.utils.reporting.progress import WIDTH, show
 
-    folder, address = Path(lasting(known.output)), _address(known)
+    folder = Path(lasting(known.output))
+    address = _address(known)
     scenarios, algorithms, loggers = (
         list(dict.fromkeys(filter(None, text.split(","))))
         for text in (known.scenarios, known.algorithms, known.loggers)
     )
-    callbacks, scenarios = loggers_of(loggers), list(map(os.path.expanduser, scenarios))
+    callbacks = loggers_of(loggers)
+    scenarios = list(map(os.path.expanduser, scenarios))
     runs = grid(
         scenarios,
         algorithms,

@@ -60,7 +60,8 @@ QUICK = {
 }
 QUICK_WEIGHTS = 3
 LARGEST_SEED = 2**32 - 1
-HEURISTIC, PLANNER = "heuristics", "central planners"
+HEURISTIC = "heuristics"
+PLANNER = "central planners"
 COLOURS = {SWEEP: "#4878a8", CONDITIONED: "#d9702f", HEURISTIC: "#5f9e6e", PLANNER: "#9a9a9a"}
 MARKERS = {SWEEP: "s", CONDITIONED: "o", HEURISTIC: "^", PLANNER: "v"}
 # Plots show Jain's index itself: the objective is its change, summed over agents.
@@ -203,7 +204,8 @@ def draw(points: Sequence[Point], front: np.ndarray, found: dict[str, dict[str, 
 
 def report(points: list[Point], study: ParetoStudy, box: Box, weights: np.ndarray, folder: Path) -> None:
     """Print what was found, write ``pareto.json`` and ``pareto.png``."""
-    front, found = non_dominated(values_of(points)), volumes(points, box)
+    front = non_dominated(values_of(points))
+    found = volumes(points, box)
     worth = utilities(points, weights)
     for point, best in zip(points, front, strict=True):
         told = "" if point.weights is None else " ".join(f"{w:.2f}" for w in point.weights)

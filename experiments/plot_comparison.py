@@ -34,7 +34,8 @@ def draw(rows: list[dict[str, Any]], path: Path) -> None:
         axes.barh(place, share, color=colour, height=0.7)
         edge = max(share, 0.0)
         if row["interval"] is not None:
-            low, high = 100 * row["interval"]["low"], 100 * row["interval"]["high"]
+            low = 100 * row["interval"]["low"]
+            high = 100 * row["interval"]["high"]
             axes.plot([low, high], [place, place], color="black", linewidth=1.2)
             edge = max(edge, high)
         axes.text(edge + 1.5, place, f"{share:.0f} %", va="center", fontsize=9)

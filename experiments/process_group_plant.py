@@ -72,7 +72,8 @@ class ProcessGroupPlant(MeasuredPlant):
         )
         self._submitted = [context.Value("q", 0) for _ in range(section.num_agents)]
         self._done = [context.Value("q", -1) for _ in range(section.num_agents)]
-        self._rng, self._load = np.random.default_rng(seed), load
+        self._rng = np.random.default_rng(seed)
+        self._load = load
         self._capacity = 0.0
         arguments = zip(self._submitted, self._done, strict=True)
         self._workers = [
@@ -97,7 +98,8 @@ class ProcessGroupPlant(MeasuredPlant):
         for submitted, jobs in zip(self._submitted, self._rng.poisson(mean, len(self._workers)), strict=True):
             submitted.value += int(jobs)
         waiting = [s.value - d.value for s, d in zip(self._submitted, self._done, strict=True)]
-        before, self._used = self._used, self._cpu_seconds()
+        before = self._used
+        self._used = self._cpu_seconds()
         return Measurement(np.array(waiting, float)[:, None] * JOB_SECONDS, used=self._used - before)
 
     def actuate(self, grants: np.ndarray) -> None:

@@ -34,8 +34,11 @@ from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
 
-STUDY, RUNS, POINTS = "study.json", "runs", "points"
-SWEEP, CONDITIONED = "sweep", "conditioned"
+STUDY = "study.json"
+RUNS = "runs"
+POINTS = "points"
+SWEEP = "sweep"
+CONDITIONED = "conditioned"
 _SHOWN = (
     *(f"objective_{name}" for name in OBJECTIVES),
     "efficiency",
@@ -105,8 +108,11 @@ class ParetoStudy:
                 "environment.objective_weights: must be 'sampled' for a study of trade-offs, with "
                 f"reward_function 'weighted', got {config.environment.objective_weights!r}"
             )
-        self.config, self.folder, self._say = config, folder, say
-        own, path = kept_settings(config, ("name", "output_dir", "seed")), folder / STUDY
+        self.config = config
+        self.folder = folder
+        self._say = say
+        own = kept_settings(config, ("name", "output_dir", "seed"))
+        path = folder / STUDY
         if path.exists():
             refuse_other_settings(folder, json.loads(path.read_text(encoding="utf-8")), own)
         else:
@@ -121,7 +127,8 @@ class ParetoStudy:
         self, weights: Iterable[Sequence[float]], seeds: Iterable[int], longer: int = 1
     ) -> list[Point]:
         """Train one policy per seed, on ``longer`` times the episodes; evaluate it under all ``weights``."""
-        told, points = [tuple(map(float, w)) for w in weights], []
+        told = [tuple(map(float, w)) for w in weights]
+        points = []
         for seed in seeds:
             name = f"{CONDITIONED}_x{longer}_seed{seed}"
             changes: dict[str, dict[str, Any]] = {
@@ -130,7 +137,8 @@ class ParetoStudy:
             limit = self.config.training.time_limit
             if limit is not None:
                 changes["training"]["time_limit"] = longer * limit
-            config, policy = self._changed(changes, name, seed), None
+            config = self._changed(changes, name, seed)
+            policy = None
             for w in told:
                 file = f"{name}_{_label(w)}"
                 if (known := self._known(file)) is None:

@@ -56,8 +56,11 @@ class ControlPlane:
     """
 
     def __init__(self, folder: Path, url: str) -> None:
-        self.folder, self.url, self.token = folder, url, (folder / "token").read_text()
-        self.kubeconfig, self.authority = folder / "kubeconfig", folder / "certificates" / "apiserver.crt"
+        self.folder = folder
+        self.url = url
+        self.token = (folder / "token").read_text()
+        self.kubeconfig = folder / "kubeconfig"
+        self.authority = folder / "certificates" / "apiserver.crt"
         self.pool = urllib3.PoolManager(ca_certs=str(self.authority), timeout=60.0, maxsize=8)
 
     def kubectl(self, *arguments: object, stdin: str = "") -> str:

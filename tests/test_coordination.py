@@ -56,7 +56,8 @@ def test_agents_tell_each_other_their_states(bus: MessageBus) -> None:
 
 @pytest.mark.parametrize("strategy", ["centralized", "distributed_consensus", "gossip"])
 def test_who_agrees_gets_what_it_agreed_on(bus: MessageBus, strategy: Any) -> None:
-    agents, protocol = team(bus), Protocol(strategy)
+    agents = team(bus)
+    protocol = Protocol(strategy)
     assert protocol.initiate(agents)
     for _ in range(12):  # beyond the end of an episode
         outcome = protocol.coordinate(agents)
@@ -88,7 +89,8 @@ def test_a_scheduler_gives_everybody_a_turn() -> None:
 
 
 def test_states_are_synchronised(bus: MessageBus) -> None:
-    first, second = StateSync("a", bus), StateSync("b", bus)
+    first = StateSync("a", bus)
+    second = StateSync("b", bus)
     first.update({"load": 0.5})
     first.tick(0, ["b"])
     second.tick(0, ["a"])

@@ -15,8 +15,11 @@ SMALL: dict[str, Any] = {"num_agents": 4, "max_episode_length": 20}
 
 def played(config: dict[str, Any], level: int, seed: int = 0) -> tuple[float, list[dict[str, Any]]]:
     """Return the sum of all rewards of an episode in which everybody asks for a level, and its infos."""
-    env, total, infos = Environment(config), 0.0, []
-    observations, dones = env.reset(seed), {"__all__": False}
+    env = Environment(config)
+    total = 0.0
+    infos = []
+    observations = env.reset(seed)
+    dones = {"__all__": False}
     while not dones["__all__"]:
         observations, rewards, dones, info = env.step(dict.fromkeys(observations, level))
         total += sum(rewards.values())

@@ -20,7 +20,8 @@ from camac_dra.models import (
 
 
 def test_a_dqn_agent_learns_which_action_pays() -> None:
-    agent, state = DQNAgent(state_size=4, action_size=3, learning_rate=1e-2), np.ones(4, np.float32)
+    agent = DQNAgent(state_size=4, action_size=3, learning_rate=1e-2)
+    state = np.ones(4, np.float32)
     random = np.random.default_rng(0)
     for _ in range(300):
         action = int(random.integers(3))

@@ -77,7 +77,8 @@ def test_lock_names_no_places(root: Path, name: str) -> None:
 def test_lock_has_everything_that_locked_packages_need(root: Path, name: str) -> None:
     """Follow the installed packages' own requirements: each must be locked, and in a version that fits."""
     lock = locked(root / name)
-    missing, misfit = [], []
+    missing = []
+    misfit = []
     for requirement in lock.values():
         if requirement.marker is not None and not requirement.marker.evaluate():
             continue
@@ -212,7 +213,9 @@ def test_all_tools_are_told_the_same_line_length(root: Path) -> None:
 
 def test_text_files_end_lines_as_unix_does_and_do_not_name_this_folder(root: Path) -> None:
     suffixes = (".py", ".toml", ".txt", ".md", ".yaml", ".yml", ".json", "")
-    carriage_returns, names_this_folder, unended = [], [], []
+    carriage_returns = []
+    names_this_folder = []
+    unended = []
     for path in tracked_files(root):
         if path.suffix in suffixes and "data" not in path.relative_to(root).parts:  # data stay as they came
             content = path.read_bytes()

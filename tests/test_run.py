@@ -105,7 +105,8 @@ def test_evaluating_again_gives_the_figures_of_the_end(
 ) -> None:
     target = tmp_path / "figures.json"
     assert main(["evaluate", "--checkpoint", str(finished), "--json", str(target)]) == 0
-    again, before = json.loads(target.read_text()), json.loads((finished / "comparison.json").read_text())
+    again = json.loads(target.read_text())
+    before = json.loads((finished / "comparison.json").read_text())
     assert [row["measures"] for row in again["rows"]] == [row["measures"] for row in before["rows"]]
     assert (again["optimum"], again["seed"]) == (before["optimum"], before["seed"])
     captured = capsys.readouterr()
@@ -138,10 +139,8 @@ def test_a_tilde_is_the_home_folder(
 
 
 def test_names_with_a_slash_are_recorded_too(root: Path, tmp_path: Path) -> None:
-    target, names = (
-        tmp_path / "trajectories.hdf5",
-        ("--environment.agent_names", "[ml, ml/train, <b>web</b>]"),
-    )
+    target = tmp_path / "trajectories.hdf5"
+    names = ("--environment.agent_names", "[ml, ml/train, <b>web</b>]")
     arguments = ["--config", str(root / "rllib_configs" / "test.yaml"), "--training.name", "run", "--quiet"]
     assert main([*arguments, "--training.output_dir", str(tmp_path), *names]) == 0
     command = ["evaluate", "--checkpoint", str(tmp_path / "run"), "--episodes", "1", "--heuristics", "none"]
@@ -156,7 +155,8 @@ def test_what_agents_saw_and_did_is_recorded(finished: Path, tmp_path: Path) -> 
     arrays = FileHandler.load(target)
     parts = ("trajectories", "actions", "episodes")
     assert set(arrays) == {f"/{part}/agent_{number}" for part in parts for number in range(3)}
-    states, actions = arrays["/trajectories/agent_1"], arrays["/actions/agent_1"]
+    states = arrays["/trajectories/agent_1"]
+    actions = arrays["/actions/agent_1"]
     assert (states.dtype, actions.dtype) == (np.float32, np.int32)
     assert (len(states), states.ndim, len(actions)) == (3 * 20, 2, 3 * 20)
     np.testing.assert_array_equal(arrays["/episodes/agent_1"], np.repeat(np.arange(3), 20))
@@ -280,7 +280,8 @@ def test_divergence_ends_with_1_and_names_the_last_good_checkpoint(
 
 def corrupted(finished: Path, folder: Path, name: str, change: Callable[[bytes], bytes]) -> str:
     """Copy the last checkpoint with one file changed."""
-    source, target = finished / "checkpoints" / "iteration_000004", folder / "copy"
+    source = finished / "checkpoints" / "iteration_000004"
+    target = folder / "copy"
     target.mkdir()
     for path in source.iterdir():
         data = path.read_bytes()

@@ -131,7 +131,8 @@ def test_a_run_killed_in_mid_training_resumes_to_the_same_bits(root: Path, tmp_p
         timeout=SECONDS,
     )
     assert process.returncode == -signal.SIGKILL, process.stderr
-    killed, whole = tmp_path / "killed", tmp_path / "whole"
+    killed = tmp_path / "killed"
+    whole = tmp_path / "whole"
     assert len(metrics_of(killed)["curves"]["iteration"]) < iterations
     assert main(["resume", str(killed), "--quiet"]) == 0
     given = settings({name: str(value) for name, value in options.items()})

@@ -54,7 +54,8 @@ def test_the_same_seed_gives_the_same_episodes(name: str) -> None:
     config = build_config(name, SHORT[name]).environment
 
     def played(seed: int) -> np.ndarray:
-        env, rng = VectorEnvironment(config, 2), np.random.default_rng(0)
+        env = VectorEnvironment(config, 2)
+        rng = np.random.default_rng(0)
         seen = [env.reset(seed)]
         for _ in range(30):
             result = env.step_requests(rng.random(env.state.offer.most.shape) * env.state.offer.most)
@@ -94,7 +95,8 @@ def test_it_is_trained(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[
 
 @pytest.mark.slow
 def test_they_come_with_the_installed_package(root: Path, tmp_path: Path) -> None:
-    source, installed = tmp_path / "source", tmp_path / "installed"
+    source = tmp_path / "source"
+    installed = tmp_path / "installed"
     for name in ("camac_dra", "rllib_configs"):
         shutil.copytree(root / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("setup.py", "pyproject.toml", "README.md", "LICENSE"):

@@ -51,7 +51,10 @@ class Block(NamedTuple):
 
 def blocks() -> list[Block]:
     """Return all blocks of the document, with this repository's folder of configurations."""
-    found, heading, language, lines = [], "", None, list[str]()
+    found = []
+    heading = ""
+    language = None
+    lines = list[str]()
     for line in DOCUMENT.read_text().replace("'configs/", "'rllib_configs/").splitlines():
         if line.startswith("```"):
             if language is not None:
@@ -109,7 +112,8 @@ def test_the_agents_of_quick_start_2_know_their_neighbours_states_every_few_step
     coordinated = coordinated.replace("range(1000)", "range(10)")
     names: dict[str, Any] = {"seen": []}
     exec(f"{prepared}{coordinated}    seen.append(observations)", names)
-    agents, env = names["agents"], names["env"]
+    agents = names["agents"]
+    env = names["env"]
     back = agents.pop(3)
     try:
         for agent in agents:
@@ -160,7 +164,8 @@ def test_each_signature_is_there_and_takes_what_it_says(name: str, signature: st
     own = list(inspect.signature(getattr(getattr(homes[0], name), printed.name)).parameters.values())
     arguments = printed.args.args
     if printed.name == "__init__" or (arguments and arguments[0].arg == "self"):
-        own, arguments = [p for p in own if p.name != "self"], arguments[1:]
+        own = [p for p in own if p.name != "self"]
+        arguments = arguments[1:]
     assert [p.name for p in own[: len(arguments)]] == [argument.arg for argument in arguments]
     assert all(p.kind is p.POSITIONAL_OR_KEYWORD for p in own[: len(arguments)])
     defaults = [ast.literal_eval(default) for default in printed.args.defaults]
@@ -260,7 +265,8 @@ def test_a_trained_agent_does_in_the_printed_loop_what_evaluation_says(root: Pat
     with torch.no_grad():  # asks for everything, always
         model.online.advantage.bias[-1] = 1e3
     told = Trainer(Environment(config["environment"]), model, config).evaluate(num_episodes=1)
-    observations, total = env.reset(seed=config["training"]["evaluation_seed"]), 0.0
+    observations = env.reset(seed=config["training"]["evaluation_seed"])
+    total = 0.0
     while env.running:
         actions = {agent: model.select_action(seen) for agent, seen in observations.items()}
         observations, rewards, _, _ = env.step(actions)

@@ -80,7 +80,8 @@ def test_a_tracker_sums_up_what_was_recorded() -> None:
 
 
 def test_an_optimizer_goes_downhill_at_a_rate_that_falls() -> None:
-    layer, rates = nn.Linear(2, 1), LearningScheduler("linear", 0.1, duration=50)
+    layer = nn.Linear(2, 1)
+    rates = LearningScheduler("linear", 0.1, duration=50)
     optimizer = Optimizer(layer, "adam", rates.value(0))
     losses = []
     for step in range(50):
@@ -93,7 +94,8 @@ def test_an_optimizer_goes_downhill_at_a_rate_that_falls() -> None:
 
 
 def test_an_episode_manager_leads_episodes_to_their_end(trainer: Trainer) -> None:
-    episodes, actions = EpisodeManager(trainer.env.core), np.zeros((1, trainer.env.core.num_agents), np.int64)
+    episodes = EpisodeManager(trainer.env.core)
+    actions = np.zeros((1, trainer.env.core.num_agents), np.int64)
     episodes.begin()
     ended = [len(episodes.step(actions).episodes) for _ in range(trainer.env.core.episode_length)]
     assert ended == [0] * (len(ended) - 1) + [1]

@@ -37,7 +37,8 @@ def test_a_wrong_setting_is_named_with_its_rule_and_its_line(tmp_path: Path) -> 
 
 
 def test_tables_and_records_come_back_as_they_were(tmp_path: Path) -> None:
-    loader, table = DataLoader(tmp_path), pd.DataFrame({"agent_id": ["agent_0"], "amount": [1.5]})
+    loader = DataLoader(tmp_path)
+    table = pd.DataFrame({"agent_id": ["agent_0"], "amount": [1.5]})
     loader.save_csv(table, "resources.csv")
     loader.save_json({"rewards": [1, 2]}, "metrics.json")
     pd.testing.assert_frame_equal(loader.load_csv("resources.csv"), table)

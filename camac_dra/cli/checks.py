@@ -85,13 +85,15 @@ def format_checks(checks: list[Check]) -> str:
         if check.remedy:
             lines.append(f"{'':<8} {'':<{width}}  -> {check.remedy}")
     found = [check.status for check in checks]
-    failures, warnings = found.count(Severity.FAILURE), found.count(Severity.WARNING)
+    failures = found.count(Severity.FAILURE)
+    warnings = found.count(Severity.WARNING)
     return "\n".join([*lines, f"{failures} to fix, {warnings} to consider, of {len(checks)} checks"])
 
 
 def check_packages() -> Check:
     """All packages must be there in versions that fit."""
-    versions, wrong = [f"Python {platform.python_version()}"], []
+    versions = [f"Python {platform.python_version()}"]
+    wrong = []
     for needed in map(Requirement, importlib.metadata.requires("camac-dra") or ()):
         if needed.marker is not None and not needed.marker.evaluate({"extra": ""}):
             continue
@@ -153,7 +155,8 @@ def check_output(folder: Path) -> Check:
     except OutputError as error:
         remedy = "--training.output_dir DIR, a folder you may write"
         return Check("output", Severity.FAILURE, str(error), remedy)
-    free, remedy = shutil.disk_usage(nearest).free, "free space, or --training.output_dir on another disk"
+    free = shutil.disk_usage(nearest).free
+    remedy = "free space, or --training.output_dir on another disk"
     return _enough("output", free, LEAST_DISK, f" free for {folder.absolute()}", remedy)
 
 
@@ -193,7 +196,8 @@ def _default_auth_mode(server: str) -> str:
 def check_ray() -> Check:
     """Start Ray in a process of its own, run a task, end it."""
     environment = {**os.environ, "PYTHONWARNINGS": "ignore"}
-    command, logs = [sys.executable, "-c", _START_RAY], "look at the logs under /tmp/ray/session_latest/logs"
+    command = [sys.executable, "-c", _START_RAY]
+    logs = "look at the logs under /tmp/ray/session_latest/logs"
     try:
         done = subprocess.run(
             command, capture_output=True, text=True, timeout=RAY_SECONDS, check=False, env=environment

@@ -100,7 +100,8 @@ class Agent:
                 "close that agent first"
             )
         self.agent_id = self.id = agent_id
-        self.env, self.model = env, model
+        self.env = env
+        self.model = model
         if isinstance(model, BaseModel):
             must_take(model, env.observation_space.shape)
         self._policy = _policy_for(model, env.action_space, seed)
@@ -195,7 +196,8 @@ class Agent:
 
     def read_states(self, agent_ids: Sequence[str]) -> None:
         """Take in the states that these agents have shared last, but for those that told a newer one."""
-        here, elsewhere = self.env.agents, []
+        here = self.env.agents
+        elsewhere = []
         found: dict[str, tuple[float, np.ndarray]] = {}
         for name in agent_ids:
             agent = here.get(name)

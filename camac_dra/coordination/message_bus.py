@@ -161,7 +161,8 @@ class MessageBus(OpenBus):
         """
         _check_name("agent_id", agent_id)
         self._client.check_open()
-        shard, marks = shard_of(agent_id, self.num_shards), self._client.leave(agent_id)
+        shard = shard_of(agent_id, self.num_shards)
+        marks = self._client.leave(agent_id)
         arguments = self._client.name, agent_id, marks
         self._carrier.ask("unregister", *arguments, timeout=self._settings.timeout, shard=shard)
 
@@ -211,7 +212,8 @@ class MessageBus(OpenBus):
     def broadcast(self, sender_id: str, message: dict[str, Any]) -> list[str]:
         """Send to all known agents but the sender; return those for whom the message was admitted."""
         _check_name("sender_id", sender_id)
-        payload, outbox = self._encoded(message), self._client.outbox
+        payload = self._encoded(message)
+        outbox = self._client.outbox
         self._client.check_open()
         sent_to = {name for name, outlet in list(outbox.outlets.items()) if outlet.outstanding}
         others = self._carrier.ask("recipients", timeout=self._settings.timeout)
@@ -247,7 +249,8 @@ class MessageBus(OpenBus):
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):
-            outlet, left = outbox.outlet(recipient), deadline - time.monotonic()
+            outlet = outbox.outlet(recipient)
+            left = deadline - time.monotonic()
             self._carrier.urge(outlet.shard)
             count += outbox.send(sender, recipient, payloads[count:])
             if left <= 0:
@@ -325,7 +328,8 @@ class MessageBus(OpenBus):
 
     def get_message_queue(self, agent_id: str) -> list[dict[str, Any]]:
         """Return the messages that wait for an agent, without handing them over."""
-        inbox, outlet = self._inbox(agent_id), self._client.outbox.outlet(agent_id)
+        inbox = self._inbox(agent_id)
+        outlet = self._client.outbox.outlet(agent_id)
         deadline = time.monotonic() + self._settings.timeout
         while True:  # until what this process has sent is there
             self._carrier.urge(inbox.shard)

@@ -115,7 +115,8 @@ class Plant(ABC):
     def observe(self) -> PlantState:
         """Return what can be known now."""
         env = self.env
-        state, shape = env.state, (env.num_agents, env.num_resources)
+        state = env.state
+        shape = (env.num_agents, env.num_resources)
         return PlantState(
             step=self._step,
             observations=env.observations[0].copy(),
@@ -278,7 +279,8 @@ class MeasuredPlant(Plant):
         # What is asked for is a message; only what is granted is used.
         super().__init__(section.with_value("contention", 0.0), queues, endless=True)
         self._measured_queues = cast(MeasuredQueues, self.env.dynamics)
-        self._clock, self._sleep = clock, sleep
+        self._clock = clock
+        self._sleep = sleep
         self._wall_clock = wall_clock
         self._price_source: PriceSource | None = None
         self._measurement = self._take(first=True)
@@ -380,7 +382,8 @@ class MeasuredPlant(Plant):
 
     def _take(self, *, first: bool = False) -> Measurement:
         """Measure, and check every amount; a bad price is NaN, or an error in the ``first`` measurement."""
-        got, groups = self.measure(), self.env.constraints.capacity.shape
+        got = self.measure()
+        groups = self.env.constraints.capacity.shape
         cells = (self.env.num_agents, self.env.num_resources)
         shapes = {"used": cells, "capacity": groups, "present": cells[:1]}
         given = {name: value for name in shapes if (value := getattr(got, name)) is not None}

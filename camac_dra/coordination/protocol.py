@@ -112,7 +112,8 @@ class Protocol:
         self._numbers = {name: number for number, name in enumerate(core.agent_ids) if name in names}
         numbers = list(self._numbers.values())
         self._agreement = agreement_among(numbers, self._settings, core.constraints, core.topology)
-        self._team, self._connected = team, core.topology.version
+        self._team = team
+        self._connected = core.topology.version
         return True
 
     def coordinate(self, agents: Sequence[Agent]) -> dict[str, Any]:
@@ -134,7 +135,8 @@ class Protocol:
             empty = ("allocation", "requests", "intended", "rewards", "dones")
             costs = {"rounds": 0, "messages": 0, "bytes": 0, "residual": 0.0}
             return {**{name: {} for name in empty}, **costs, "faults": {}}
-        begun, seconds = time.monotonic(), self._settings.message_timeout
+        begun = time.monotonic()
+        seconds = self._settings.message_timeout
         if agents != self._team or agents[0].env.topology.version != self._connected:
             self.initiate(agents)
         env = self._team[0].env
@@ -185,10 +187,13 @@ class Protocol:
         """
         observations = env.step(None) if env.running else env.reset()
         by_id = {agent.id: agent for agent in self._team if agent.id in observations}
-        core, reader = env.core, RequestReader(env.core.config, env.core.constraints, 1)
+        core = env.core
+        reader = RequestReader(env.core.config, env.core.constraints, 1)
         most, menu = core.state.offer.most[0], core.state.offer.menu  # (N, R)
         share = np.broadcast_to(core.state.fair_share[0], most.shape)
-        intended, faults, late = np.zeros(most.shape), dict[str, str](), 0
+        intended = np.zeros(most.shape)
+        faults = dict[str, str]()
+        late = 0
         for name in chain.from_iterable(self.scheduler.schedule(list(by_id))):
             number = np.array([self._numbers[name]])
             few = None if menu is None else menu[0][number]
@@ -208,7 +213,8 @@ class Protocol:
 
     def _agree(self, env: Environment, intended: np.ndarray) -> np.ndarray:
         """Return what the agents agree to ask for (N, R)."""
-        core, state = env.core, env.core.state
+        core = env.core
+        state = env.core.state
         queues = in_fair_shares(state.offer.most, core.constraints.fair_share)  # (1, N, R)
         context = AgreementContext(state.capacity, core.constraints.groups, state.weights, queues)
         return self._agreement(intended[None], context)[0]
@@ -225,7 +231,8 @@ def _common(team: Sequence[Agent]) -> Environment:
     """Return the environment that all agents share, as they do a bus."""
     if len({agent.id for agent in team}) != len(team):
         raise ProtocolError(f"agents must be given once each, got {[agent.id for agent in team]}")
-    envs, buses = {id(agent.env) for agent in team}, {id(agent.bus) for agent in team}
+    envs = {id(agent.env) for agent in team}
+    buses = {id(agent.bus) for agent in team}
     if len(envs) > 1 or len(buses) > 1:
         raise ProtocolError(
             "agents must share one environment and one bus, "

@@ -34,7 +34,8 @@ def diameter(edges: np.ndarray, size: int) -> int:
     while (open_nodes := np.flatnonzero(most > found)).size:
         words = max(1, _WORKING_BYTES // (8 * graph.nnz))
         some = open_nodes[: 64 * words]
-        found, most[some] = max(found, _farthest(graph, some)), 0
+        found = max(found, _farthest(graph, some))
+        most[some] = 0
     return found
 
 

@@ -67,7 +67,9 @@ class Dynamics(ABC):
         ):
             if twins := case_twins(names or ()):
                 say_once(f"environment.{setting}: {twins[0]!r} and {twins[1]!r} differ only in case")
-        self.problem, self.constraints, self.num_envs = problem, constraints, num_envs
+        self.problem = problem
+        self.constraints = constraints
+        self.num_envs = num_envs
         own = getattr(problem.dynamics, problem.dynamics.kind, None)  # of those that the schema knows
         options = problem.dynamics.training_options
         self.settings: Any = own or checked(self.Settings, options, "environment.dynamics.options")

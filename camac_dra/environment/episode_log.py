@@ -30,8 +30,11 @@ class EpisodeLog:
     ) -> None:
         """Record the generators, the episode number, the fixed preference and the topology at the start."""
         self._rngs = {name: rng.bit_generator.state for name, rng in rngs.items()}
-        self._episode, self._preference = episode, preference
-        self._topology, self._changes, self._version = topology, topology.changes, topology.version
+        self._episode = episode
+        self._preference = preference
+        self._topology = topology
+        self._changes = topology.changes
+        self._version = topology.version
         self._steps: list[tuple[str, np.ndarray]] = []
 
     def note(self, name: str, value: np.ndarray) -> None:

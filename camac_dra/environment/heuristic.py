@@ -63,7 +63,8 @@ class Heuristic(RequestPolicy):
         Raises:
             ConfigurationError: it is none of theirs, or lacks something.
         """
-        own, kind = env.dynamics.heuristics, env.config.dynamics.kind
+        own = env.dynamics.heuristics
+        kind = env.config.dynamics.kind
         if type(self) not in own:
             raise ConfigurationError(f"{self.name}: knows nothing of environment.dynamics.kind {kind!r}")
         if (lack := self.lacks(env.config)) is not None:

@@ -64,7 +64,9 @@ def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int
     section = section.model_copy(update={"credit": "individual", "reward_fn": None, "agreement": None})
     env = VectorEnvironment(section, num_envs, autoreset=False)
     env.reset(seed)
-    first, draws, nothing = env.state, [], np.zeros_like(env.state.pending)
+    first = env.state
+    draws = []
+    nothing = np.zeros_like(env.state.pending)
     demanded = np.zeros_like(nothing)
     for _ in range(env.episode_length):
         draws.append(env.state.draw)
@@ -80,13 +82,15 @@ def solve_oracle(episodes: Episodes) -> OracleSolution:
         OutOfTimeError: it takes longer than the time limit in force.
         OracleError: it cannot be computed, see `Dynamics.plan`.
     """
-    dynamics, weights = episodes.dynamics, episodes.weights
+    dynamics = episodes.dynamics
+    weights = episodes.weights
     plan = dynamics.plan(weights, episodes.draws)
     if plan is None:
         kind = dynamics.problem.dynamics.kind
         raise OracleError(f"nobody knows the optimum of environment.dynamics.kind {kind!r}")
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
-    world, attained = episodes.world, np.zeros(len(weights))
+    world = episodes.world
+    attained = np.zeros(len(weights))
     for draw, planned in zip(episodes.draws, plan.grants, strict=True):
         offer = dynamics.offer(world, draw)
         grants = np.minimum(planned, offer.most)

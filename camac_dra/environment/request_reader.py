@@ -26,7 +26,8 @@ class RequestReader:
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read the actions of ``num_envs`` copies of the problem ``config``."""
-        size, resources = config.action_size, config.num_resources
+        size = config.action_size
+        resources = config.num_resources
         self._cells = (num_envs, config.num_agents, resources)
         self._in_shares = config.max_multiple is not None
         self._largest = 1.0 if config.max_multiple is None else config.max_multiple
@@ -35,12 +36,15 @@ class RequestReader:
         self.space: spaces.Space[Any]
         self._shape: tuple[int, ...]
         if config.action_type == "discrete":
-            self.space, self._shape = spaces.Discrete(size), self._cells[:2]
+            self.space = spaces.Discrete(size)
+            self._shape = self._cells[:2]
         elif config.action_type == "multi_discrete":
-            self.space, self._shape = spaces.MultiDiscrete([size] * resources), self._cells
+            self.space = spaces.MultiDiscrete([size] * resources)
+            self._shape = self._cells
         elif config.action_type == "bids":
             bids = (len(PRICES), resources)
-            self.space, self._shape = spaces.Box(0.0, 1.0, bids, np.float32), (*self._cells[:2], *bids)
+            self.space = spaces.Box(0.0, 1.0, bids, np.float32)
+            self._shape = (*self._cells[:2], *bids)
         else:
             numbers = 1 if config.action_type == "share" else resources
             self.space = spaces.Box(0.0, 1.0, (numbers,), np.float32)
@@ -79,7 +83,8 @@ class RequestReader:
         """
         offer = Offer(most[None], menu=None if menu is None else menu[None])
         waiting = offer.most if pending is None else pending[None]
-        shape, limit = (1, len(agents), *self._shape[2:]), self._limit[agents]
+        shape = (1, len(agents), *self._shape[2:])
+        limit = self._limit[agents]
         return self._read(np.asarray(actions)[None], shape, offer, waiting, fair_share[None], limit)[0]
 
     def _read(

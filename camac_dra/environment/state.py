@@ -97,7 +97,8 @@ class Played:
 
     def arrays(self, before: EnvironmentState) -> dict[str, np.ndarray]:
         """Return the arrays of a step that `VectorEnvironment.step` describes."""
-        outcome, resolution = self.outcome, self.resolution
+        outcome = self.outcome
+        resolution = self.resolution
         return {
             "requests": self.requests,
             "pending": before.pending,

@@ -21,7 +21,8 @@ def look(
     dynamics: Dynamics, draw: Any, time: int, weights: np.ndarray, world: World, before: Played | None = None
 ) -> EnvironmentState:
     """Return what can be seen in step ``time``, after what was played ``before``; None: in the first one."""
-    offer, constraints = dynamics.offer(world, draw), dynamics.constraints
+    offer = dynamics.offer(world, draw)
+    constraints = dynamics.constraints
     pending = offer.most if offer.pending is None else offer.pending
     if before is None:
         nothing, calm = (
@@ -81,8 +82,12 @@ class Step:
         Bids (copies * B, N, P, R) make a market: what is taken fits, and nobody needs to agree besides.
         """
         state = self.state
-        world, draw, capacity, weights = state.world, state.draw, state.offer.capacity, state.weights
-        order, most = self.order, state.offer.most
+        world = state.world
+        draw = state.draw
+        capacity = state.offer.capacity
+        weights = state.weights
+        order = self.order
+        most = state.offer.most
         if copies > 1:
             everything = (world, draw, capacity, weights, order, most)
             world, draw, capacity, weights, order, most = (

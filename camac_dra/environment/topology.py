@@ -184,7 +184,8 @@ class Topology:
             TopologyError: the arrays would have more than 20 million cells (a complete graph of 5,000 agents,
                 a star of 10,000).
         """
-        size, graph = len(self.agents), self._graph
+        size = len(self.agents)
+        graph = self._graph
         width = max_neighbors
         if width is None:
             width = size - 1 if graph is None else max(degree for _, degree in graph.degree)
@@ -195,7 +196,8 @@ class Topology:
             )
         if graph is None:
             agent, next_ones = np.indices((size, min(width, size - 1))).reshape(2, -1)  # (2E,)
-            neighbor, length = (agent + next_ones + 1) % size, np.ones(len(agent))
+            neighbor = (agent + next_ones + 1) % size
+            length = np.ones(len(agent))
         else:
             rows = nx.to_scipy_sparse_array(graph, format="coo", dtype=float)
             (agent, neighbor), length = rows.coords, rows.data  # (2E,)
@@ -203,8 +205,10 @@ class Topology:
         order = order[_place_in_row(agent[order]) < width]
         order = order[np.lexsort((neighbor[order], agent[order]))]
         cells = agent[order], _place_in_row(agent[order])
-        index, weight = np.full((size, width), -1), np.zeros((size, width))
-        index[cells], weight[cells] = neighbor[order], length[order]
+        index = np.full((size, width), -1)
+        weight = np.zeros((size, width))
+        index[cells] = neighbor[order]
+        weight[cells] = length[order]
         return index, weight
 
     @property
@@ -235,7 +239,8 @@ class Topology:
 
     def _edge(self, agent1: str, agent2: str, weight: float = 1.0) -> tuple[int, int, float]:
         """Return the indices of two agents and the length of the edge between them."""
-        a, b = self._index_of(agent1), self._index_of(agent2)
+        a = self._index_of(agent1)
+        b = self._index_of(agent2)
         if a == b:
             raise TopologyError(f"an edge must join two different agents, got {agent1!r} twice")
         try:

@@ -99,8 +99,10 @@ class VectorEnvironment:
             raise ConfigurationError(f"num_envs must be a multiple of alike, {alike}, got {num_envs}")
         self.num_envs = num_envs
         self._for_all = partial(repeated, copies=alike, num_envs=num_envs // alike)
-        self.num_agents, self.num_resources = self.config.num_agents, self.config.num_resources
-        self.agent_ids, self.resource_ids = self.config.agent_ids, self.config.resource_ids
+        self.num_agents = self.config.num_agents
+        self.num_resources = self.config.num_resources
+        self.agent_ids = self.config.agent_ids
+        self.resource_ids = self.config.resource_ids
         self.endless = endless
         self.episode_length = _ENDLESS if endless else self.config.max_episode_length
         self.agreement = agreement
@@ -257,7 +259,8 @@ class VectorEnvironment:
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
         """Resolve conflicts by another rule, or a function; call it between episodes."""
         config = self.config.with_value("mechanism", mechanism)
-        self._contest, self.config = Contest(config, self.constraints), config
+        self._contest = Contest(config, self.constraints)
+        self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
         """Reward agents from the next reset on by `Objective.deferring`, at 0 or more; None: as before.
@@ -323,7 +326,8 @@ class VectorEnvironment:
         self.topology.changes = np.asarray(state.get("topology", np.zeros((0, 3))))
         self._begin_episodes()
         self._observe()
-        autoreset, self.autoreset = self.autoreset, False
+        autoreset = self.autoreset
+        self.autoreset = False
         for name, given in logged_calls(state):
             if name == CONNECT:
                 self.topology.changes = given
@@ -339,7 +343,8 @@ class VectorEnvironment:
 
     def _advance(self, requests: np.ndarray) -> StepResult:
         """Run one step with requests (B, N, R) that are known to be within what may be asked for."""
-        state, active = self.state, self.present
+        state = self.state
+        active = self.present
         step = self._this_step(self._rngs["mechanism"])
         played = step.play(requests)
         seen = (state.price, played.resolution.grants, played.outcome)
@@ -364,7 +369,9 @@ class VectorEnvironment:
 
     def _this_step(self, rng: np.random.Generator) -> Step:
         """Return what decides the step besides the requests; lots are drawn from ``rng``."""
-        state, constraints, agree = self.state, self.constraints, None
+        state = self.state
+        constraints = self.constraints
+        agree = None
         if self.agreement is not None:
             queues = in_fair_shares(state.offer.most, constraints.fair_share)  # (B, N, R)
             facts = AgreementContext(state.capacity, constraints.groups, state.weights, queues)
@@ -376,7 +383,8 @@ class VectorEnvironment:
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]
     ) -> StepResult:
         """Return the step's result, and start new episodes where the old ones are over."""
-        observations, over = self._observe(), np.zeros(self.num_envs, bool)
+        observations = self._observe()
+        over = np.zeros(self.num_envs, bool)
         over[:] = truncated
         result = StepResult(
             observations=observations,
@@ -395,7 +403,8 @@ class VectorEnvironment:
             self._over = True
             if self.autoreset:
                 self._begin_episodes()
-                result.observations, result.present = self._observe(), self.present
+                result.observations = self._observe()
+                result.present = self.present
         return result
 
     # Internals --------------------------------------------------------------------------------------
@@ -408,7 +417,8 @@ class VectorEnvironment:
     def _begin_episodes(self) -> None:
         """Start new episodes in all copies."""
         self._log = EpisodeLog(self._rngs, self._episode, self._preferences.fixed, self.topology)
-        rng, config = self._rngs["exogenous"], self.config
+        rng = self._rngs["exogenous"]
+        config = self.config
         weights = self._for_all(drawn_weights(config, rng, self.dynamics.num_envs))  # (B, N)
         world = self._for_all(self.dynamics.begin(rng, self._episode))
         self.state = look(self.dynamics, self._for_all(self.dynamics.draw(rng, 0)), 0, weights, world)

@@ -204,7 +204,8 @@ class Policy:
 
 def _cut(vector: torch.Tensor, weights: Tensors) -> Tensors:
     """Return the parts of a vector that belong to the weights, each of which begins at a multiple of 16."""
-    found, start = {}, 0
+    found = {}
+    start = 0
     for name, weight in weights.items():
         found[name] = vector[start : start + weight.numel()].reshape(weight.shape)
         start += -(-weight.numel() // 16) * 16
@@ -229,10 +230,12 @@ def training(
     Raises:
         InexactError: policies would have to scale the same observations by numbers of their own.
     """
-    first, layouts = next(iter(policies.values())), [policy.layout for policy in policies.values()]
+    first = next(iter(policies.values()))
+    layouts = [policy.layout for policy in policies.values()]
     if any(layout != layouts[0] for layout in layouts):
         raise InexactError("agents see in units that differ today, and are trained on one scale")
-    heads, width = first.model["num_heads"] or 4, first.model["attention_width"] or 64
+    heads = first.model["num_heads"] or 4
+    width = first.model["attention_width"] or 64
     if first.model["type"] == "communication" and (heads, width) != (4, 64):
         raise InexactError(
             "the critic of agents that communicate had 4 heads and a width of 64, whatever was set"
@@ -244,7 +247,8 @@ def training(
         }
     }
     if "trainer" in state:
-        counts, model = state["trainer"], described(state["model"])
+        counts = state["trainer"]
+        model = described(state["model"])
         if state["learner"].get("critic"):
             raise InexactError(f"a Trainer's critic beside a {model['class']} has another form today")
         learner = _learner(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
@@ -257,7 +261,8 @@ def training(
             **parts,
             "state": {"trainer": trainer, "model": model, "learner": learner},
         }
-    algorithm, drawn = state["algorithm"], state["global_generators"]
+    algorithm = state["algorithm"]
+    drawn = state["global_generators"]
     learner = _learner(algorithm, algorithm["learner"], layouts[0])
     what = "Episodes and replay" if "updates" in learner else "Episodes"
     begun = {"memory": None, "env_runner": None, "counters": algorithm["counters"]}

@@ -142,7 +142,8 @@ def _age(stream: tuple[tuple[str, str], Any]) -> str:
 
 def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
     """Return what a dead process has left in tables, from the rows that `TABLES` selects."""
-    marks, runs = [], []
+    marks = []
+    runs = []
     for recipient, sender, client, settled, last, length, block in rows:
         stream = recipient, life_of(sender, client)
         letters = dict(_letters(sender, block, last - length + 1, settled))
@@ -154,11 +155,13 @@ def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
 
 def _records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
     """Yield the records of a file. The last may be cut off: nobody was told that it is there."""
-    position, data = 0, data.rstrip(b"\0")
+    position = 0
+    data = data.rstrip(b"\0")
     while position < len(data):
         start = position + _HEADER.size
         length, checksum = _HEADER.unpack(data[position:start].ljust(_HEADER.size, b"\0"))
-        record, position = data[start : start + length], start + length
+        record = data[start : start + length]
+        position = start + length
         if len(record) == length and zlib.crc32(record) == checksum:
             yield _read(record)
         elif position < len(data) or not record.startswith(_PICKLE[: len(record)]):

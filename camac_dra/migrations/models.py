@@ -44,7 +44,9 @@ def described(model: Mapping[str, Any]) -> dict[str, Any]:
 
 def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
     """Return what the file of a model holds as today, or raise as `described` does."""
-    found, weights, training = described(record), dict(record["weights"]), record["training"]
+    found = described(record)
+    weights = dict(record["weights"])
+    training = record["training"]
     name = found["class"].rpartition(".")[2]
     if found["class"].startswith("camac_dra.models."):
         weights = {renumbered(key): value for key, value in weights.items()}

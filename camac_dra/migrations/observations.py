@@ -70,7 +70,8 @@ class Problem:
             InexactError: rows are of agents that see in other units.
         """
         then, now = (self._columns(today=today, by_row=by_row) for today in (False, True))
-        units, factors = self._units(), []
+        units = self._units()
+        factors = []
         for what, resource, whose in now:
             found = units.get((what, resource), np.ones(len(self.neighbours)))
             if self.shows == "graph" and np.ptp(found) > 1e-9:
@@ -84,7 +85,8 @@ class Problem:
         resources = range(self.capacity.shape[1])
         own = [(what, resource) for what in _PER_RESOURCE for resource in resources]
         heard = [(what, resource) for what in _HEARD for resource in resources if self.shows == "partial"]
-        day, rest = [("day", 0), ("day", 1)], [("over", 0), ("weight", 0), ("present", 0)]
+        day = [("day", 0), ("day", 1)]
+        rest = [("over", 0), ("weight", 0), ("present", 0)]
         objectives = [("objective", number) for number in range(self.objectives)]
         if today:
             own += [*heard, *day, *rest, *objectives]
@@ -109,9 +111,11 @@ class Problem:
         # Of several groups that are equally tight the smallest counted; where none binds, the agent's limit.
         members = np.where(shares <= share * (1.0 + 1e-9), sizes[:, None], np.inf).min(axis=0)
         bound = np.isfinite(share)
-        members, share = np.where(bound, members, 1.0), np.where(bound, share, self.agent_limit)
+        members = np.where(bound, members, 1.0)
+        share = np.where(bound, share, self.agent_limit)
         largest = np.where(share.max(axis=0) > 0.0, share.max(axis=0), 1.0)  # (R,)
-        then, now = np.where(share > 0.0, share, 1.0), np.where(share > 0.0, share, largest)
+        then = np.where(share > 0.0, share, 1.0)
+        now = np.where(share > 0.0, share, largest)
         found = {("weight", 0): np.full(len(share), self._mean_weight_then() / self.mean_weight)}
         found |= {("capacity", resource): part for resource, part in enumerate((now / largest).T)}
         if (

@@ -160,7 +160,8 @@ def _keep_old_defaults(settings: dict[str, Any]) -> None:
 def _limit_all_resources(settings: dict[str, Any]) -> None:
     """Resources without a limit of their own had one in common."""
     environment, name = _section_of(settings, "environment.default_resource_limit")
-    limits, count = environment.get("resource_limits"), environment.get("num_resources")
+    limits = environment.get("resource_limits")
+    count = environment.get("num_resources")
     if environment.get(name) in (None, REPLACED[f"environment.{name}"][0]):
         return
     if isinstance(limits, dict) and isinstance(count, int) and count <= 1000:
@@ -195,7 +196,8 @@ def _drop_idle_credit(settings: dict[str, Any]) -> None:
 
 def _keep_layers_for_all_resources(settings: dict[str, Any]) -> None:
     """DQN saw all resources at once, also where it learned of each by itself."""
-    model, training = settings.get("model"), settings.get("training")
+    model = settings.get("model")
+    training = settings.get("training")
     if isinstance(model, dict) and isinstance(training, dict) and training.get("factored_credit") is True:
         model.setdefault("by_resource", False)
 

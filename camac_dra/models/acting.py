@@ -68,7 +68,9 @@ class JointPolicy:
         config: Config | None = None,
         action_mode: str = MOST_LIKELY,
     ) -> None:
-        self.actors, self.team, self.config = list(actors), team, config
+        self.actors = list(actors)
+        self.team = team
+        self.config = config
         self.action_mode = action_mode
         self.memory: torch.Tensor | None = None  # (B, N, M) what was seen, where networks remember
 
@@ -119,7 +121,8 @@ class JointPolicy:
         ``observations`` are (B, N, *shape) float32; where ``masks`` (B, N, O) is false, an action is
         impossible.
         """
-        actions, log_probs = [], []
+        actions = []
+        log_probs = []
         for who, inputs in self._head_inputs(observations):
             action, log_prob = self._distribution(inputs, None if masks is None else masks[:, who]).sample(
                 generator

@@ -39,8 +39,11 @@ class Actor(nn.Module):
         observation_scaler: ObservationScaler | None = None,
     ) -> None:
         super().__init__()
-        self.head, self.input_shape = head, input_shape
-        self.observation_scaler, self.torso, self.output = observation_scaler, torso, output
+        self.head = head
+        self.input_shape = input_shape
+        self.observation_scaler = observation_scaler
+        self.torso = torso
+        self.output = output
         deviations = head.num_deviations
         self.log_std = nn.Parameter(torch.full((deviations,), -0.5)) if deviations else None
 

@@ -82,7 +82,8 @@ class BaseModel(nn.Module, ABC):
             OutputError: it cannot be written there, or the disk is full.
             ModelError: ``get_config`` does not return the constructor's arguments.
         """
-        config, name = self.get_config(), type(self).__name__
+        config = self.get_config()
+        name = type(self).__name__
         try:
             inspect.signature(type(self)).bind(**config)
         except TypeError as error:
@@ -107,7 +108,8 @@ class BaseModel(nn.Module, ABC):
             with fitting(path):
                 self.act_as(read_policy(folder, policy))
             return
-        content, own = read_model_file(path), (class_path(type(self)), self.get_config())
+        content = read_model_file(path)
+        own = (class_path(type(self)), self.get_config())
         if (content["class"], content["config"]) != own:
             raise CheckpointError(
                 f"{path}: belongs to another model: {content['class']} with {content['config']}, this one is "
@@ -122,9 +124,11 @@ class BaseModel(nn.Module, ABC):
         Raises:
             CheckpointError: it was trained otherwise, or sees observations in another way than this model.
         """
-        said, own = trained.settings["model"], self.get_config()
+        said = trained.settings["model"]
+        own = self.get_config()
         said = {**said, **said["options"]}
-        name, path = type(self).__name__, class_path(type(self))
+        name = type(self).__name__
+        path = class_path(type(self))
         types = [path, *(kind for kind, network in NETWORKS.items() if network == path)]
         trained.must_fit(name, types, {key: (own[key], said[key]) for key in own if key in said})
         if trained.scales_observations or "torso.places" in trained.weights:

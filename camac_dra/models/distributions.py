@@ -248,7 +248,8 @@ class SquashedGaussianHead(GaussianHead):
 
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         super().__init__(low, high)
-        self.num_outputs, self.num_deviations = 2 * int(low.size), 0
+        self.num_outputs = 2 * int(low.size)
+        self.num_deviations = 0
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
         """Read ``inputs`` (2 * D, rows) as means and logarithms of standard deviations before squeezing."""
@@ -274,7 +275,8 @@ class CertainHead(ActionHead):
     """For `bids`, ``Box`` spaces of two axes from 0 to 1: the network's outputs are the action."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
-        self.action_shape, self.num_outputs = shape, math.prod(shape)
+        self.action_shape = shape
+        self.num_outputs = math.prod(shape)
 
     def distribution(self, inputs: torch.Tensor) -> CertainDistribution:
         """Read ``inputs`` (O, rows) as actions."""

@@ -55,8 +55,11 @@ class DQNAgent(BaseModel):
         """``target_update_freq`` counts updates; ``seed`` decides initial weights and all that is drawn."""
         super().__init__(state_size, action_size)
         # Modules have a `double`.
-        self.learning_rate, self.gamma, self.double_q = learning_rate, gamma, double
-        self.target_update_freq, self.batch_size = target_update_freq, batch_size
+        self.learning_rate = learning_rate
+        self.gamma = gamma
+        self.double_q = double
+        self.target_update_freq = target_update_freq
+        self.batch_size = batch_size
         sizes: dict[str, Any] = {"hidden_sizes": hidden_sizes, "activation": activation, "dueling": dueling}
         self.online = QNetwork(state_size, action_size, seed=seed, **sizes)
         self.target = copy.deepcopy(self.online).requires_grad_(False)
@@ -161,7 +164,8 @@ class DQNAgent(BaseModel):
         Raises:
             CheckpointError: it was trained otherwise, or has other sizes.
         """
-        said, own = trained.settings["model"], self.get_config()
+        said = trained.settings["model"]
+        own = self.get_config()
         sizes = {name: (own[name], said[name]) for name in ("hidden_sizes", "dueling")}
         sizes["state_size"] = (self.input_size, trained.observation_size)
         actions = trained.action_space
@@ -221,7 +225,8 @@ class DQNAgent(BaseModel):
         """Continue from what ``training_state`` returned, with nothing remembered."""
         if state["optimizer"] is not None:
             self._optimizer.load_state_dict(state["optimizer"])
-        self.updates, self._rng.bit_generator.state = state["updates"], state["rng"]
+        self.updates = state["updates"]
+        self._rng.bit_generator.state = state["rng"]
         self._memory.clear()
 
 

@@ -69,7 +69,8 @@ def make_critic(config: Config, team: Team, values: int, generator: Generator = 
     A central critic reads the own rows of all agents; one beside a policy with memory reads what that
     remembers; any other is a network like the policy's.
     """
-    model, shape = config.model, input_shape(config.model, team)
+    model = config.model
+    shape = input_shape(config.model, team)
     if config.training.critic == "centralized":
         size = num_features(shape) * (1 + len(team.agent_ids))
         return _value_of(MLP(size, model.hidden_sizes, model.activation, generator), values, generator)
@@ -171,7 +172,9 @@ def _value_of(torso: Any, values: int, generator: Generator) -> nn.Sequential:
 
 
 def _torso(model: ModelConfig, shape: tuple[int, ...], generator: Generator) -> Any:
-    size, layers, activation = num_features(shape), model.hidden_sizes, model.activation
+    size = num_features(shape)
+    layers = model.hidden_sizes
+    activation = model.activation
     if model.type not in ENTITY_MODELS:
         if model.recurrent_size is not None:
             return RecurrentTorso(size, layers, activation, model.recurrent_size, generator)
@@ -203,7 +206,8 @@ def _own(
         ConfigurationError: there is no such class, or it does not take the options.
         ModelError: it cannot be made, or does not do what it must.
     """
-    kind, sizes = _class_of(model, setting), (num_features(shape), outputs)
+    kind = _class_of(model, setting)
+    sizes = (num_features(shape), outputs)
     known = inspect.signature(kind).parameters
     offered: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
     offered["observation_shape"] = whole or shape
@@ -254,7 +258,8 @@ def mention_unused(config: Config) -> None:
     known = inspect.signature(kind).parameters
     names = ["activation"] if model.body else ["hidden_sizes", "activation"]  # a body has their last size
     for name in names:
-        path, taken = f"model.{name}", name in known and name not in model.options
+        path = f"model.{name}"
+        taken = name in known and name not in model.options
         if not taken and config.value_at(path) != config.default_at(path):
             say_once(f"{path}: {config.without_effect(path, 'model.network')}")
 
@@ -286,7 +291,8 @@ class ModelTorso(nn.Module):
         self, model: nn.Module, output_size: int | None = None, shape: tuple[int, ...] | None = None
     ) -> None:
         super().__init__()
-        self.model, self.shape = model, shape
+        self.model = model
+        self.shape = shape
         self._evaluation_mode = EvaluationMode()
         self.register_buffer("places", None)
         self.output_size: Any = output_size or model.output_size

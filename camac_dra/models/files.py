@@ -126,7 +126,8 @@ def _refuse_larger(size: int, most: int) -> None:
 
 def _refuse_larger_values(value: Any, most: int) -> None:
     """Refuse containers and tensors that repeat themselves: a few bytes can stand for terabytes."""
-    size, left = 0, [value]
+    size = 0
+    left = [value]
     while left:
         item = left.pop()
         size += item.nbytes if isinstance(item, torch.Tensor) else 1

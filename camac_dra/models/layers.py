@@ -80,7 +80,8 @@ class ResourceTorso(nn.Module):
         generator: torch.Generator | None = None,
     ) -> None:
         super().__init__()
-        self.columns, self.resources = columns, resources
+        self.columns = columns
+        self.resources = resources
         size = columns + input_size - columns * resources
         self.each = MLP(size, hidden_sizes, activation_name, generator)
         self.output_size = self.each.output_size * resources

@@ -126,7 +126,8 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     differing = policy.team.differences(now)
     if not differing:
         return policy
-    missing, may_differ = None, {"agents", "observations"}
+    missing = None
+    may_differ = {"agents", "observations"}
     if policy.config.environment.observation_type == "field":
         may_differ.add("resources")
     if policy.config.model.type == "choice":

@@ -99,7 +99,8 @@ class PolicyNetwork(BaseModel):
         Raises:
             CheckpointError: it was trained otherwise, or has other sizes.
         """
-        model, training = trained.settings["model"], trained.settings["training"]
+        model = trained.settings["model"]
+        training = trained.settings["training"]
         sizes = {
             "input_size": (self.input_size, trained.observation_size),
             "action_space": (self.action_space, trained.action_space),
@@ -115,7 +116,8 @@ class PolicyNetwork(BaseModel):
             for name, value in trained.weights.items()
         }
         before = self.actor.observation_scaler, self.return_scaler
-        scaled, in_units = trained.scales_observations, "return_scaler.std" in weights
+        scaled = trained.scales_observations
+        in_units = "return_scaler.std" in weights
         self.actor.observation_scaler = (before[0] or ObservationScaler(self.input_size)) if scaled else None
         self.return_scaler = (before[1] or ReturnScaler()) if in_units else None
         self.to(self.actor.device)  # new scalers are made on the CPU

@@ -67,7 +67,9 @@ class ExperienceBuffer:
                 f"experience must be (state, action, reward, next_state, done), got {len(experience)} entries"
             )
         state, following = (np.asarray(experience[i], np.float32) for i in (0, 3))
-        action, reward, done = np.asarray(experience[1]), float(experience[2]), bool(experience[4])
+        action = np.asarray(experience[1])
+        reward = float(experience[2])
+        done = bool(experience[4])
         shape = self._columns["states"].shape[1:] if self._columns else state.shape
         if state.shape != shape or following.shape != shape:
             raise ExperienceError(
@@ -132,7 +134,8 @@ class ExperienceBuffer:
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Have what `get_state` returned; raise `ExperienceError` where that is of another size."""
-        columns, kept = arrays_of(state["columns"]), min(state["added"], state["max_size"])
+        columns = arrays_of(state["columns"])
+        kept = min(state["added"], state["max_size"])
         if state["max_size"] != self.max_size:
             raise ExperienceError(
                 f"buffer must be of {self.max_size} transitions, got one of {state['max_size']}"

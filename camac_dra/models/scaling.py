@@ -196,8 +196,10 @@ class ReturnScaler(nn.Module):
             TrainingDivergedError: the moments are not finite.
         """
         moments.check_finite("returns")
-        mean, std = float(moments.mean[0]), float(moments.std[0])
-        factor, shift = float(self.std) / std, (float(self.mean) - mean) / std
+        mean = float(moments.mean[0])
+        std = float(moments.std[0])
+        factor = float(self.std) / std
+        shift = (float(self.mean) - mean) / std
         for layers in values:
             for layer in layers:
                 layer.weight.mul_(factor)

@@ -102,7 +102,8 @@ class Team:
         for agent, own, theirs in pairs:
             for name in own:
                 if own[name] != theirs[name]:
-                    before, now = space_of(own[name]), space_of(theirs[name])
+                    before = space_of(own[name])
+                    now = space_of(theirs[name])
                     return {"spaces": f"{name} space of {agent!r}: {before}, here {now}"}
         return {}
 

@@ -52,7 +52,8 @@ def parts_of_today(
     with fitting(name), exactly(name):
         found, gone = earlier.without_retired(settings, to_act=not then["state"])
         config = build_config(found)
-        team, seen = _with_policies(team, config), None
+        team = _with_policies(team, config)
+        seen = None
         if (own := config.environment).factory is None:
             team = replace(team, observation_shape=_seen(own, own, settings).shape)
             here = own if problem is None or problem.resource_ids != own.resource_ids else problem

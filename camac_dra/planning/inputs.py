@@ -313,7 +313,8 @@ def _said(
 
     ``text`` is such as ``4h``, ``large=12h,small=1h`` or ``large=12h,1h``.
     """
-    found, known = np.ones(len(names)), sorted(set.union(*names))
+    found = np.ones(len(names))
+    known = sorted(set.union(*names))
     missing = np.full(len(names), text is not None)
     pairs = [part.rpartition("=") for part in (text or "").split(",") if text is not None]
     for name, _, value in sorted(pairs, key=lambda pair: pair[0] != ""):  # first what is said of all
@@ -321,7 +322,8 @@ def _said(
             check_one_of(f"{option}: {name!r}", name.strip(), known, ConfigurationError)
         own = np.array([not name or name.strip() in one for one in names])
         try:
-            found[own], missing[own] = read(value.strip()), False
+            found[own] = read(value.strip())
+            missing[own] = False
         except ConfigurationError as error:
             raise ConfigurationError(f"{option}: {error}") from None
     if missing.any():

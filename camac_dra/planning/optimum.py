@@ -19,7 +19,8 @@ def best_worth(work: Work, capacity: float) -> float:
     amounts = np.pad(work.amounts, ((0, int(work.patience.max()) - 1), (0, 0)))  # (T, N) until all is overdue
     steps, agents = amounts.shape
     waits = most_waiting(list(amounts[:, None, :, None]), work.patience, [None] * steps)[:, 0, :, 0]
-    nothing, every = np.zeros_like(amounts), np.ones_like(amounts)
+    nothing = np.zeros_like(amounts)
+    every = np.ones_like(amounts)
     program = QueueProgram(steps, agents, np.zeros(agents, int), np.arange(agents))
     found = program.solve(
         QueueData(

@@ -125,7 +125,8 @@ class Plan:
 
     def next_commands(self) -> list[str]:
         """Return the commands that try one pool without changing anything."""
-        source, names = self.source, (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
+        source = self.source
+        names = (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
         given = replace(source, patience=source.patience or "1").said()
         per_step = {

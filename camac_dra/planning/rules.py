@@ -34,7 +34,8 @@ def _bids(work: Work) -> Rule:
     return learned(work) if np.ptp(work.worth) > 0.0 else Rule(_by(least_slack, work))
 
 
-TODAY, POOL = "fixed_quotas", "least_slack"
+TODAY = "fixed_quotas"
+POOL = "least_slack"
 WAYS = {
     TODAY: Way("a fixed share for each team", lambda work: Rule(_by(least_slack, work), fixed=True)),
     "quotas_lent": Way("fixed shares, idle ones lent", lambda work: Rule(_by(least_slack, work), lent=True)),

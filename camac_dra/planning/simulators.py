@@ -15,7 +15,8 @@ from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_jo
 from camac_dra.tables.cells.timestamps import HOUR
 
 LONGER = 0.1  # hours, or steps where these are longer, that a team may wait longer than today on average
-JOBS_POOL, JOBS_FIXED = "whole_jobs", "whole_jobs_fixed_quotas"
+JOBS_POOL = "whole_jobs"
+JOBS_FIXED = "whole_jobs_fixed_quotas"
 
 
 @dataclass(frozen=True)

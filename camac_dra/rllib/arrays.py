@@ -79,7 +79,8 @@ class _Arrays(AlgorithmConfig):
             raise CapabilityError(NO_MEMORY)
 
     def _without_effect(self) -> Iterator[str]:
-        name, instead = type(self).__name__, type(self).__bases__[-1].__name__
+        name = type(self).__name__
+        instead = type(self).__bases__[-1].__name__
         if self.env is not None and not hasattr(self.env, "vectorized"):
             yield (
                 f"environment: {name} needs a class with vectorized(config, num_envs, seed), such as "
@@ -107,7 +108,8 @@ class _Arrays(AlgorithmConfig):
 
     def _unfit_sizes(self) -> Iterator[str]:
         """Yield why a learner would get nothing: PPO shares out copies, APPO and IMPALA whole fragments."""
-        learners, copies = self.num_learners, self.num_envs_per_env_runner * max(1, self.num_env_runners)
+        learners = self.num_learners
+        copies = self.num_envs_per_env_runner * max(1, self.num_env_runners)
         if learners > copies:
             yield (
                 f"num_learners: must be at most the copies of the environment, {copies} (num_env_runners * "
@@ -284,7 +286,8 @@ class ArraysToSequences(ConnectorV2):
         ends = episodes.done.copy()  # (T, B)
         ends[-1] = True
         columns = dict(episodes.columns)
-        observations, active = columns.pop(Columns.OBS)[:-1], columns.pop(ACTIVE)
+        observations = columns.pop(Columns.OBS)[:-1]
+        active = columns.pop(ACTIVE)
         kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, N, 2)
         rows = kept[:, :, who].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step, and what would follow it
 

@@ -50,11 +50,14 @@ class ArrayEnv:
     """
 
     def __init__(self, core: VectorMultiAgentEnvironment) -> None:
-        self.core, self.num_envs = core, core.num_envs
+        self.core = core
+        self.num_envs = core.num_envs
         self.observation_space = spaces.Dict(dict.fromkeys(core.agent_ids, core.single_observation_space))
         self.action_space = spaces.Dict(dict.fromkeys(core.agent_ids, core.single_action_space))
-        self.single_observation_space, self.single_action_space = self.observation_space, self.action_space
-        self.unwrapped, self.close = self, core.close
+        self.single_observation_space = self.observation_space
+        self.single_action_space = self.action_space
+        self.unwrapped = self
+        self.close = core.close
         self.envs = [SimpleNamespace(core=core, episode_measures={}) for _ in range(core.num_envs)]
         for copy in self.envs:
             copy.unwrapped = copy
@@ -85,7 +88,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if self.env is not None:
             self.env.close()
         self.num_envs = self.config.num_envs_per_env_runner
-        given, runners = self.config.env_config, self.config.num_env_runners
+        given = self.config.env_config
+        runners = self.config.num_env_runners
         if not hasattr(self.config, "algorithm"):
             raise ConfigurationError(
                 "trainable: must be config.algo_class with arrays, as in Tuner(config.algo_class, "
@@ -95,7 +99,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         own = None if given.get("seed") is None else [given["seed"], self.worker_index or 0]
         seed = np.random.SeedSequence(own if self._seed is None else self._seed).generate_state(1)[0]
         core = self.config.env.vectorized(dict(given), self.num_envs, int(seed))
-        self.env, self._needs_initial_reset = ArrayEnv(core), True
+        self.env = ArrayEnv(core)
+        self._needs_initial_reset = True
         self._modules = modules_of(self.config, core.agent_ids)  # (N,)
         context = EnvContext(given, worker_index=self.worker_index, num_workers=runners)
         self._call("on_environment_created", env_context=context)
@@ -128,14 +133,18 @@ class ArrayEnvRunner(ReportingEnvRunner):
         assert not random_actions, (
             "random actions are for algorithms that replay, which need RLlib's episodes"
         )
-        core, whole = self.env.core, num_episodes is not None
+        core = self.env.core
+        whole = num_episodes is not None
         if force_reset or whole or self._needs_initial_reset:
             self._begin()
         self._needs_initial_reset = whole
         wanted = int(num_episodes or num_timesteps or 0)
         by_agent = self.config.count_steps_by == "agent_steps"
         columns: list[dict[str, np.ndarray]] = []
-        seen, done, finals, count = [self._observations], [], [self._observations[:0]], 0
+        seen = [self._observations]
+        done = []
+        finals = [self._observations[:0]]
+        count = 0
         while count < wanted:
             masks = getattr(core, "action_masks", None)  # (B, N, A)
             decided = self._decide(seen[-1], masks, explore)
@@ -216,7 +225,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
         if not len(ended):
             return
         self.env.keep(result)
-        agents, now = self.env.core.agent_ids, time.perf_counter()
+        agents = self.env.core.agent_ids
+        now = time.perf_counter()
         for copy, measures in zip(ended.tolist(), result.episodes, strict=True):
             earned = self._earned[copy].tolist()
             by_module = dict.fromkeys(self._modules, 0.0)
@@ -224,7 +234,8 @@ class ArrayEnvRunner(ReportingEnvRunner):
                 by_module[module] += amount
             by_agent = dict(zip(agents, earned, strict=True))
             played = dict(zip(agents, self._played[copy].tolist(), strict=True))
-            seconds, length = now - self._since[copy], int(self._length[copy])
+            seconds = now - self._since[copy]
+            length = int(self._length[copy])
             self._log_episode_metrics(length, sum(earned), seconds, by_agent, by_module, played)
             self._call("on_episode_end", episode=measures, env_index=copy, rl_module=self.module)
         for sums in (self._earned, self._played, self._length):

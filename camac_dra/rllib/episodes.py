@@ -36,7 +36,10 @@ class ArrayEpisodes(MultiAgentEpisode):
         self, columns: dict[str, np.ndarray], done: np.ndarray, finals: np.ndarray, modules: Sequence[str]
     ) -> None:
         """Hold what happened."""
-        self.columns, self.done, self.finals, self.modules = columns, done, finals, tuple(modules)
+        self.columns = columns
+        self.done = done
+        self.finals = finals
+        self.modules = tuple(modules)
         rows = columns[ACTIVE].sum((0, 1))  # (N,)
         self.agent_episodes = {
             agent: _Rows(module, int(rows[agent])) for agent, module in enumerate(self.modules)
@@ -90,7 +93,8 @@ def members(modules: Sequence[str]) -> list[tuple[str, Any]]:
 
     A module of all agents gets a slice, which indexes without copying.
     """
-    names, each = dict.fromkeys(modules), np.array(modules)
+    names = dict.fromkeys(modules)
+    each = np.array(modules)
     return [(name, slice(None) if len(names) == 1 else np.flatnonzero(each == name)) for name in names]
 
 

@@ -28,7 +28,8 @@ class MaskedLoss(TorchLearner):
             return super().compute_loss_for_module(
                 module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
             )
-        module, embeddings = self.module[module_id].unwrapped(), fwd_out.get(Columns.EMBEDDINGS)
+        module = self.module[module_id].unwrapped()
+        embeddings = fwd_out.get(Columns.EMBEDDINGS)
         values = module.compute_values(batch, embeddings=embeddings)
         return 0.0 * (values.sum() + fwd_out[Columns.ACTION_DIST_INPUTS].sum())
 
@@ -60,7 +61,9 @@ class InStep(MaskedLoss):
         minibatch_size: int | None = None,
         **kwargs: Any,
     ) -> Any:
-        names, modules, failure = sorted(self.module.keys()), {}, None
+        names = sorted(self.module.keys())
+        modules = {}
+        failure = None
         try:
             batch = self._make_batch_if_necessary(training_data=training_data)
             modules = {
@@ -80,7 +83,8 @@ class InStep(MaskedLoss):
             raise failure or TrainingDivergedError("another learner failed to make its batch: see its error")
         if any(needed):  # RLlib cannot do without any module
             modules = {name: modules[name] for name, number in zip(names, needed, strict=True) if number}
-        batch, count = MultiAgentBatch(modules, batch.env_steps()), num_total_minibatches or max(1, *needed)
+        batch = MultiAgentBatch(modules, batch.env_steps())
+        count = num_total_minibatches or max(1, *needed)
         independent = modules and all(Postprocessing.ADVANTAGES in rows for rows in modules.values())
         if minibatch_size and independent:  # V-trace needs steps in their order
             return minibatches(batch, minibatch_size, count, kwargs.get("shuffle_batch_per_epoch", False))
@@ -100,7 +104,8 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
     """
     chosen = {}  # (count, size) for each module
     for name, rows in batch.policy_batches.items():
-        epochs, device = -(-count * size // len(rows)), rows[Columns.ACTIONS].device
+        epochs = -(-count * size // len(rows))
+        device = rows[Columns.ACTIONS].device
         orders = [torch.randperm(len(rows), device=device) for _ in range(epochs if reshuffle else 1)]
         chosen[name] = torch.cat(orders if reshuffle else orders * epochs)[: count * size].view(count, size)
     for number in range(count):

@@ -71,8 +71,10 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     """
     if "type" in model:
         model["type"] = _portable(model["type"])
-    config, defaults = described(model), Config().model
-    kind, learned = config.model.type, ("learning_rate", "gamma", "double", "dueling")
+    config = described(model)
+    defaults = Config().model
+    kind = config.model.type
+    learned = ("learning_rate", "gamma", "double", "dueling")
     if kind in ALGORITHMS and kind not in _PLAIN:
         raise ConfigurationError(
             f"model.type: must be a network where RLlib's algorithm learns, got {kind!r}, which is an "
@@ -155,7 +157,8 @@ def _team_of(module: TorchRLModule) -> Team:
 
 
 def _actor_of(module: TorchRLModule, config: Config) -> Actor:
-    actor, kind = make_actor(config, _team_of(module)), config.model.type
+    actor = make_actor(config, _team_of(module))
+    kind = config.model.type
     if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
         say_once(
             f"model.type: {kind!r} sees others row by row, but the environment shows one row of numbers: "
@@ -217,7 +220,8 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
     def _inputs(self, actor: Actor, batch: dict[str, Any], embeddings: torch.Tensor) -> torch.Tensor:
         """Return the inputs of RLlib's distribution (rows, O), or (rows, T, O)."""
         features = embeddings.flatten(0, 1) if actor.memory_size else actor.torso(embeddings)
-        inputs, masks = actor.from_features(features).t(), _seen(batch)[1]
+        inputs = actor.from_features(features).t()
+        masks = _seen(batch)[1]
         if masks is not None:
             inputs = inputs.masked_fill(~masks.reshape(inputs.shape), IMPOSSIBLE)
         if isinstance(actor.head, CategoricalHead) and actor.head.padded:
@@ -303,7 +307,8 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
             raise CapabilityError(
                 f"environment.action_type: must be 'continuous' with RLlib's SAC, got {self.action_space}"
             )
-        self.twin_q, self.action_dist_cls = self.model_config["twin_q"], TorchSquashedGaussian
+        self.twin_q = self.model_config["twin_q"]
+        self.action_dist_cls = TorchSquashedGaussian
         self.actor = _actor_of(self, described({**model, "type": "sac"}))
         self.pi_encoder, self.pi = _Policy(self.actor), nn.Identity()
         if not self.inference_only:
@@ -329,7 +334,8 @@ class _Critic(nn.Module):
     def __init__(self, actor: Actor, config: Config) -> None:
         super().__init__()
         self.scaler: Any = actor.observation_scaler  # one for policy and critics
-        size, layers = actor.input_shape[0] + actor.head.action_shape[0], config.model
+        size = actor.input_shape[0] + actor.head.action_shape[0]
+        layers = config.model
         self.value = ValueNetwork(size, hidden_sizes=layers.hidden_sizes, activation=layers.activation)
 
     def forward(self, batch: dict[str, Any]) -> dict[str, torch.Tensor]:

@@ -105,8 +105,10 @@ class RLlibTraining:
 
     def __init__(self, config: Config, team: Team) -> None:
         """Build the algorithm; Ray must run."""
-        self._run, self.team = config, team
-        self.counters, self.episodes = Counters(), list[dict[str, float]]()
+        self._run = config
+        self.team = team
+        self.counters = Counters()
+        self.episodes = list[dict[str, float]]()
         self.returns = np.zeros((0, len(team.agent_ids)))
         self.stopping = False
         self._latest: dict[str, Any] | None = None
@@ -180,11 +182,13 @@ class RLlibTraining:
 
     def set_training_state(self, state: dict[str, Any]) -> None:
         """Continue from what ``get_training_state`` returned; raise whatever comes where it does not fit."""
-        self.counters, self._latest = Counters(**state["counters"]), None
+        self.counters = Counters(**state["counters"])
+        self._latest = None
         self.rllib.stop()
         # RLlib counts from 0 again, so that its schedules must begin where they were.
         self.rllib = _build(algorithm_config(self._run, self.team, self.counters.env_steps))
-        learner, group = state["learner"], self.rllib.learner_group
+        learner = state["learner"]
+        group = self.rllib.learner_group
         weights = {
             policy: {
                 f"actor.{name}" if name.startswith(Actor.ACTS) else name: value for name, value in own.items()
@@ -224,7 +228,8 @@ def _build(config: AlgorithmConfig) -> Algorithm:
 
 def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
     """Return RLlib's configuration of a run, ``done`` env steps of which lie behind."""
-    model, training = run.model, run.training
+    model = run.model
+    training = run.training
     deciding = {agent: team.policies[own] for agent, own in zip(team.agent_ids, team.assignment, strict=True)}
     network = model.model_dump(exclude_defaults=True, exclude=set(_LEARNED))
     if model.type in ("dqn", "sac"):
@@ -257,7 +262,8 @@ def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
     )
     config.training(gamma=model.gamma, grad_clip=training.grad_clip, grad_clip_by="global_norm")
 
-    kind, rate = training.learning_rate_schedule, model.learning_rate
+    kind = training.learning_rate_schedule
+    rate = model.learning_rate
     rates = _schedule(run, done, kind, rate, FINAL_SHARE * rate if kind == "exponential" else 0.0)
     if training.algorithm in ("DQN", "SAC"):
         _replay(config, run, rates, done)
@@ -281,7 +287,8 @@ def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
 
 def _replay(config: AlgorithmConfig, run: Config, rates: Any, done: int) -> None:
     """Set what DQN and SAC have besides."""
-    training, model = run.training, run.model
+    training = run.training
+    model = run.model
     buffer = {"type": "MultiAgentEpisodeReplayBuffer", "capacity": training.replay_buffer_size}
     config.env_runners(rollout_fragment_length=1)
     config.training(
@@ -308,7 +315,8 @@ def _schedule(run: Config, done: int, kind: str, start: float, end: float) -> An
     if kind == "constant" or start == end:
         return start
     total = total_env_steps(run)
-    scheduler, left = LearningScheduler(kind, start, end, duration=total), max(_POINTS, total - done)
+    scheduler = LearningScheduler(kind, start, end, duration=total)
+    left = max(_POINTS, total - done)
     return [[left * i // _POINTS, scheduler.value(done + left * i / _POINTS)] for i in range(_POINTS + 1)]
 
 

@@ -129,8 +129,10 @@ def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str
     """Return a column with a name for each pair of two others that occurs, and what each was joined from."""
     both = one.codes.astype(np.int64) * other.distinct + other.codes
     pairs, codes = np.unique(np.where((one.codes < 0) | (other.codes < 0), -1, both), return_inverse=True)
-    codes, pairs = codes - int(pairs[0] < 0), pairs[pairs >= 0]
-    names, kinds = one.names(), other.names()
+    codes = codes - int(pairs[0] < 0)
+    pairs = pairs[pairs >= 0]
+    names = one.names()
+    kinds = other.names()
     parts = [(names[pair // other.distinct], kinds[pair % other.distinct]) for pair in pairs]
     found = {" / ".join(part): part for part in parts}
     texts = pa.array([" / ".join(part) for part in parts], pa.string()).dictionary_encode()
@@ -150,7 +152,8 @@ def look_at(cells: Cells, decimal: str | None = None, *, day_first: bool | None 
         elif column not in numeric or not _read_numbers(column, decimal, usual):
             _read_times(column, day_first=day_first)  # only now: 12,94 and 1513.1 are not dates
         if column.kind is Kind.NAME:
-            column.codes, column.texts = as_names.codes, as_names.texts
+            column.codes = as_names.codes
+            column.texts = as_names.texts
             _join_alike(column)
     return columns
 
@@ -186,12 +189,14 @@ def _parted(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
 
 def _column(name: str, cells: pa.DictionaryArray) -> Column:
     """Return a column without blanks around its cells, and without those that say nothing."""
-    codes, texts = pc.fill_null(cells.indices, -1).to_numpy(zero_copy_only=False), cells.dictionary
+    codes = pc.fill_null(cells.indices, -1).to_numpy(zero_copy_only=False)
+    texts = cells.dictionary
     plain = texts if pc.all(pc.string_is_ascii(texts)).as_py() else pc.utf8_normalize(texts, form="NFKC")
     plain = pc.utf8_trim_whitespace(plain)
     if not plain.equals(texts):  # some may be alike now
         alike = plain.dictionary_encode()
-        codes, texts = np.append(alike.indices.to_numpy(), -1)[codes], alike.dictionary
+        codes = np.append(alike.indices.to_numpy(), -1)[codes]
+        texts = alike.dictionary
     return _without(Column(name, codes.astype(np.int32), texts), _NOTHING)
 
 
@@ -221,7 +226,8 @@ def _read_numbers(column: Column, told: str | None, usual: str) -> bool:
 
 def _read_times(column: Column, *, day_first: bool | None) -> None:
     """Read a column as times or lengths of time, if that is what it holds."""
-    texts, ends = moments.respelt(column.texts), None
+    texts = moments.respelt(column.texts)
+    ends = None
     usual = some(texts, column.codes)
     if moments.are_moments(usual) <= _MOST and (parted := moments.from_to(texts)):
         (texts, ends), usual = parted, parted[0]
@@ -229,8 +235,10 @@ def _read_times(column: Column, *, day_first: bool | None) -> None:
         found = moments.read_moments(texts, day_first=day_first)
         if np.isnan(found.seconds).mean() > 0.5:  # such as 2018-19, a financial year
             return
-        column.kind, column.values = Kind.TIME, found.seconds
-        column.local, column.unclear = found.local, found.unclear
+        column.kind = Kind.TIME
+        column.values = found.seconds
+        column.local = found.local
+        column.unclear = found.unclear
         column.utc_offset = found.utc_offset
         if ends is not None and moments.are_moments(ends) > _MOST:
             column.until = moments.read_moments(ends, day_first=day_first).seconds

@@ -61,7 +61,9 @@ class Demand:
         agent = np.concatenate([agent, none])
         resource = np.concatenate([resource, np.zeros(len(idle), int), unasked])
         order = np.lexsort((resource, agent, step))
-        step, agent, resource = step[order], agent[order], resource[order]
+        step = step[order]
+        agent = agent[order]
+        resource = resource[order]
         return pd.DataFrame(
             {
                 "timestamp": np.array(self.times, object)[step],
@@ -84,7 +86,8 @@ class Demand:
     @property
     def period(self) -> tuple[str, str]:
         """The times of the first and the last step, with numbered months as dates: 2024-03."""
-        first, last = self.times[0], self.times[-1]
+        first = self.times[0]
+        last = self.times[-1]
         if self.first_month is None:
             return first, last
         return str(self.first_month + int(float(first))), str(self.first_month + int(float(last)))

@@ -108,7 +108,9 @@ def _one(table: Table, text: str | None, option: str) -> str | None:
 
 def _several(table: Table, text: str, option: str) -> list[str]:
     """Return the columns in a list with commas between them; their names may have commas too."""
-    names, parts, found = _names(table), text.split(",") if text else [], []
+    names = _names(table)
+    parts = text.split(",") if text else []
+    found = []
     if text == ROWS and option == "--amount" and ROWS not in names:
         return [ROWS]
     while parts:

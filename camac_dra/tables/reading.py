@@ -187,7 +187,8 @@ def _apply_kind_and_quota(
     roles: Roles, table: Table, told: Told
 ) -> tuple[dict[str, dict[str, float]], dict[str, tuple[str, str]]]:
     """Split agents by their kinds of work; return their quotas, and what each new agent is made of."""
-    kind, parts = table.column(told.kind) if told.kind else None, dict[str, tuple[str, str]]()
+    kind = table.column(told.kind) if told.kind else None
+    parts = dict[str, tuple[str, str]]()
     if kind is not None:
         roles.unused.pop(kind.name, None)
         roles.who = roles.who or kind
@@ -266,7 +267,8 @@ def _added_up(
     grid: Grid, rows: Rows, cells: Sequence[tuple[Any, Any]], shape: tuple[int, int, int]
 ) -> tuple[np.ndarray, np.ndarray]:
     """Return what is asked for in each step (T, N, R), and how many rows say so (T, N, R)."""
-    amounts, number = np.zeros(shape), np.zeros(shape, np.int32)
+    amounts = np.zeros(shape)
+    number = np.zeros(shape, np.int32)
     place = grid.places(rows.times)
 
     def add(total: np.ndarray, at: np.ndarray, worth: np.ndarray) -> None:
@@ -331,7 +333,8 @@ def _without_sum(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
 def _about_near_sum(names: list[str], amounts: np.ndarray) -> list[str]:
     """Return a warning if one of many agents (T, N) is nearly always about as large as all the others."""
     top = int(amounts.sum(axis=0).argmax())
-    own, others = amounts[:, top], amounts.sum(axis=1) - amounts[:, top]
+    own = amounts[:, top]
+    others = amounts.sum(axis=1) - amounts[:, top]
     if len(names) < _SEVERAL or not own.any() or np.isclose(own, others, _NEAR)[own > 0].mean() < 1 - _NEAR:
         return []
     advice = "If it is their total, remove it from the table."
@@ -354,7 +357,8 @@ def _about_cut(grid: Grid, rows: Rows, count: int) -> list[str]:
 
 def _about_rows(grid: Grid, number: np.ndarray) -> list[str]:
     """Return notes about steps without rows, and about cells (T, N, R) with several."""
-    notes, missing = [], int((~number.any(axis=(1, 2))).sum())
+    notes = []
+    missing = int((~number.any(axis=(1, 2))).sum())
     if (grid.form is Form.STEPS and missing) or (grid.form is Form.LEVELS and missing > len(number) / 2):
         steps = f"{missing:,} of {len(number):,} steps {'has' if missing == 1 else 'have'}"
         notes.append(f"{steps} no row: nobody asked then, or the table has gaps.")

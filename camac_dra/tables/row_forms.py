@@ -97,10 +97,13 @@ def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
 
 def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
     """Return the steps of a table; the rows' times are adjusted for clock changes and lengths of months."""
-    dates, months = roles.when.dates, None
+    dates = roles.when.dates
+    months = None
     if dates and (months := numbered_months(rows.times, rows.series())) is not None:
         notes.append("There is a step for each month; they are numbered.")
-        rows.times, rows.lasts, dates = months - months.min(), None, False
+        rows.times = months - months.min()
+        rows.lasts = None
+        dates = False
     elif dates and (steady := as_if_clocks_had_not_changed(rows.times)) is not None:
         notes.append("Clocks changed: all steps begin as if they had not.")
         rows.times = steady
@@ -173,7 +176,8 @@ def _all_ended(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
     Running jobs began lately. If most rows without an end are long overdue, such rows were cancelled.
     """
     lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
-    unknown, running = np.isnan(lasts), np.isinf(lasts)
+    unknown = np.isnan(lasts)
+    running = np.isinf(lasts)
     left = rows.times.max() + step - rows.times
     overdue = running & (left > _OVERDUE * lasts[np.isfinite(lasts)].max())
     cancelled = running & (overdue.sum() > max(_STRAYS, running.sum() / 2))

@@ -224,7 +224,8 @@ class Trace:
 
     def _converted(self, column: str, convert: Callable[[pd.Series], Any], kind: Any) -> np.ndarray:
         """Return what ``convert`` makes of a column's text (J,), piece by piece."""
-        values, done = np.empty(self._size, kind), 0
+        values = np.empty(self._size, kind)
+        done = 0
         for cells in self._cells(column):
             values[done : done + len(cells)] = convert(cells)
             done += len(cells)
@@ -236,7 +237,8 @@ class Trace:
         """Raise ``TraceError`` for the first of some cells of a column that is ``wrong``."""
         rows = np.flatnonzero(wrong)
         if len(rows):
-            line, cell = cells.index[rows[0]], cells.iloc[rows[0]]
+            line = cells.index[rows[0]]
+            cell = cells.iloc[rows[0]]
             raise TraceError(
                 f"{self._path}, line {line}: {column} {rule}, got {shown(cell)}.{did_you_mean(cell, known)}"
             )

@@ -44,7 +44,8 @@ class Table:
             raise TraceError(f"{name}: --decimal must be , or ., got {decimal!r}")
         cells, cut = without_cut_amounts(cells)
         columns = look_at(cells, decimal, day_first=day_first)
-        lines, notes = np.arange(len(columns[0].codes), dtype=np.int32), list(cells.notes)
+        lines = np.arange(len(columns[0].codes), dtype=np.int32)
+        notes = list(cells.notes)
         columns = [memory_of_jobs(column, columns, notes) for column in columns]
         table = cls(name, columns, lines, cells.place_of, notes, cells.roles, cells.names, cut)
         table = table.only(np.any([column.codes >= 0 for column in columns], axis=0))
@@ -112,7 +113,8 @@ class Table:
         """Note how many rows (J,) are wrong; above a share of ``most``, refuse and suggest an ``option``."""
         if not (number := int(np.count_nonzero(wrong))):
             return
-        row, have = int(wrong.argmax()), "has" if number == 1 else "have"
+        row = int(wrong.argmax())
+        have = "has" if number == 1 else "have"
         cell = f" ({str(column.texts[int(column.codes[row])])!r})" if column.codes[row] >= 0 else ""
         said = f"{number:,} of {len(wrong):,} rows {have} {what} {column.name!r}, such as "
         said += f"{self.place_of(int(self.lines[row]))}{cell}"

@@ -49,7 +49,8 @@ class ArrayAlgorithm:
 
     def __init__(self, config: Config, factory: EnvironmentFactory, learner: Learner) -> None:
         """Start what samples, and set torch's threads in this process; see `build_algorithm`."""
-        workers, self.learner = config.training.num_workers, learner
+        workers = config.training.num_workers
+        self.learner = learner
         torch.set_num_threads(config.training.torch_threads)
         keep_freed_memory()
         self.counters = Counters()
@@ -100,7 +101,8 @@ class ArrayAlgorithm:
                 and normalisers are then those after the last whole iteration.
             ClusterError: no process has answered for two minutes; on a cluster that can grow, for ``--wait``.
         """
-        last_good, before = self.learner.get_state(), self.counters.env_steps
+        last_good = self.learner.get_state()
+        before = self.counters.env_steps
         sampling = None if self.env_runner is None else self.env_runner.get_sampling_state()
         fragments = self._sample()
         if not fragments or self._undone(last_good, sampling):

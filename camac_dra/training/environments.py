@@ -67,7 +67,8 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
         _try_reward(config.environment)
     if gpu_elsewhere:
         config = config.with_value("training.num_gpus", 0.0)
-    held_out, teams = config.held_out(), []
+    held_out = config.held_out()
+    teams = []
     for played in [config, *([held_out] if held_out != config else [])]:
         env = vector_factory(played)(1, config.training.seed)
         teams.append(Team.of(env, config.training.policies))

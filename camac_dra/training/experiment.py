@@ -79,7 +79,8 @@ class Experiment:
         self, config: Config, run: RunDirectory, options: SessionOptions, team: Team | None = None
     ) -> None:
         """Build what trains for the run in this folder; ``team`` is that of a checkpoint to go on from."""
-        self.config, self.run = config, run
+        self.config = config
+        self.run = run
         training = config.training
         with ExitStack() as stack:
             stack.enter_context(ray_session(other_processes(config), options.address, data_files(config)))
@@ -138,7 +139,8 @@ class Experiment:
             ConfigurationError: a setting cannot be changed, or is wrong.
             OutputError: the folder cannot be written.
         """
-        options, overrides = options or SessionOptions(), overrides or {}
+        options = options or SessionOptions()
+        overrides = overrides or {}
         _refuse_other_episodes(path, overrides)
         home = run_of(path)
         if home is not None and (given := {"training.name", "training.output_dir"} & overrides.keys()):

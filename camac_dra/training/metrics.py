@@ -112,7 +112,8 @@ class MetricsTracker:
                     loaded.set_value(name, math.nan if value is None else value)
         except (AttributeError, ConfigurationError) as error:
             raise CheckpointError(f"metrics must be numbers and lists of them by name: {error}") from None
-        self._series, self._values = loaded._series, loaded._values
+        self._series = loaded._series
+        self._values = loaded._values
 
 
 def _number(name: str, value: Any) -> float:
@@ -220,7 +221,8 @@ class History:
             CheckpointError: something is missing.
         """
         try:
-            training, timing = metrics["training"], metrics["timing"]
+            training = metrics["training"]
+            timing = metrics["timing"]
             return cls(
                 iterations=int(metrics.get("iterations", len(metrics["curves"].get("iteration", ())))),
                 episode_rewards=list(training["episode_rewards"]),
@@ -329,7 +331,8 @@ def extremes(values: Row) -> Row:
     """Return all values, of more than `MOST_APART` half as many of the least and of the most, in order."""
     if len(values) <= MOST_APART:
         return values
-    ranked, half = sorted(values.items(), key=lambda item: item[1]), MOST_APART // 2
+    ranked = sorted(values.items(), key=lambda item: item[1])
+    half = MOST_APART // 2
     return dict([*ranked[:half], *ranked[-half:]])
 
 
@@ -344,7 +347,8 @@ def curves_apart(kind: str, names: Sequence[str], figures: Apart) -> Row:
     for quantity, values in figures.items():
         points = values
         if len(values) > MOST_APART:
-            least, most = min(values, key=values.__getitem__), max(values, key=values.__getitem__)
+            least = min(values, key=values.__getitem__)
+            most = max(values, key=values.__getitem__)
             points = {"least": values[least], "most": values[most]}
             points |= {"least_of": names.index(least), "most_of": names.index(most)}
         row |= {f"{quantity}_by_{kind}/{name}": value for name, value in points.items()}

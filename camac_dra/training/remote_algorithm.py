@@ -48,7 +48,8 @@ class RemoteAlgorithm:
 
     def __init__(self, config: Config, team: Team | None = None) -> None:
         """Reserve ``training.num_gpus`` and start there, see `make_algorithm`."""
-        self.stopping, self.host = False, "a node with a GPU"
+        self.stopping = False
+        self.host = "a node with a GPU"
         self._actor = ray.remote(num_cpus=0, num_gpus=config.training.num_gpus)(_Host).remote()
         try:
             # Another run may have taken the GPU since `room_to_train` saw it.

@@ -97,7 +97,8 @@ class Trainer:
         check_model(model)
         self.config = whole_config(env, model, config)
         refuse_excess(self.config, to_train)
-        self.env, self.model = env, model
+        self.env = env
+        self.model = model
         if isinstance(config, Config) or "coordination" in config:
             env.coordination = self.config.coordination
         if env.core.agreement is None:
@@ -209,7 +210,8 @@ class Trainer:
         Schedules run over ``training.num_episodes`` episodes, of which those played so far lie behind. What
         plays and learns is kept for the next call, until `train`, a checkpoint, or the end of the trainer.
         """
-        total, length = self.config.training.num_episodes, self.config.environment.max_episode_length
+        total = self.config.training.num_episodes
+        length = self.config.environment.max_episode_length
         self._follow_environment()
         with self._on_learner_device():
             played = self._train(1, length, 1, total, min(self.env_steps, total * length))
@@ -221,7 +223,8 @@ class Trainer:
         algorithm.counters.env_steps = env_steps
         self._learner.set_schedules(env_steps)
         algorithm.send_weights()  # with the exploration rate of that point
-        config, goal = self.config, self.episodes + num_episodes
+        config = self.config
+        goal = self.episodes + num_episodes
         if not config.training.early_stopping or num_episodes == 1:  # scores would decide nothing
             config = config.with_value("training.evaluation_interval", None)
         played: Series = {}
@@ -355,7 +358,8 @@ class Trainer:
 
     def _refuse_other_scaling(self) -> None:
         """Raise `ModelError` where the model scales otherwise since it was given, by what it loaded."""
-        model, networks = self.model, self._policy.actors[0]
+        model = self.model
+        networks = self._policy.actors[0]
         scalers: tuple[Any, ...] = (networks.observation_scaler, getattr(networks, "return_scaler", None))
         own = scalers
         if isinstance(model, DQNAgent):
@@ -411,7 +415,8 @@ class Trainer:
         checkpoint = read_checkpoint(path)
         if differing := checkpoint.team.differences(self._learner.team):
             raise CheckpointError(f"{path}: belongs to another environment: {'; '.join(differing.values())}")
-        state, own = checkpoint.state, self._described()
+        state = checkpoint.state
+        own = self._described()
         if state.get("model") != own:
             raise CheckpointError(
                 f"{path}: belongs to another model: {state.get('model')}, this one is {own}"
@@ -423,7 +428,8 @@ class Trainer:
             self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])
             self._learner.set_memory(None)
             self.metrics_tracker.load_dict(checkpoint.metrics)
-            self.episodes, self.env_steps = state["trainer"]["episodes"], state["trainer"]["env_steps"]
+            self.episodes = state["trainer"]["episodes"]
+            self.env_steps = state["trainer"]["env_steps"]
             self._calls = state["trainer"]["calls"]
 
     def _described(self) -> dict[str, Any]:

@@ -71,10 +71,12 @@ class TrainingLoop:
         self.measure: Callable[[], dict[str, Any]] | None = None
         self.on_iteration: Callable[[Row], None] = lambda row: None
         self.on_evaluation: Callable[[dict[str, Any]], None] = lambda evaluation: None
-        self._folder, self._display = run, display
+        self._folder = run
+        self._display = display
         self._total = total_env_steps(config)
         self._events: EventWriter | None = None
-        self._session_start, self._seconds_before = time.monotonic(), 0.0
+        self._session_start = time.monotonic()
+        self._seconds_before = 0.0
         self._limit: TimeLimit  # of all that runs until a signal comes
         self._remark = ""
         self._status = Status.TRAINING
@@ -161,7 +163,8 @@ class TrainingLoop:
                 status = self.train(lambda: self._ended(stop))
                 evaluates = status is not Status.INTERRUPTED and self._score_now() is None
                 if evaluates and not self._evaluated():
-                    status, evaluates = Status.INTERRUPTED, False
+                    status = Status.INTERRUPTED
+                    evaluates = False
                 self.signal_number = stop.signal_number
                 self._run.checkpoints.save(self.snapshot())
                 self._write_metrics(status)
@@ -188,7 +191,8 @@ class TrainingLoop:
 
     def _evaluate_and_save(self) -> None:
         """Evaluate, save a checkpoint and write the metrics, each if it is due in this iteration."""
-        training, iteration = self.config.training, self.algorithm.counters.iterations
+        training = self.config.training
+        iteration = self.algorithm.counters.iterations
         if iteration == 0:
             return
         interval = training.evaluation_interval
@@ -233,7 +237,8 @@ class TrainingLoop:
         left = math.inf if limit is None else limit - self._seconds()
         with time_limit(left + GRACE_SECONDS):
             result = self.algorithm.train()
-        counters, episodes = asdict(self.algorithm.counters), self.algorithm.episodes
+        counters = asdict(self.algorithm.counters)
+        episodes = self.algorithm.episodes
         if counters["iterations"] == before["iterations"]:
             time.sleep(IDLE_SECONDS)
             return
@@ -273,7 +278,8 @@ class TrainingLoop:
 
     def _tell_apart(self, result: dict[str, Any]) -> Row:
         """Write down each policy and each agent by itself, where there are several; return their curves."""
-        team, curves = self.algorithm.team, Row()
+        team = self.algorithm.team
+        curves = Row()
         if len(team.policies) > 1:
             self.history.by_policy = learned = policies_apart(result)
             curves |= curves_apart("policy", team.policies, learned)
@@ -285,7 +291,8 @@ class TrainingLoop:
     def _evaluated(self) -> bool:
         """Evaluate on held-out episodes; return False if a signal interrupted it."""
         try:
-            own, policy = self.measure, self.algorithm.joint_policy
+            own = self.measure
+            policy = self.algorithm.joint_policy
             measures = validate(self.config, policy()) if own is None else own()
         except OutOfTimeError:
             return False
@@ -320,7 +327,8 @@ class TrainingLoop:
         return f"{self._remark}  validation {self.history.evaluations[-1]['score']:.4g}".strip()
 
     def _title(self) -> str:
-        environment, training = self.config.environment, self.config.training
+        environment = self.config.environment
+        training = self.config.training
         where = "in this process" if not training.num_workers else f"in {training.num_workers} processes"
         what = f"on {environment.num_resources} resource{'s' * (environment.num_resources > 1)}"
         if environment.factory is not None:
@@ -350,7 +358,8 @@ class TrainingLoop:
         )
 
     def _kept(self) -> str:
-        best, latest = self._run.checkpoints.best(), self._run.checkpoints.latest()
+        best = self._run.checkpoints.best()
+        latest = self._run.checkpoints.latest()
         kept = f"the last good checkpoint is {latest}"
         return kept if best is None or best.path == latest else f"{kept}, the best one {best.path}"
 

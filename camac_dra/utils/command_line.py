@@ -153,7 +153,8 @@ def _plainer(error: UnicodeError) -> tuple[str | bytes, int]:
     names stay different. Bytes of a file's name that are not text are written as they are.
     """
     assert isinstance(error, UnicodeEncodeError)
-    character, after = error.object[error.start], error.start + 1
+    character = error.object[error.start]
+    after = error.start + 1
     if "\udc80" <= character <= "\udcff":
         return character.encode("utf-8", "surrogateescape"), after
     plain = (

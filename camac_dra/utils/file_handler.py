@@ -263,7 +263,8 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
         OutputError: it cannot be written, the disk is full, or ``path`` exists and is not to be replaced.
     """
     target = Path(os.path.abspath(path))
-    aside, old = _aside(target), target.with_name(f".{target.name}{REPLACED}")
+    aside = _aside(target)
+    old = target.with_name(f".{target.name}{REPLACED}")
     with output_errors(path):
         recover_directory(target)
         if os.path.lexists(target) and not (replace and target.is_dir()):

@@ -32,7 +32,8 @@ logger = logging.getLogger(__name__)
 def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
     """Yield the ``py_modules`` of a run that reads these files; they exist until the block ends."""
     with tempfile.TemporaryDirectory() as folder:
-        data, room = Path(folder) / DATA, MOST_BYTES
+        data = Path(folder) / DATA
+        room = MOST_BYTES
         for file in sorted(set(files), key=os.path.getsize):
             room -= os.path.getsize(file)
             if room < 0:
@@ -89,7 +90,8 @@ def code_here() -> list[str]:
     """Return the folder of this package, and the modules that were imported from the user's own folders:
     the current one and that of the running script.
     """
-    found, own = {str(Path(__file__).parents[1])}, {Path.cwd(), Path(sys.path[0]).absolute()}
+    found = {str(Path(__file__).parents[1])}
+    own = {Path.cwd(), Path(sys.path[0]).absolute()}
     for name, module in sys.modules.copy().items():
         file = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", ())), None)
         if file is not None and "." not in name and name not in ("__main__", "__mp_main__"):

@@ -76,7 +76,9 @@ class Pace:
     """Steps alike that share the limit in force: they are given up as soon as they are seen not to fit."""
 
     def __init__(self, steps: int) -> None:
-        self._steps, self._done, self._begun = steps, 0, time.monotonic()
+        self._steps = steps
+        self._done = 0
+        self._begun = time.monotonic()
 
     @contextmanager
     def step(self) -> Iterator[None]:

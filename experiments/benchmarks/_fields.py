@@ -89,7 +89,8 @@ def train_seeds(
     """Train a configuration with so many seeds, each for at most so many minutes; return their best
     checkpoints in ``folder``, and what they took.
     """
-    checkpoints, runs = [], []
+    checkpoints = []
+    runs = []
     for seed in range(seeds):
         own = {"training.seed": seed, "training.output_dir": folder, "training.name": f"seed{seed}"}
         limit = {"training.time_limit": 60.0 * minutes, "training.report": False}
@@ -103,7 +104,8 @@ def train_seeds(
 def train(config: Config) -> tuple[Path, dict[str, Any]]:
     """Train one seed and return its best checkpoint, chosen on episodes of the training, and what it took."""
     with Experiment.start(config) as experiment:
-        status, seconds = experiment.train(), experiment.loop.history.seconds
+        status = experiment.train()
+        seconds = experiment.loop.history.seconds
         took = {"seed": config.training.seed, "status": status.value, "seconds": seconds}
         return Path(experiment.best_checkpoint()), took
 
@@ -118,8 +120,10 @@ def validated_policy(checkpoint: Path, config: Config) -> JointPolicy:
 
 def judge(checkpoints: Sequence[Path], config: Config, episodes: int) -> dict[str, Any]:
     """Play the same held-out episodes with all policies and rules; print, and return as plain values."""
-    problem, seed = config.environment.held_out(), config.training.evaluation_seed
-    known, trained = reference_points(problem, episodes, seed), JointPolicy.name
+    problem = config.environment.held_out()
+    seed = config.training.evaluation_seed
+    known = reference_points(problem, episodes, seed)
+    trained = JointPolicy.name
     assert known.optimum is not None, known.unknown_because
     players: dict[str, list[RequestPolicy]] = {
         trained: [validated_policy(checkpoint, config) for checkpoint in checkpoints]

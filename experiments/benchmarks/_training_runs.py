@@ -17,7 +17,8 @@ def train(config: Config) -> tuple[JointPolicy, dict[str, Any]]:
     with Experiment.start(config) as experiment:
         status = experiment.train()
         policy = load_policy(experiment.best_checkpoint(), trust=config)
-        counters, seconds = experiment.algorithm.counters, experiment.loop.history.seconds
+        counters = experiment.algorithm.counters
+        seconds = experiment.loop.history.seconds
     return policy, {
         "seed": config.training.seed,
         "status": status.value,

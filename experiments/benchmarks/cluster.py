@@ -48,7 +48,8 @@ def lost_node(cluster: Nodes, seconds: float) -> None:
         lost = time.time()
         cluster.do("kill", 3)
         training.sampled_by(2)
-        left, pause = training.speed(seconds), training.longest_pause(lost)
+        left = training.speed(seconds)
+        pause = training.longest_pause(lost)
         back = time.time()
         cluster.restart(3)
         full = training.sampled_by(4) - back
@@ -68,7 +69,8 @@ def cut_cable(cluster: Nodes, seconds: float) -> None:
         cluster.do("cut", 3)
         time.sleep(CUT_SECONDS)
         cluster.do("heal", 3)
-        full, pause = training.sampled_by(4) - cut, training.longest_pause(cut)
+        full = training.sampled_by(4) - cut
+        pause = training.longest_pause(cut)
     judge("longest pause with a cable cut for 30 s", pause, pause <= 45.0, "at most 45 s")
     judge("from the cut until all sample again", full, True, "no target")
 
@@ -83,8 +85,10 @@ def deployment(cluster: Nodes, seconds: float) -> None:
             cluster.do(fault, node)
             eventually(lambda: any(who != {"agents"} for who in deploy.decisions()))
             deploy.undisturbed(1)
-            back, summary = time.time() - lost, deploy.summary()
-        over, late = summary["over_capacity"], summary["late_decisions"]
+            back = time.time() - lost
+            summary = deploy.summary()
+        over = summary["over_capacity"]
+        late = summary["late_decisions"]
         judge(f"{fault}: decisions over capacity", over, over == 0, "none")
         judge(f"{fault}: late decisions", late, late <= 3, "at most 3")
         judge(f"{fault}: until all agents decide again", back, back <= 15.0, "at most 15 s")

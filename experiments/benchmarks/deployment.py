@@ -111,8 +111,10 @@ def sizes(quick: bool) -> list[dict[str, Any]]:
 
 def memory(quick: bool) -> list[dict[str, float]]:
     """Follow the private memory of all processes while ten agents in two processes agree and decide."""
-    config, part = configuration(10, "gossip", "fully_connected", 60.0), 100 if quick else 10_000
-    plant, policy = SimulatedPlant(config.environment, 0), Greedy(config.environment.action_size - 1)
+    config = configuration(10, "gossip", "fully_connected", 60.0)
+    part = 100 if quick else 10_000
+    plant = SimulatedPlant(config.environment, 0)
+    policy = Greedy(config.environment.action_size - 1)
     rows = []
     with (
         tempfile.TemporaryDirectory() as folder,
@@ -142,10 +144,8 @@ def chaos(quick: bool) -> list[dict[str, Any]]:
     rows: list[dict[str, Any]] = []
     for fault, spec in faults(quick).items():
         ran = deploy(config, decisions, Options(per_actor, interval=PACE, chaos=spec))
-        summary, calm = (
-            ran.summary,
-            rows[0] if rows else {"latency": ran.latency, "reward": ran.summary.reward},
-        )
+        summary = ran.summary
+        calm = rows[0] if rows else {"latency": ran.latency, "reward": ran.summary.reward}
         row = {
             "protocol": protocol,
             "fault": fault,
@@ -163,7 +163,8 @@ def chaos(quick: bool) -> list[dict[str, Any]]:
         }
         row["met"] = is_met(row)
         rows.append(row)
-        over, met = "YES" if summary.over_capacity else "no", "yes" if row["met"] else "MISSED"
+        over = "YES" if summary.over_capacity else "no"
+        met = "yes" if row["met"] else "MISSED"
         print(
             f"{protocol:22} {fault:13} {ran.latency * 1e3:7.1f} ms {row['latency_ratio']:6.2f} "
             f"{row['reward_share']:8.1%} {summary.longest_step:8.2f} s {over:>6} {summary.deaths:7} {met:>4}",

@@ -47,7 +47,8 @@ def main() -> None:
     options = _options()
     quiet_ray()
     overrides: dict[str, Any] = {"training.time_limit": 60.0 * options.minutes}
-    runs, policies = [], []
+    runs = []
+    policies = []
     with tempfile.TemporaryDirectory() as folder:
         for seed in range(options.seeds):
             settings = {**overrides, "training.seed": seed, "training.output_dir": folder}
@@ -76,7 +77,8 @@ def main() -> None:
 
 def _lead(policies: Sequence[JointPolicy], comparison: Comparison, config: Config) -> str:
     """Say by how much of the optimum the policies are above the best heuristic that decides alike."""
-    rows, optimum = comparison.rows, comparison.reference.optimum
+    rows = comparison.rows
+    optimum = comparison.reference.optimum
     decides = rows[JointPolicy.name].decides
     alike = [row for name, row in rows.items() if name in HEURISTICS and row.decides == decides]
     if optimum is None or not alike:
@@ -106,7 +108,8 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures there")
     options = parser.parse_args()
     if options.quick:
-        options.seeds, options.minutes = min(options.seeds, 2), QUICK_MINUTES
+        options.seeds = min(options.seeds, 2)
+        options.minutes = QUICK_MINUTES
         options.heuristics = [n for n in options.heuristics if not HEURISTICS[n]().central]
     return options
 

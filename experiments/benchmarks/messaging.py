@@ -39,8 +39,13 @@ from camac_dra.utils.cluster.ray_settings import start_ray
 
 PAIRS = 4
 JOURNAL_SENDERS = 8
-AGENTS, NEIGHBOURS, PACKS = 1_000, 8, 4
-TARGET_RATE, TARGET_RATIO, TARGET_JOURNAL, TARGET_TICK = 50_000.0, 100.0, 0.3, 0.5
+AGENTS = 1_000
+NEIGHBOURS = 8
+PACKS = 4
+TARGET_RATE = 50_000.0
+TARGET_RATIO = 100.0
+TARGET_JOURNAL = 0.3
+TARGET_TICK = 0.5
 
 
 def bus_rate(backend: str, count: int) -> float:
@@ -51,7 +56,8 @@ def bus_rate(backend: str, count: int) -> float:
             bus.register(f"r{index}")
 
         def send(index: int) -> None:
-            sender, recipient = f"s{index}", f"r{index}"
+            sender = f"s{index}"
+            recipient = f"r{index}"
             for _ in range(count):
                 bus.send(sender, recipient, MESSAGE)
 
@@ -97,7 +103,8 @@ def latencies(full_rate: float, share: float, seconds: float) -> tuple[float, fl
             bus.register(f"r{index}")
 
         def send(index: int) -> None:
-            start, sent = time.perf_counter(), 0
+            start = time.perf_counter()
+            sent = 0
             while (now := time.perf_counter()) < start + seconds:
                 due = int((now - start) * per_sender)
                 while sent < due:
@@ -216,7 +223,8 @@ def measure(quick: bool) -> dict[str, Any]:
 def targets(figures: dict[str, Any]) -> list[tuple[str, str, bool]]:
     """Return each target, what was reached, and whether it is met."""
     rates = {name: statistics.median(values) for name, values in figures["messages_per_second"].items()}
-    rate, ratio = rates["bus on ray"], rates["bus on ray"] / rates["ray.util.queue"]
+    rate = rates["bus on ray"]
+    ratio = rates["bus on ray"] / rates["ray.util.queue"]
     tick = statistics.median(figures["tick_seconds"])
     found = [
         (f"at least {TARGET_RATE:,.0f} messages/s", f"{rate:,.0f}", rate >= TARGET_RATE),

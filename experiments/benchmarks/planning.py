@@ -44,7 +44,8 @@ CAPACITIES = np.array([0.9, 1.0, 1.1, 1.2, 1.4, 1.7])  # times what is wanted on
 THIRDS = 3
 COMPARED = ("first_come", "least_slack", "worth_first", "learned")
 LEAST, MOST_BELOW = 97.0, 1.0  # per cent of the optimum, and below the best simple rule
-MONTH, AGENTS = 720, 32
+MONTH = 720
+AGENTS = 32
 YEAR = 105_120  # steps of five minutes
 TEAMS = 100
 
@@ -57,7 +58,8 @@ WORTHS: dict[str, Callable[[Work], np.ndarray]] = {
 
 def invented(hours: int, agents: int, seed: int = 3) -> Work:
     """Return the work of agents that are busy at different hours; half of them can wait for 12 hours."""
-    rng, hour = np.random.default_rng(seed), np.arange(hours)[:, None]
+    rng = np.random.default_rng(seed)
+    hour = np.arange(hours)[:, None]
     peak = np.exp(-((((hour - rng.integers(6, 20, agents)) % 24 + 12) % 24 - 12) ** 2) / 4.5)
     amounts = (2.0 + 14.0 * peak) * rng.lognormal(0.0, 0.35, (hours, agents))
     patience = np.where(np.arange(agents) % 2, 12, 1)
@@ -81,10 +83,12 @@ def tried_later(name: str) -> list[dict[str, Any]]:
     thirds, and what share of the work was in time with that in the last.
     """
     file, _, patience = name.rpartition("=")
-    case, found = read_case(example_or_file(Source(file or name, patience=patience if file else None))), []
+    case = read_case(example_or_file(Source(file or name, patience=patience if file else None)))
+    found = []
     for resource, work in case.work.items():
         cut = round(PAST * len(work.amounts))
-        past, last = replace(work, amounts=work.amounts[:cut]), replace(work, amounts=work.amounts[cut:])
+        past = replace(work, amounts=work.amounts[:cut])
+        last = replace(work, amounts=work.amounts[cut:])
         standard = PausableWork(past, case.step_seconds).standard(99.0)
         enough = rounded_up(need_of(past, WAYS[POOL].rule(past), standard).enough, whole=False)
         later = float(play(last, WAYS[POOL].rule(last), np.array([enough])).total_in_time[0])
@@ -97,7 +101,8 @@ def tried_later(name: str) -> list[dict[str, Any]]:
 
 def seconds(hours: int) -> float:
     """Return how long it takes to play all rules at 70 capacities, learning included."""
-    work, started = invented(hours, AGENTS), time.process_time()
+    work = invented(hours, AGENTS)
+    started = time.process_time()
     for way in WAYS.values():
         play(work, way.rule(work), np.linspace(0.8, 2.0, 70) * work.wanted)
     return time.process_time() - started
@@ -172,7 +177,9 @@ def _compare(options: argparse.Namespace) -> dict[str, Any]:
     if options.table is not None:
         tables = dict(read_case(Source(options.table, patience=options.patience)).work)
     found: dict[str, Any] = {}
-    worst, below, in_a_third = 100.0, 0.0, 0.0
+    worst = 100.0
+    below = 0.0
+    in_a_third = 0.0
     for table, work in tables.items():
         for name, worth in WORTHS.items():
             thirds = range(1 if options.quick else THIRDS)
@@ -188,7 +195,8 @@ def _compare(options: argparse.Namespace) -> dict[str, Any]:
             for rule, share in mean.items():
                 print(f"  {rule:12}" + "".join(f"{one:7.1f}" for one in share), flush=True)
             found[f"{table}, {name}"] = {rule: share.tolist() for rule, share in mean.items()}
-    month, longer = seconds(MONTH), seconds(MONTH * (2 if options.quick else 10))
+    month = seconds(MONTH)
+    longer = seconds(MONTH * (2 if options.quick else 10))
     met = {True: "met", False: "missed"}
     print(f"Learned bids have at least {worst:.1f} % ({LEAST:g} wanted: {met[worst >= LEAST]}), and at most")
     print(f"{below:.1f} less than the best simple rule ({MOST_BELOW:g} wanted: {met[below <= MOST_BELOW]}).")

@@ -83,7 +83,8 @@ def many_namespaces(plane: ControlPlane, folder: Path, count: int) -> list[Row]:
                 plant.apply(plant.allocate(plant.observe().askable))
                 took = time.monotonic() - begun
             steps.append((took, len(requests)))
-        seconds, most = np.array(steps)[:, 0], max(requests for _, requests in steps) / count
+        seconds = np.array(steps)[:, 0]
+        most = max(requests for _, requests in steps) / count
         row = {
             "phase": name,
             "decisions": len(steps),
@@ -126,7 +127,8 @@ def main() -> None:
     parser.add_argument("--json", type=Path, metavar="FILE")
     given = parser.parse_args()
     first, last = given.seeds or (1, 1 if given.quick else 20)
-    seeds, decisions = range(first, last + 1), 4 if given.quick else 12
+    seeds = range(first, last + 1)
+    decisions = 4 if given.quick else 12
     parts = [given.only] if given.only else list(PARTS)
     results: dict[str, list[Row]] = {part: [] for part in parts}
     with tempfile.TemporaryDirectory() as scratch:

@@ -41,7 +41,8 @@ STEPS = 50  # of each copy in an iteration
 MINIBATCH = 2000
 ROUNDS = {False: 12, True: 1}
 EPISODES = 400  # 800,000 agent-steps
-TARGET_RATIO, TARGET_POINTS = 4.0, 3.0
+TARGET_RATIO = 4.0
+TARGET_POINTS = 3.0
 
 
 def rllib(kind: type[PPOConfig], agents: int, copies: int) -> Algorithm:
@@ -68,7 +69,8 @@ def rates(agents: int, rounds: int) -> dict[str, float]:
     copies = COPIES[agents]
     sizes = {"num_envs": copies["own"], "fragment_length": STEPS, "batch_size": MINIBATCH}
     own = make_algorithm(build_config({"environment": {"num_agents": agents}, "training": sizes}))
-    arrays, stock = rllib(PPOArrays, agents, copies["arrays"]), rllib(PPOConfig, agents, copies["stock"])
+    arrays = rllib(PPOArrays, agents, copies["arrays"])
+    stock = rllib(PPOConfig, agents, copies["stock"])
 
     def train_own() -> int:
         before = own.counters.agent_steps
@@ -104,11 +106,9 @@ def shares(trainer: str, seeds: int, quick: bool, folder: str) -> dict[str, Any]
             f"{trainer}, seed {seed}: {took['agent_steps']:,} agent-steps in {took['seconds']:.0f} s",
             flush=True,
         )
-    problem, episodes, seed = (
-        config.held_out(),
-        config.training.evaluation_episodes,
-        config.training.evaluation_seed,
-    )
+    problem = config.held_out()
+    episodes = config.training.evaluation_episodes
+    seed = config.training.evaluation_seed
     found = compare(trained, problem, episodes, seed, reference_points(problem, episodes, seed))
     row = found.rows["trained"]
     assert row.interval is not None
@@ -125,7 +125,8 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="a minute: one seed, few steps and rounds")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to FILE")
     options = parser.parse_args()
-    speed, learning = options.only != "learning", options.only != "speed"
+    speed = options.only != "learning"
+    learning = options.only != "speed"
     torch.set_num_threads(1)
     quiet_ray()
     figures: dict[str, Any] = {"rates": {}, "shares": {}}

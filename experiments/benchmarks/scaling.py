@@ -80,7 +80,8 @@ def default_problem() -> dict[str, float]:
         fragment = algorithm.env_runner.sample()
         sampled = time.process_time()
         algorithm.learner.learn([fragment], 0)
-        sample, learn = min(sample, sampled - start), min(learn, time.process_time() - sampled)
+        sample = min(sample, sampled - start)
+        learn = min(learn, time.process_time() - sampled)
     rows = fragment.agent_steps
     return {"sample": sample / rows, "learn": learn / rows, "bytes": len(pickle.dumps(fragment)) / rows}
 
@@ -120,7 +121,8 @@ def main() -> None:
     )
     print(f", {real['bytes']:.0f} bytes for each row")
     for count in (10, 100, 1000):
-        processes, rows = 4 * count, COPIES * STEPS * AGENTS
+        processes = 4 * count
+        rows = COPIES * STEPS * AGENTS
         least = predicted([0.0, *costs[1:]], processes, rows) / rows
         print(f"{count} nodes of 4 cores stay busy if a row takes {1e3 * least:.3g} ms to sample")
     if options.json is not None:

@@ -59,7 +59,8 @@ def main() -> None:
     parser.add_argument("--quick", action="store_true", help="50,000 rows")
     parser.add_argument("--json", type=Path, metavar="FILE", help="also write the figures there")
     options = parser.parse_args()
-    rows, figures = 50_000 if options.quick else options.rows, {}
+    rows = 50_000 if options.quick else options.rows
+    figures = {}
     with tempfile.TemporaryDirectory() as folder:
         for make in (meters, requests):
             path = f"{folder}/{make.__name__}.csv"

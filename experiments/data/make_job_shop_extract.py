@@ -55,19 +55,23 @@ def optimal_starts(instance: Any) -> Starts:
     """Return when each operation begins in the best schedule found: the optimum that the benchmark states, or
     what takes ``MOST_SECONDS`` to find.
     """
-    model, optimum = cp_model.CpModel(), instance.metadata["optimum"]
+    model = cp_model.CpModel()
+    optimum = instance.metadata["optimum"]
     horizon = 2 * optimum
     end = model.new_int_var(optimum, horizon, "")
     machines: dict[int, list[Any]] = {}
     begins = []
     for job in instance.jobs:
-        earliest, latest, mine = 0, horizon - sum(operation.duration for operation in job), []
+        earliest = 0
+        latest = horizon - sum(operation.duration for operation in job)
+        mine = []
         for operation in job:
             mine.append(model.new_int_var(earliest, latest, ""))
             size = operation.duration
             interval = model.new_interval_var(mine[-1], size, mine[-1] + size, "")
             machines.setdefault(operation.machine_id, []).append(interval)
-            earliest, latest = earliest + size, latest + size
+            earliest = earliest + size
+            latest = latest + size
         for before, after, operation in zip(mine, mine[1:], job, strict=False):
             model.add(after >= before + operation.duration)
         model.add(end >= mine[-1] + job[-1].duration)
@@ -85,7 +89,9 @@ def optimal_starts(instance: Any) -> Starts:
 def at_once(instance: Any, starts: Starts) -> Starts:
     """Return the same schedule with every operation as early as its order and its machine allow."""
     line = sorted((begin, j, k) for j, mine in enumerate(starts) for k, begin in enumerate(mine))
-    order, machine, earlier = [0] * len(starts), [0] * instance.num_machines, [list(mine) for mine in starts]
+    order = [0] * len(starts)
+    machine = [0] * instance.num_machines
+    earlier = [list(mine) for mine in starts]
     for _, j, k in line:
         operation = instance.jobs[j][k]
         earlier[j][k] = max(order[j], machine[operation.machine_id])
@@ -124,7 +130,8 @@ def rule(priority: Callable[[Any, int, Any, int], float]) -> Callable[[Any], Any
     """
 
     def choose(dispatcher: Any) -> Any:
-        now, left = dispatcher.current_time(), [0] * dispatcher.instance.num_jobs
+        now = dispatcher.current_time()
+        left = [0] * dispatcher.instance.num_jobs
         for operation in dispatcher.unscheduled_operations():
             left[operation.job_id] += operation.duration
         ready = dispatcher.available_operations()

@@ -28,7 +28,9 @@ class Job:
     def __init__(self, nodes: Nodes, command: str, node: int = 1, **variables: str) -> None:
         self.name = f"job_{secrets.token_hex(4)}"
         self.folder: Path = nodes.home(node) / PROJECT / "runs" / self.name
-        self._nodes, self._node, self._log = nodes, node, nodes.home(node) / f"{self.name}.log"
+        self._nodes = nodes
+        self._node = node
+        self._log = nodes.home(node) / f"{self.name}.log"
         line = f"echo $$ > ~/{self.name}.pid; exec {command.replace('{name}', self.name)}"
         self._process = nodes.start(node, line, self._log, **variables)
 

@@ -51,10 +51,8 @@ def test_a_real_api_server_accepts_it(name, kubernetes):
             return kubernetes.kubectl("get", f"{name}s.ray.io") == ""
 
     eventually(usable)
-    apply, text = (
-        ("apply", "--dry-run=server", "--validate=strict", "-f", "-"),
-        (FOLDER / f"{name}.yaml").read_text(),
-    )
+    apply = ("apply", "--dry-run=server", "--validate=strict", "-f", "-")
+    text = (FOLDER / f"{name}.yaml").read_text()
     assert f"{name}.ray.io/camac-dra created" in kubernetes.kubectl(*apply, stdin=text)
     with pytest.raises(AssertionError, match=r"unknown field .*rayVersoin"):
         kubernetes.kubectl(*apply, stdin=text.replace("rayVersion", "rayVersoin"))

@@ -92,7 +92,8 @@ class World:
         count, marks = self.snapshots.get(agent, (0, NO_MARKS))
         self.handled[agent] = self.handled[agent][:count]
         inbox = core.open_inbox(agent, False, marks)
-        link, shard = core.links[inbox.shard], self.shards[inbox.shard]
+        link = core.links[inbox.shard]
+        shard = self.shards[inbox.shard]
         status = "wait"
         while status != "ok":
             status = shard.register(self.now, core.name, link.session, agent)
@@ -127,7 +128,8 @@ class World:
         number = core.inboxes[agent].shard
         if not core.links[number].ready:
             self.greet(agent, number)
-        count, marks = len(self.handled[agent]), core.inboxes[agent].marks()
+        count = len(self.handled[agent])
+        marks = core.inboxes[agent].marks()
         self.shards[number].unregister(core.name, agent, core.leave(agent))
         self.snapshots[agent] = count, NO_MARKS
         self.register(agent)

@@ -16,7 +16,11 @@ from typing import Any, TypeAlias
 from camac_dra.utils.errors import BusArgumentError
 
 Route: TypeAlias = tuple[str, str]  # (sender, recipient)
-SENT, REFUSED, MAYBE, RECEIVED, DEAD = "sent", "refused", "maybe", "received", "dead"
+SENT = "sent"
+REFUSED = "refused"
+MAYBE = "maybe"
+RECEIVED = "received"
+DEAD = "dead"
 KINDS = (SENT, REFUSED, MAYBE, RECEIVED, DEAD)
 SHOWN = 5
 
@@ -107,7 +111,9 @@ class History:
 def _check_route(kinds: dict[str, list[Any]], order: dict[Any, int]) -> dict[str, Iterable[Any]]:
     received = Counter(kinds[RECEIVED])
     dead = set(kinds[DEAD])
-    reordered, newest, seen = [], -1, set()
+    reordered = []
+    newest = -1
+    seen = set()
     for value in kinds[RECEIVED]:
         if value in seen or value not in order:
             continue

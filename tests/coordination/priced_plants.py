@@ -20,7 +20,8 @@ def traced(
 ) -> EnvironmentConfig:
     """Return a problem of agents a and b with 10 GPUs, hourly steps, prices, and 3 hours of patience."""
     times = [f"2024-05-01T{hour:02}:00:00" for hour in range(8)]
-    demand, price = folder / "demand.csv", folder / "trained_price.csv"
+    demand = folder / "demand.csv"
+    price = folder / "trained_price.csv"
     rows = "".join(f"{t},a,gpu,1\n{t},b,gpu,0\n" for t in times)
     demand.write_text(f"timestamp,agent_id,resource_type,amount\n{rows}")
     price.write_text("timestamp,resource_type,price\n" + "".join(f"{t},gpu,0.5\n" for t in times))

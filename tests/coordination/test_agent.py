@@ -49,7 +49,8 @@ def test_agents_decide_and_the_environment_steps(env, bus) -> None:
 
 
 def test_any_model_can_decide(env, bus) -> None:
-    size, actions = env.observation_space.shape[0], int(env.action_space.n)
+    size = env.observation_space.shape[0]
+    actions = int(env.action_space.n)
     observation = env.reset()["agent_0"]
     plain = torch.nn.Linear(size, actions)
 
@@ -132,7 +133,8 @@ def test_agents_of_other_processes_share_their_states_over_the_bus(bus, monkeypa
     monkeypatch.setattr(module, "time", Watch())
     first, second = (Environment(RING) for _ in range(2))  # as each process has its own
     model = DQNAgent(64, 10, seed=0)
-    one, other = Agent("agent_0", first, model, bus=bus), Agent("agent_1", second, model, bus=bus)
+    one = Agent("agent_0", first, model, bus=bus)
+    other = Agent("agent_1", second, model, bus=bus)
     for number in (1.0, 2.0):
         other.update_state(numbered(other, number))
     assert known(one) == {"agent_1": 1.0}
@@ -177,7 +179,8 @@ def test_a_poisoned_message_is_a_dead_letter_and_the_agent_lives(env, bus) -> No
 
 def test_agents_that_are_made_again_for_a_new_environment_leave_the_old_one(env, bus) -> None:
     """As where somebody runs a cell of a notebook twice."""
-    again, model = Environment(env.config), DQNAgent(env.observation_space.shape[0], 10)
+    again = Environment(env.config)
+    model = DQNAgent(env.observation_space.shape[0], 10)
     before = [Agent(name, env, model, bus=bus) for name in env.agent_ids]
     after = [Agent(name, again, model, bus=bus) for name in again.agent_ids]
     assert (env.agents, list(again.agents.values())) == ({}, after)
@@ -203,7 +206,8 @@ def test_who_has_left_takes_nobody_of_its_name_along(env, bus, caplog) -> None:
 
 
 def test_programs_keep_their_own_topics_and_states(env, bus) -> None:
-    agents, elsewhere = team(env, bus)[:2], Environment(env.config)
+    agents = team(env, bus)[:2]
+    elsewhere = Environment(env.config)
     agents[0].close()
     other = Agent("agent_0", elsewhere, agents[0].model, bus=bus)
     bus.publish("agent_0", "state", {"mine": 1})
@@ -242,7 +246,8 @@ def test_states_without_sense_change_nothing(env, bus, state: np.ndarray, messag
 
 
 def test_wrong_agents_are_refused(env, bus) -> None:
-    size, actions = env.observation_space.shape[0], int(env.action_space.n)
+    size = env.observation_space.shape[0]
+    actions = int(env.action_space.n)
     with pytest.raises(AgentError, match=r"got 'agent_9'\. Did you mean"):
         Agent("agent_9", env, DQNAgent(size, actions), bus=bus)
     Agent("agent_0", env, DQNAgent(size, actions), bus=bus)

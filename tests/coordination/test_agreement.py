@@ -62,7 +62,8 @@ class TestObjectives:
         groups = Groups.from_membership(members)
         kept = agreed(name, requests[None], weights, queues[None], capacity, groups)[0]
         assert (kept <= requests * (1 + 1e-9)).all()
-        load, asked = members @ kept, members @ requests
+        load = members @ kept
+        asked = members @ requests
         assert (load <= capacity * (1 + 1e-6) + 1e-9).all()
         if members.sum(axis=0).max() <= 1:  # else who is cut by one group leaves room in another
             np.testing.assert_allclose(load, np.minimum(asked, capacity), rtol=1e-6, atol=1e-6)

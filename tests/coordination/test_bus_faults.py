@@ -82,7 +82,8 @@ def test_nothing_is_lost_doubled_or_reordered_when_actors_and_recipients_are_kil
         ]
         ray_cluster.get([recipient.pid.remote() for recipient in recipients])
         for value in range(MESSAGES):
-            sender, recipient = f"s{value % 2}", f"r{value % 3}"
+            sender = f"s{value % 2}"
+            recipient = f"r{value % 3}"
             history.sent(sender, recipient, value, bus.send(sender, recipient, {"value": value}))
             if value in kills:
                 kill_one(kills[value])

@@ -93,7 +93,9 @@ def test_files_of_living_processes_are_left_alone(tmp_path: Path) -> None:
 
 
 def test_processes_start_and_end_beside_each_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    connect, starting, ending = sqlite3.connect, tmp_path / "starting.sqlite", tmp_path / "ending.sqlite"
+    connect = sqlite3.connect
+    starting = tmp_path / "starting.sqlite"
+    ending = tmp_path / "ending.sqlite"
     starting.touch()  # its process has not written the tables yet
     with contextlib.closing(connect(ending)) as database:
         database.executescript("PRAGMA journal_mode = WAL; CREATE TABLE marks (recipient);")
@@ -149,7 +151,8 @@ class Interrupted:
     """A database that is interrupted by hand once, at the n-th statement."""
 
     def __init__(self, database: sqlite3.Connection, after: int) -> None:
-        self._database, self._left = database, after
+        self._database = database
+        self._left = after
 
     def __getattr__(self, name: str) -> Any:
         found = getattr(self._database, name)
@@ -210,7 +213,8 @@ def test_a_disk_that_has_room_again_is_written_to(tmp_path: Path) -> None:
         with pytest.raises(JournalError, match="full"):
             bus.send("a", "b", {"n": "x" * 10**6})
         bus._journal._database.execute("PRAGMA max_page_count = 100000")
-        deadline, sent = time.monotonic() + 30.0, False
+        deadline = time.monotonic() + 30.0
+        sent = False
         while not sent and time.monotonic() < deadline:
             with contextlib.suppress(JournalError):
                 sent = bus.send("a", "b", {"n": 2})

@@ -14,7 +14,8 @@ from tests.coordination.bus_world import World
 AGENTS = "abc"
 SHARDS = 2
 CAPACITY = 5
-agents, shards = st.sampled_from(AGENTS), st.integers(0, SHARDS - 1)
+agents = st.sampled_from(AGENTS)
+shards = st.integers(0, SHARDS - 1)
 
 
 class BusMachine(RuleBasedStateMachine):

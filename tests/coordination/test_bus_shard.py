@@ -139,7 +139,8 @@ def test_a_restarted_shard_gives_nobody_up_before_all_could_report() -> None:
 
 def test_only_who_receives_for_an_agent_speaks_for_it(shard: Shard) -> None:
     push(shard, "three", values=[Value("r", "state", 1, b"new", "three")])
-    old, free = Value("r", "state", 9, b"old", "two"), Value("s", "state", 2, b"free", "two")
+    old = Value("r", "state", 9, b"old", "two")
+    free = Value("s", "state", 2, b"free", "two")
     push(shard, "two", values=[old, free])
     assert shard.topics.read([("r", "state"), ("s", "state")]) == [(1, b"new"), (2, b"free")]
     shard.forget("three")

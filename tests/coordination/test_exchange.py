@@ -43,12 +43,14 @@ class Parties:
         self.time = VirtualTime()
         self.bus = VirtualBus(self.time)
         self.partners = Partners.of(protocol, Topology.generate(kind, self.names), np.arange(count))
-        self.faults, self.step = faults, 0
+        self.faults = faults
+        self.step = 0
         self.exchanges = [self.start(party) for party in range(count)]
 
     def start(self, party: int) -> Exchange:
         usual = np.ones((len(self.names), 1, 1, 1))
-        clock, sleep = self.time.clock, self.time.sleep
+        clock = self.time.clock
+        sleep = self.time.sleep
         homes = dict(zip(self.names, self.names, strict=True))
         channel = Channel([party], homes, TOPIC, self.bus, self.faults, clock=clock, sleep=sleep)
         return Exchange(channel, self.partners, usual)
@@ -67,10 +69,12 @@ class Parties:
         """Make a decision without the silent and those that are known to be gone."""
         names = [frozenset(self.names[party] for party in parties) for parties in (gone, cut)]
         here = [party for party in range(len(self.names)) if party not in {*silent, *gone}]
-        begun, step = self.time.now, self.step
+        begun = self.time.now
+        step = self.step
 
         def run(party: int) -> tuple[np.ndarray, Toll]:
-            own, deadline = np.full((1, 1, 1), party + 1.0 + 10.0 * step), begun + seconds(party)
+            own = np.full((1, 1, 1), party + 1.0 + 10.0 * step)
+            deadline = begun + seconds(party)
             play = self.exchanges[party].play(step, own, deadline, gone=names[0], cut=names[1])
             return play_together([play])[0]
 

@@ -107,7 +107,8 @@ def test_an_agent_may_send_to_itself(make_bus: MakeBus) -> None:
 
 def test_threads_send_and_receive_at_once(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=50, num_shards=2, timeout=60.0)
-    history, count = History(), 400
+    history = History()
+    count = 400
 
     def send(sender: str) -> None:
         for value in range(count):
@@ -366,7 +367,8 @@ def interrupt(call: Callable[[], object], at: int) -> bool:
 
 def test_a_bus_outlives_control_c() -> None:
     """Wherever it comes, nothing that was admitted is lost, doubled or reordered, and others go on."""
-    at, interrupted = 0, True
+    at = 0
+    interrupted = True
     while interrupted:
         at += 1
         with MessageBus(backend="local", timeout=5.0) as bus:

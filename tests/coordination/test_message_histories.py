@@ -83,7 +83,8 @@ def test_the_report_says_what_was_found() -> None:
 
 
 def test_histories_of_several_processes_are_put_together() -> None:
-    senders, receivers = history(("sent", 1), ("sent", 2)), history(("received", 1), ("received", 2))
+    senders = history(("sent", 1), ("sent", 2))
+    receivers = history(("received", 1), ("received", 2))
     receivers.dead("a", "b", 3)
     senders.sent("a", "b", 3)
     senders.extend(receivers)

@@ -28,7 +28,8 @@ def small(**more):
 @pytest.mark.parametrize("mechanism", ["proportional", "weighted_random", "max_min"])
 def test_the_simulated_plant_is_the_environment(mechanism: str) -> None:
     section = small(**{"environment.mechanism": mechanism, "environment.credit": "individual"})
-    plant, env = SimulatedPlant(section, 5), VectorEnvironment(section, 1, autoreset=True)
+    plant = SimulatedPlant(section, 5)
+    env = VectorEnvironment(section, 1, autoreset=True)
     env.reset(5)
     rng = np.random.default_rng(0)
     for step in range(9):  # over the end of an episode
@@ -38,7 +39,8 @@ def test_the_simulated_plant_is_the_environment(mechanism: str) -> None:
         np.testing.assert_array_equal(state.askable, env.state.offer.most[0])
         requests = state.askable * rng.random(state.askable.shape)
         grants = plant.allocate(requests)
-        outcome, expected = plant.apply(grants), env.step_requests(requests[None])
+        outcome = plant.apply(grants)
+        expected = env.step_requests(requests[None])
         np.testing.assert_array_equal(grants, expected.info["grants"][0])
         np.testing.assert_array_equal(outcome.grants, expected.info["grants"][0])
         np.testing.assert_array_equal(outcome.rewards, expected.info["values"][0])
@@ -87,8 +89,12 @@ class Bench(MeasuredPlant):
     """A machine whose queues are known exactly; one unit of grant works one unit off."""
 
     def __init__(self, demands: list[list[float]], **measured: object) -> None:
-        self.waiting, self.demands, self.measured = np.zeros((2, 1)), list(demands), measured
-        self.time, self.slept, self.set = 100.0, [], []
+        self.waiting = np.zeros((2, 1))
+        self.demands = list(demands)
+        self.measured = measured
+        self.time = 100.0
+        self.slept = []
+        self.set = []
         section = build_config(None, TWO).environment
         super().__init__(section, 2.0, clock=lambda: self.time, sleep=self.sleep)
 

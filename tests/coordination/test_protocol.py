@@ -64,7 +64,8 @@ def team(env: Environment, bus: MessageBus, names=None) -> list[Agent]:
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_agents_agree_on_what_the_vectorised_protocol_says(bus, strategy: str) -> None:
     env = make_env()
-    agents, protocol = team(env, bus), Protocol(strategy)
+    agents = team(env, bus)
+    protocol = Protocol(strategy)
     section = env.core.config.model_dump()
     whole = {"environment": section, "coordination": {"protocol": strategy}}
     other = Environment(section, agreement=make_agreement(whole))
@@ -94,13 +95,15 @@ def test_agents_that_hear_of_each_other_by_messages_agree_on_the_same(
         "environment.constraints.groups": groups,
         "environment.dynamics.synthetic.load": 20.0,
     }
-    env, core = make_env(**problem), make_env(**problem).core
+    env = make_env(**problem)
+    core = make_env(**problem).core
     names = [env.agent_ids[number] for number in present]
     outcome = Protocol(strategy, objective=objective).coordinate(team(env, bus, names))
 
     settings = validated({"coordination": {"protocol": strategy, "objective": objective}}).coordination
     core.reset()
-    state, homes = core.state, {name: name for name in core.agent_ids}
+    state = core.state
+    homes = {name: name for name in core.agent_ids}
     intended = np.array([list(outcome["intended"][name].values()) for name in names])
     queues = in_fair_shares(state.offer.most[0], core.constraints.fair_share)[list(present)]
     demand = OBJECTIVES[objective].demand(intended, state.weights[0, list(present)], queues)
@@ -148,7 +151,8 @@ def test_hundreds_of_agents_need_no_messages_here_and_learn_how_many_elsewhere(
     for name in ("send", "publish", "latest_many"):
         monkeypatch.setattr(MessageBus, name, counted(name))
     env = make_env(**{"environment.num_agents": 300, "environment.topology": topology})
-    agents, protocol = team(env, bus), Protocol(strategy)
+    agents = team(env, bus)
+    protocol = Protocol(strategy)
     for _ in range(3):
         outcome = protocol.coordinate(agents)
     assert (outcome["rounds"], outcome["messages"], outcome["residual"]) == (rounds, messages, 0.0)
@@ -165,7 +169,8 @@ class Clock:
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_a_decision_ends_in_time_and_says_who_had_no_turn(bus, monkeypatch, caplog, strategy: str) -> None:
-    clock, env = Clock(monkeypatch), make_env()
+    clock = Clock(monkeypatch)
+    env = make_env()
 
     class Slow(Greedy):
         def act(self, observation: np.ndarray) -> int:
@@ -188,8 +193,10 @@ def test_a_decision_ends_in_time_and_says_who_had_no_turn(bus, monkeypatch, capl
 
 
 def test_messages_that_take_too_long_to_take_in_wait_for_the_next_decision(bus, monkeypatch) -> None:
-    clock, env = Clock(monkeypatch), make_env()
-    agents, protocol = team(env, bus), Protocol(timeout=4.0)
+    clock = Clock(monkeypatch)
+    env = make_env()
+    agents = team(env, bus)
+    protocol = Protocol(timeout=4.0)
     for agent in agents:
         agents[0].send_message(agent.id, {"note": "hello"})
 
@@ -207,7 +214,8 @@ def test_messages_that_take_too_long_to_take_in_wait_for_the_next_decision(bus, 
 
 def test_new_neighbours_are_heard_in_the_next_agreement(bus) -> None:
     env = make_env(**{"environment.num_agents": 8})
-    agents, protocol = team(env, bus), Protocol("distributed_consensus")
+    agents = team(env, bus)
+    protocol = Protocol("distributed_consensus")
     before = protocol.coordinate(agents)
     assert (before["rounds"], before["messages"]) == (4, 4 * 2 * 8)
     for number in range(4):
@@ -220,7 +228,8 @@ def test_new_neighbours_are_heard_in_the_next_agreement(bus) -> None:
 @pytest.mark.parametrize("strategy", STRATEGIES)
 def test_what_is_allocated_never_exceeds_a_capacity(bus, strategy: str) -> None:
     env = make_env()
-    agents, protocol = team(env, bus), Protocol(strategy)
+    agents = team(env, bus)
+    protocol = Protocol(strategy)
     for _ in range(12):  # over the end of an episode
         outcome = protocol.coordinate(agents)
         for resource, capacity in env.resources.capacities.items():
@@ -292,7 +301,8 @@ def test_agents_decide_in_their_turns(bus) -> None:
 
 def test_states_are_the_same_everywhere_after_synchronising(bus) -> None:
     env = make_env()
-    agents, protocol = team(env, bus), Protocol()
+    agents = team(env, bus)
+    protocol = Protocol()
     assert protocol.synchronize()  # nobody is there yet
     protocol.initiate(agents)
     for number, agent in enumerate(agents):
@@ -320,7 +330,8 @@ def test_there_is_something_to_initiate_where_there_are_agents(bus) -> None:
 
 
 def test_wrong_teams_and_settings_are_refused(bus) -> None:
-    one, two = make_env(), make_env()
+    one = make_env()
+    two = make_env()
     agents = team(one, bus, ["agent_0"])
     with MessageBus(backend="local") as other:
         with pytest.raises(ProtocolError, match="got 2 environments and 2 buses"):
@@ -338,7 +349,8 @@ def test_wrong_teams_and_settings_are_refused(bus) -> None:
 def test_leaving_after_the_bus_was_closed_is_no_error() -> None:
     env = make_env()
     with MessageBus(backend="local") as bus:
-        agents, protocol = team(env, bus), Protocol("centralized")
+        agents = team(env, bus)
+        protocol = Protocol("centralized")
         protocol.coordinate(agents)
     for agent in agents:
         agent.close()

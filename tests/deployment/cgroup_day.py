@@ -12,7 +12,7 @@ import time
 import uuid
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from tests.deployment.plant_day import PATIENCE, Day, Streaks
 
@@ -41,7 +41,8 @@ class Groups:
 
     def __init__(self, names: list[str]) -> None:
         """Make the groups."""
-        self.names, self.folder = names, ROOT / f"camac-dra-{uuid.uuid4().hex[:6]}"
+        self.names = names
+        self.folder = ROOT / f"camac-dra-{uuid.uuid4().hex[:6]}"
         self._processes: list[subprocess.Popen[bytes]] = []
         self.folder.mkdir()
         (self.folder / "cgroup.subtree_control").write_text("+cpu +memory")
@@ -84,13 +85,18 @@ class Findings:
 class Teams:
     """Teams that start and stop their work at random; ``shop`` has limits of its own."""
 
-    capacity, variables = CAPACITY, dict[str, str]()
+    capacity = CAPACITY
+    variables: ClassVar = dict[str, str]()
 
     def __init__(self, groups: Groups, folder: Path, seed: int) -> None:
         """Start idle; files are written to ``folder``."""
-        self._groups, self._folder, self._dice = groups, folder, random.Random(seed)
-        self.plant, self.teams = f"cgroups:{groups.folder}", groups.names
-        self.findings, self.shut_out = Findings(), Streaks()
+        self._groups = groups
+        self._folder = folder
+        self._dice = random.Random(seed)
+        self.plant = f"cgroups:{groups.folder}"
+        self.teams = groups.names
+        self.findings = Findings()
+        self.shut_out = Streaks()
         self._working: dict[str, subprocess.Popen[bytes]] = {}
         self._window: tuple[float, float] | None = None  # when it began, and the processor time until then
         (groups.folder / "shop" / "cpu.max").write_text("15000 50000")
@@ -125,7 +131,8 @@ class Teams:
             self._working[team] = self._groups.start(team, WORK[team], self._folder)
 
     def _judge(self, limits: Any) -> None:
-        found, folder = self.findings, self._groups.folder
+        found = self.findings
+        folder = self._groups.folder
         sums = {
             "cpu": sum(_cores(one[1]) for one in limits),
             "memory": sum(float(one[2]) for one in limits) / 2**30,
@@ -135,7 +142,8 @@ class Teams:
             found.limits_over, *((sums[name] - CAPACITY[name]) / LEAST[name] for name in sums)
         )
         found.memory_used = max(found.memory_used, int((folder / "memory.current").read_text()) / 2**30)
-        now, used = time.monotonic(), 1e-6 * int((folder / "cpu.stat").read_text().split()[1])
+        now = time.monotonic()
+        used = 1e-6 * int((folder / "cpu.stat").read_text().split()[1])
         if self._window is None:
             self._window = now, used
         elif now - self._window[0] >= 5.0:

@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 import urllib3
 
@@ -61,7 +61,8 @@ class Findings:
 class Teams:
     """``search`` and ``shop`` scale Deployments, ``batch`` submits Jobs, and ``lab`` creates bare pods."""
 
-    plant, capacity = "kubernetes:", {"cpu": CAPACITY}
+    plant = "kubernetes:"
+    capacity: ClassVar = {"cpu": CAPACITY}
 
     def __init__(
         self, plane: ControlPlane, folder: Path, seed: int, provoked: Container[int | None] = ()
@@ -71,7 +72,9 @@ class Teams:
         After the decisions whose numbers are in ``provoked``, quotas are made to miscount now and then.
         """
         self._provoked = provoked
-        self._plane, self._dice, self._begun = plane, random.Random(seed), time.monotonic()
+        self._plane = plane
+        self._dice = random.Random(seed)
+        self._begun = time.monotonic()
         self.by_role = {role: Team(plane, role, (QUOTA_RIGHTS, EVICTION_RIGHTS)) for role in POD}
         self.teams = [team.name for team in self.by_role.values()]
         self.variables = {
@@ -80,7 +83,8 @@ class Teams:
         self.events: list[Event] = []
         self.deciding: list[tuple[float, float]] = []  # from tick to tick, after a second decision
         self._last_deciding: float | None = None
-        self.shut_out, self.waiting = Streaks(), Streaks()
+        self.shut_out = Streaks()
+        self.waiting = Streaks()
         self._pods: dict[str, dict[str, Any]] = {}  # the latest state, by uid
         self._quotas: dict[str, float] = {}  # cores, by role
         self._ends: dict[str, float] = {}  # by uid
@@ -133,7 +137,8 @@ class Teams:
 
     def _miss_a_pod(self, role: str) -> None:
         """Do to a full quota what Kubernetes' race does."""
-        team, path = self.by_role[role], "resourcequotas/camac-dra/status"
+        team = self.by_role[role]
+        path = "resourcequotas/camac-dra/status"
         quota = team.get(path) or {}
         used = cores(quota.get("status", {}).get("used", {}).get("requests.cpu", "0"))
         if used >= POD[role] and used >= enforced("", quota):
@@ -141,12 +146,14 @@ class Teams:
             self._plane.request("PUT", team.path(path), quota, (404, 409))
 
     def _submit(self) -> None:
-        dice, now = self._dice, time.monotonic() - self._begun
+        dice = self._dice
+        now = time.monotonic() - self._begun
         for role, phase in self._phases.items() if self._ticks % 8 == 0 else ():
             self._wanted[role] = max(0, round(4.0 + 6.0 * math.sin(now / 3.0 + phase)))
             self.by_role[role].patch("deployments/web", {"spec": {"replicas": self._wanted[role]}})
         if dice.random() < 0.025:
-            parallelism, completions = dice.randint(1, 3), dice.randint(1, 5)
+            parallelism = dice.randint(1, 3)
+            completions = dice.randint(1, 5)
             self.by_role["batch"].run(
                 "jobs", f"job-{self._ticks}", 1.0, parallelism=parallelism, completions=completions
             )
@@ -173,7 +180,8 @@ class Teams:
     def _play_kubelet(self) -> None:
         now = time.monotonic()
         for uid, pod in self._pods.items():
-            role, status = role_of(pod), f"pods/{pod['metadata']['name']}/status"
+            role = role_of(pod)
+            status = f"pods/{pod['metadata']['name']}/status"
             if "deletionTimestamp" in pod["metadata"]:
                 continue
             if uid not in self._ends:
@@ -186,10 +194,8 @@ class Teams:
                 self.by_role[role].patch(status, SUCCEEDED)
 
     def _watch(self, kind: str) -> tuple[urllib3.BaseHTTPResponse, threading.Thread]:
-        url, headers = (
-            f"{self._plane.url}/api/v1/{kind}?watch=1&resourceVersion=0",
-            {"Authorization": f"Bearer {self._plane.token}"},
-        )
+        url = f"{self._plane.url}/api/v1/{kind}?watch=1&resourceVersion=0"
+        headers = {"Authorization": f"Bearer {self._plane.token}"}
         response = self._plane.pool.request(
             "GET", url, headers=headers, preload_content=False, timeout=3600.0
         )
@@ -237,8 +243,10 @@ class Judge:
         self._pods: dict[str, float] = {}  # cores, by uid
         self._miscounted: set[str] = set()  # uids
         self._evicted: set[str] = set()
-        self._held, self._quotas = dict.fromkeys(POD, 0.0), dict.fromkeys(POD, math.inf)
-        self._in_control, self._over_since = False, math.nan
+        self._held = dict.fromkeys(POD, 0.0)
+        self._quotas = dict.fromkeys(POD, math.inf)
+        self._in_control = False
+        self._over_since = math.nan
 
     def replay(self, events: list[Event], deciding: Sequence[tuple[float, float]] = ()) -> Findings:
         """Return the findings; the quotas must be in control during the times of ``deciding``."""
@@ -265,13 +273,16 @@ class Judge:
         )
 
     def _quota_changed(self, role: str, quota: float) -> None:
-        raised, self._quotas[role] = quota > self._quotas[role], quota
+        raised = quota > self._quotas[role]
+        self._quotas[role] = quota
         self._in_control &= quota < math.inf
         others = sum(max(self._held[other], self._quotas[other]) for other in POD if other != role)
         self.findings.unsafe += self._in_control and raised and quota + others > CAPACITY + 1e-9
 
     def _pod_changed(self, when: float, pod: dict[str, Any], size: float) -> None:
-        role, uid, found = role_of(pod), pod["metadata"]["uid"], self.findings
+        role = role_of(pod)
+        uid = pod["metadata"]["uid"]
+        found = self.findings
         is_new = uid not in self._pods and size > 0.0
         self._held[role] += size - self._pods.get(uid, 0.0)
         self._pods[uid] = size
@@ -318,6 +329,7 @@ def kubernetes_day(
         Day(teams, folder, interval, decisions, ["--evict"] if evict else []).live(seed)
     (folder / "events.json").write_text(json.dumps(teams.events))
     findings = Judge().replay(teams.events, teams.deciding)
-    findings.held_at_zero, findings.without_pod = teams.shut_out.longest, teams.waiting.longest
+    findings.held_at_zero = teams.shut_out.longest
+    findings.without_pod = teams.waiting.longest
     findings.eviction_requests = sum(one["objectRef"].get("subresource") == "eviction" for one in requests)
     return findings

@@ -71,7 +71,8 @@ class Team:
     """A new namespace, whose name starts with ``name``, where the plant has the manifests' ``rights``."""
 
     def __init__(self, plane: ControlPlane, name: str, rights: Iterable[Path] = (QUOTA_RIGHTS,)) -> None:
-        self.plane, self.name = plane, f"{name}-{uuid.uuid4().hex[:6]}"
+        self.plane = plane
+        self.name = f"{name}-{uuid.uuid4().hex[:6]}"
         plane.request("POST", "/api/v1/namespaces", {"metadata": {"name": self.name}})
         eventually(lambda: self.get("serviceaccounts/default"))  # pods are refused until then
         for manifest in rights:

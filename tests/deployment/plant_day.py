@@ -46,7 +46,10 @@ class Day:
     ) -> None:
         """Keep logs in ``folder``; each `deploy` gets ``options``, and decides every ``interval`` seconds."""
         self._options = options
-        self._world, self._folder, self._interval, self._decisions = world, folder, interval, decisions
+        self._world = world
+        self._folder = folder
+        self._interval = interval
+        self._decisions = decisions
         self._before = world.limits()
         self._running: list[subprocess.Popen[bytes]] = []
         folder.mkdir(parents=True, exist_ok=True)

@@ -41,7 +41,8 @@ def policy_for(config: Config, seed: int = 0) -> JointPolicy:
     """Return a policy with weights drawn from a seed: it acts differently in different states."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
-    team, model = Team.of(env), ModelConfig(hidden_sizes=[16], activation="relu")
+    team = Team.of(env)
+    model = ModelConfig(hidden_sizes=[16], activation="relu")
     plain = config.with_value("training.normalize_observations", False)
     actor = make_actor(plain.model_copy(update={"model": model}), team)
     with torch.no_grad():

@@ -47,14 +47,16 @@ def test_any_model_can_be_the_policy() -> None:
 
 def test_agents_know_what_their_neighbours_may_ask_for_every_few_decisions() -> None:
     config = config_of(sync_interval=3)
-    plant, policy = SimulatedPlant(config.environment, 3), Fixed(3)
+    plant = SimulatedPlant(config.environment, 3)
+    policy = Fixed(3)
     state = plant.observe()
     with MessageBus(backend="local") as bus:
 
         def host(*agents: int) -> AgentHost:
             return AgentHost(HostSpec(agents, config.environment, config.coordination, policy, HOMES), bus)
 
-        first, second = host(0, 1), host(2, 3)
+        first = host(0, 1)
+        second = host(2, 3)
         assert first.get_status(0)["known_states"] == 0
         for step in range(5):
             now = replace(state, step=step, askable=np.full_like(state.askable, step))
@@ -100,7 +102,8 @@ def test_agents_find_the_price_that_an_environment_would_find() -> None:
     config = config.with_value("environment.action_type", "bids")
     config = config.with_value("environment.dynamics.synthetic.load", 20.0)
     plant = SimulatedPlant(config.environment, 3)
-    state, policies = plant.observe(), [Bidder(), Bidder()]
+    state = plant.observe()
+    policies = [Bidder(), Bidder()]
     with MessageBus(backend="local") as bus, ThreadPoolExecutor(2) as threads:
         hosts = [
             AgentHost(HostSpec(agents, config.environment, config.coordination, policy, HOMES), bus)

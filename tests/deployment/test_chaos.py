@@ -39,7 +39,8 @@ def test_wrong_specs_are_named(text: str, message: str) -> None:
 def test_kills_come_at_the_stated_rates() -> None:
     chaos = Chaos(ChaosSpec(kill_agents=0.1, kill_bus=3.0, seed=1), AGENTS, processes=20, shards=2)
     events = [event for second in range(60 * 200) for event in chaos.due(second)]
-    agents, actors = of(events, "kill_agents"), of(events, "kill_bus")
+    agents = of(events, "kill_agents")
+    actors = of(events, "kill_bus")
     assert len(agents) == pytest.approx(400, abs=80)  # 10 % of 20, 200 minutes; four deviations
     assert len(actors) == pytest.approx(600, abs=100)
     assert (set(agents), set(actors)) == (set(range(20)), {0, 1})
@@ -47,14 +48,16 @@ def test_kills_come_at_the_stated_rates() -> None:
 
 def test_the_network_is_cut_in_halves_and_heals() -> None:
     chaos = Chaos(ChaosSpec(partitions=6.0, partition_seconds=4.0, seed=2), AGENTS, 1, 1)
-    open_since, cuts = None, 0
+    open_since = None
+    cuts = 0
     for tenth in range(6000):
         for side in of(chaos.due(tenth / 10), "cut"):
             if side:
                 assert open_since is None
                 assert len(side) == 3
                 assert side < set(AGENTS)
-                open_since, cuts = tenth / 10, cuts + 1
+                open_since = tenth / 10
+                cuts = cuts + 1
             else:
                 assert tenth / 10 - open_since == pytest.approx(4.0, abs=0.11)
                 open_since = None

@@ -15,7 +15,8 @@ from camac_dra.deployment.runtime.decision import Answer, assemble
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.errors import PlantError
 
-N, R = 4, 2
+N = 4
+R = 2
 MEMBERS = [np.array([0, 1]), np.array([2]), np.array([3])]
 
 
@@ -68,7 +69,8 @@ def test_the_dead_and_the_late_ask_for_their_fair_share() -> None:
 
 
 def test_an_answer_to_the_decision_before_counts_and_an_older_one_does_not() -> None:
-    before, older = Answer(6, np.full((1, R), 1.0)), Answer(5, np.full((1, R), 1.0))
+    before = Answer(6, np.full((1, R), 1.0))
+    older = Answer(5, np.full((1, R), 1.0))
     decided = put({0: answer([1.0, 1.0]), 1: before, 2: older})
     assert decided.requests[:, 0].tolist() == [1.0, 1.0, 1.0, 2.0]
     assert decided.fallbacks == {"outdated": 1, "late": 1}

@@ -190,7 +190,8 @@ def test_the_pace_is_kept_until_there_is_reason_to_stop() -> None:
 
 
 def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
-    config, figures = config_of(), []
+    config = config_of()
+    figures = []
     plant = Works(config.environment, 0.0)
     options = Options(agents_per_actor=4, shadow=True)
     with Deployment(
@@ -223,7 +224,8 @@ def test_a_plant_that_forgets_to_return_something_is_told() -> None:
         def apply(self, grants: np.ndarray) -> Any:
             super().apply(grants)
 
-    config, rule = config_of(), FairShare()
+    config = config_of()
+    rule = FairShare()
     with (
         Deployment(Forgetful(config.environment, 3), rule, config.coordination) as deployment,
         pytest.raises(PlantError, match="what the plant returns must be an Effect, got None"),
@@ -235,7 +237,8 @@ def test_a_full_disk_ends_no_deployment() -> None:
     def report(step: int, figures: dict[str, float]) -> None:
         raise OutputError("events: No space left on device")
 
-    config, rule = config_of(), FairShare()
+    config = config_of()
+    rule = FairShare()
     plant = SimulatedPlant(config.environment, 3)
     with Deployment(plant, rule, config.coordination, report=report) as deployment:
         assert deployment.run(3).decisions == 3

@@ -11,14 +11,17 @@ from ray.exceptions import ActorDiedError
 
 from camac_dra.deployment.runtime import fleet as module
 
-PATIENCE, START = 3.0, 60.0
+PATIENCE = 3.0
+START = 60.0
 
 
 class World:
     """Processes whose starts are all over, and fail where they are ``broken``; no other call ever ends."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
-        self.now, self.starts, self.broken = 0.0, 0, False
+        self.now = 0.0
+        self.starts = 0
+        self.broken = False
         ray = SimpleNamespace(
             put=lambda spec: spec,
             wait=lambda calls, **_: ([call for call in calls if call.startswith("start")], []),

@@ -56,7 +56,8 @@ def log_in(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyP
 def forward(plane: ControlPlane, request: Request) -> None:
     """Pass a request on to the API server, as ``kubectl proxy`` does."""
     headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}
-    url, is_watch = plane.url + request.path, "watch=1" in request.path
+    url = plane.url + request.path
+    is_watch = "watch=1" in request.path
     answer = plane.pool.request(
         request.command, url, json=request.body, headers=headers, preload_content=not is_watch
     )
@@ -91,7 +92,8 @@ def test_a_client_certificate_needs_no_disk(kubernetes, log_in: Any, tmp_path: P
 def test_a_plugin_is_asked_again_when_its_token_expires(
     kubernetes: ControlPlane, log_in, tmp_path: Path
 ) -> None:
-    good, answers = kubernetes.token, tmp_path / "answers"
+    good = kubernetes.token
+    answers = tmp_path / "answers"
     tokens = [
         {"token": good, "expirationTimestamp": "2020-01-01T00:00:00Z"},
         {"token": "revoked"},
@@ -198,7 +200,8 @@ def test_a_broken_kubeconfig_is_explained(tmp_path: Path, monkeypatch, text: str
 
 
 def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, log_in: Any) -> None:
-    seen, port = [], int(kubernetes.url.rpartition(":")[2])
+    seen = []
+    port = int(kubernetes.url.rpartition(":")[2])
 
     def tunnel(request: Request) -> None:
         seen.append((request.command, request.path, request.headers["Authorization"]))
@@ -225,7 +228,9 @@ def test_a_server_that_is_not_kubernetes(answer: Any) -> None:
 
 def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: ControlPlane, monkeypatch) -> None:
     """Statuses as in the Kubernetes API conventions, section "HTTP Status codes"."""
-    team, refusals, lost = Team(kubernetes, "search"), {"GET": [429, 500], "PATCH": [409], "POST": [504]}, []
+    team = Team(kubernetes, "search")
+    refusals = {"GET": [429, 500], "PATCH": [409], "POST": [504]}
+    lost = []
 
     def answer(request: Request) -> None:
         if refusals.get(request.command):

@@ -126,7 +126,8 @@ def test_a_pod_that_is_being_evicted_does_not_cost_the_next_one(teams, start: St
 
 
 def test_only_a_pod_that_requests_the_scarce_resource_is_evicted(teams, start: Start, caplog) -> None:
-    search, gpu = teams[0], {"cpu": "1", "nvidia.com/gpu": "1"}
+    search = teams[0]
+    gpu = {"cpu": "1", "nvidia.com/gpu": "1"}
     for name in ("first", "second"):  # above the capacity from the start
         assert search.try_pod(name, gpu)
     plant = start(cpu=16.0, gpu=1.0, evict=True)
@@ -180,7 +181,8 @@ def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, mo
         unenforced = found[search.name].objects["camac-dra"] | {"status": {}}
         return found | {search.name: quotas.Quota({"camac-dra": unenforced})}
 
-    search, numbers = teams[0], itertools.count()
+    search = teams[0]
+    numbers = itertools.count()
     monkeypatch.setattr(api, "WATCH_SECONDS", 1)
     for team in teams:
         team.run("replicasets", "web", 1, replicas=1)

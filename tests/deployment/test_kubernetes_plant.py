@@ -86,7 +86,8 @@ def test_pods_are_charged_as_kubernetes_charges_them(teams: list[Team], start: S
     def container(name: str, cpu: str, **more: Any) -> dict[str, Any]:
         return {"name": name, "image": "none", "resources": {"limits": {"cpu": cpu, "memory": "1e3"}}, **more}
 
-    search, sidecar = teams[0], container("sidecar", "300m", restartPolicy="Always")
+    search = teams[0]
+    sidecar = container("sidecar", "300m", restartPolicy="Always")
     search.create(
         "resourcequotas", "theirs", {"hard": {"cpu": "99", "memory": "99Gi", "requests.nvidia.com/gpu": "9"}}
     )
@@ -167,7 +168,8 @@ def test_controllers_are_woken_when_they_have_room_and_at_the_end(kubernetes, te
     def woken(events: list[dict[str, Any]]) -> set[str]:
         return {one["objectRef"]["name"] for one in events if one["objectRef"].get("subresource") == "status"}
 
-    search, plant = teams[0], start(cpu=4.0)
+    search = teams[0]
+    plant = start(cpu=4.0)
     search.create("resourcequotas", "scoped", {"hard": {"pods": "0"}, "scopes": ["NotBestEffort"]})
     eventually(lambda: search.quota("scoped"))  # they stay refused, so their own retries hide nothing
     for name, size in (("first", 3), ("second", 3), ("large", 5)):
@@ -246,7 +248,8 @@ def test_no_controller_is_woken_until_a_count_that_is_too_low_is_corrected(
     def is_woken() -> bool:
         return "camac-dra/woken" in search.get("replicasets/web")["metadata"].get("annotations", {})
 
-    search, objects = teams[0], api.Api.objects
+    search = teams[0]
+    objects = api.Api.objects
     search.create("resourcequotas", "theirs", {"hard": {"pods": "1"}})
     eventually(lambda: search.quota("theirs"))  # it stays refused, so its own retries hide nothing
     search.run("replicasets", "web", 1, replicas=5)

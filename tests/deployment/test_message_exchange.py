@@ -95,10 +95,13 @@ class Ring:
 
     def __init__(self, faults: MessageFaults | None = None, **problem: Any) -> None:
         config = talking_config(num_agents=3, **problem).environment
-        names, self.time = config.agent_ids, VirtualTime()
-        self.bus, self.step = VirtualBus(self.time), 0
+        names = config.agent_ids
+        self.time = VirtualTime()
+        self.bus = VirtualBus(self.time)
+        self.step = 0
         topology = Topology.generate(config.topology, names, config.topology_options)
-        homes, clock = dict(zip(names, names, strict=True)), self.time.clock
+        homes = dict(zip(names, names, strict=True))
+        clock = self.time.clock
         channels = [
             Channel([agent], homes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
             for agent in range(3)
@@ -109,7 +112,8 @@ class Ring:
         """Let all speak but the silent, each its number and ten more in each step; return seconds and what
         they heard.
         """
-        begun, step = self.time.now, self.step
+        begun = self.time.now
+        step = self.step
         here = [agent for agent in range(3) if agent not in silent]
 
         def run(agent: int) -> Heard:

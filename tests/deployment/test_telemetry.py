@@ -59,7 +59,8 @@ def test_a_deployment_without_end_keeps_a_bounded_past(monkeypatch: pytest.Monke
     monkeypatch.setattr(module, "_KEPT", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])
     for number in range(5):
-        decided, grants = Decided(np.zeros((2, 1))), np.zeros((2, 1))
+        decided = Decided(np.zeros((2, 1)))
+        grants = np.zeros((2, 1))
         telemetry.add(decided, grants, outcome([4.0, 4.0]), float(number), 0.1, over_capacity=False)
     assert summary_of(telemetry).decisions == 5
     assert summary_of(telemetry).latency_p50 == 3.0

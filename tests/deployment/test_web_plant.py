@@ -123,7 +123,8 @@ def test_a_trickle_of_bytes_is_no_answer(monkeypatch: pytest.MonkeyPatch, start:
 
 
 def test_a_busy_service_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    statuses, pauses = [429, 503, 200], []
+    statuses = [429, 503, 200]
+    pauses = []
     monkeypatch.setattr(http_client, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append))
     with serving(lambda request: request.reply(IDLE, statuses.pop(0), Retry_After="3")) as url:
         WebPlant(url, problem(cpu=8.0), 0.0)
@@ -133,7 +134,8 @@ def test_a_busy_service_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.parametrize("as_date", [False, True])
 def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> None:
-    seen, later = [], formatdate(time.time() + 100.0, usegmt=True) if as_date else "100"
+    seen = []
+    later = formatdate(time.time() + 100.0, usegmt=True) if as_date else "100"
     with serving(lambda request: (seen.append(1), request.reply({}, 429, Retry_After=later))) as url:
         client = Client(url)
         assert [client.request("GET", "/").status for _ in range(3)] == [429] * 3
@@ -153,7 +155,8 @@ def test_a_connection_that_the_server_has_closed_is_replaced() -> None:
 
 
 def test_the_token_goes_to_loopback_and_not_to_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
-    proxied, tokens = [], []
+    proxied = []
+    tokens = []
     with (
         serving(lambda request: (proxied.append(request.path), request.reply(IDLE))) as proxy,
         serving(

@@ -22,10 +22,8 @@ def space(held: object, *waiting: tuple[object, int]) -> Namespace:
 def quotas(
     capacity: float, grants: list[float], *spaces: Namespace, turn: int = 0, allowed: float = UNLIMITED
 ) -> list[float]:
-    pool, amounts = (
-        Capacity(np.ones((1, len(spaces))), np.array([[capacity]])),
-        np.array(grants, float)[:, None],
-    )
+    pool = Capacity(np.ones((1, len(spaces))), np.array([[capacity]]))
+    amounts = np.array(grants, float)[:, None]
     return quotas_for(amounts, spaces, pool, np.full_like(amounts, allowed), turn)[:, 0].tolist()
 
 
@@ -47,7 +45,9 @@ def test_the_first_pod_needs_no_grant_but_keeps_to_the_configuration() -> None:
 
 
 def test_room_is_saved_up_for_a_large_pod() -> None:
-    large, above, small = space(0, (40, 1)), space(40), space(10, (10, 9))
+    large = space(0, (40, 1))
+    above = space(40)
+    small = space(10, (10, 9))
     assert quotas(80, [40, 25, 15], large, above, small) == [0, 25, 10]
 
 
@@ -76,7 +76,8 @@ teams = st.tuples(
 def test_no_new_pod_can_exceed_a_capacity_and_nobody_is_shut_out(drawn, rack: list[int], turn: int) -> None:
     spaces = [space(held, *waiting) for held, _, waiting, _ in drawn]
     membership = np.array([[1] * len(drawn), [in_rack for *_, in_rack in drawn]], float)
-    capacity, held = np.array([[10, 10], rack], float), np.array([one.held for one in spaces])
+    capacity = np.array([[10, 10], rack], float)
+    held = np.array([one.held for one in spaces])
     grants = np.array([grant for _, grant, _, _ in drawn], float)
     found = quotas_for(grants, spaces, Capacity(membership, capacity), np.full_like(held, UNLIMITED), turn)
     assert (found >= 0.0).all()

@@ -48,7 +48,8 @@ def play_both(
     ]
     rng = np.random.default_rng(seed)
     for _ in range(config.max_episode_length):
-        state, actions = env.state, random_actions(config, num_envs, rng)
+        state = env.state
+        actions = random_actions(config, num_envs, rng)
         result = env.step(actions)
         for copy, reference in enumerate(references):
             events = Events.of(state, copy)
@@ -58,11 +59,13 @@ def play_both(
 
 def play_alike(config: EnvironmentConfig) -> None:
     """Check that two batches of copies that meet the same episodes are what one batch is, twice."""
-    single, both = VectorEnvironment(config, 3, 5), VectorEnvironment(config, 6, 5, alike=2)
+    single = VectorEnvironment(config, 3, 5)
+    both = VectorEnvironment(config, 6, 5, alike=2)
     np.testing.assert_array_equal(np.tile(single.reset(), (2, 1, 1)), both.reset())
     rng = np.random.default_rng(0)
     for _ in range(config.max_episode_length + 1):
         actions = random_actions(config, 3, rng)
-        one, two = single.step(actions), both.step(np.tile(actions, (2, *[1] * (actions.ndim - 1))))
+        one = single.step(actions)
+        two = both.step(np.tile(actions, (2, *[1] * (actions.ndim - 1))))
         np.testing.assert_array_equal(np.tile(one.observations, (2, 1, 1)), two.observations)
         np.testing.assert_array_equal(np.tile(one.rewards, (2, 1)), two.rewards)

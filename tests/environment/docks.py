@@ -18,7 +18,8 @@ class Docks(Dynamics):
         return rng.random((self.num_envs, 3)) < 0.8  # which docks are open
 
     def offer(self, world, is_open):
-        copies, agents = len(is_open), self.num_agents
+        copies = len(is_open)
+        agents = self.num_agents
         menu = np.concatenate([np.zeros((1, 3)), np.eye(3)])  # nothing, or one of the docks
         features = np.ones((copies, agents, 4, 3))
         features[:, :, 0, 0] = 0.0

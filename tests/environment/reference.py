@@ -39,7 +39,8 @@ class Events:
         def row(array: np.ndarray | None, otherwise: Any) -> Any:
             return otherwise if array is None else array[min(copy, len(array) - 1)].tolist()
 
-        draw, arrivals = state.draw, state.draw.arrivals[copy].tolist()
+        draw = state.draw
+        arrivals = state.draw.arrivals[copy].tolist()
         num_agents = len(arrivals)
         ones = [[1.0] * len(arrivals[0]) for _ in range(num_agents)]
         return cls(
@@ -64,7 +65,8 @@ class Limits:
     @classmethod
     def of(cls, config: EnvironmentConfig) -> Limits:
         """Read the limits that ``config`` describes."""
-        agents, resources = config.num_agents, config.resource_ids
+        agents = config.num_agents
+        resources = config.resource_ids
         pool = list(config.capacities.values())
         section = config.constraints
         membership: list[list[int]] = [[] for _ in range(section.num_groups)]
@@ -146,16 +148,21 @@ class ReferenceEnvironment:
         limits: Limits | None = None,
     ) -> None:
         """Start an episode of agents with these ``weights``, who ``agree`` in proportion or not at all."""
-        self.config, self.weights, self.agree, self.rng = config, weights, agree, rng
+        self.config = config
+        self.weights = weights
+        self.agree = agree
+        self.rng = rng
         self.limits = limits or Limits.of(config)
-        self.agents, self.resources = range(config.num_agents), range(config.num_resources)
+        self.agents = range(config.num_agents)
+        self.resources = range(config.num_resources)
         everybody = [True] * config.num_agents
         shares = self.limits.fair_shares(self.limits.capacity, everybody)
         # A unit is worth the same to everybody: what the largest fair share of the resource is.
         self.unit = [max(row[r] for row in shares) or 1.0 for r in self.resources]
         self.nominal_share = [[share or 1.0 for share in row] for row in shares]
         self.backlog = self._zeros()
-        self.demanded, self.served = self._zeros(), self._zeros()
+        self.demanded = self._zeros()
+        self.served = self._zeros()
         self.fairness = 0.0
 
     def step_action(self, action: Any, events: Events) -> Outcome:
@@ -199,7 +206,8 @@ class ReferenceEnvironment:
 
     def _resolve(self, intended: Matrix, pending: Matrix, events: Events) -> Outcome:
         """Agree, contend, allocate, serve and queue."""
-        config, limits = self.config, self.limits
+        config = self.config
+        limits = self.limits
         requests = intended
         if self.agree:
             requests = self._allocate("proportional", intended, events.capacity)
@@ -218,7 +226,8 @@ class ReferenceEnvironment:
                 usable[k][r] = capacity * max(config.contention_floor, 1.0 - lost) if lost > 0.0 else capacity
         grants = self._allocate(config.mechanism, requests, usable)
         served = self._serve(pending, grants, events)
-        backlog, lost_amounts = self._zeros(), self._zeros()
+        backlog = self._zeros()
+        lost_amounts = self._zeros()
         for i, r in self._cells():
             rest = pending[i][r] - served[i][r]
             if config.backlog_limit is None:
@@ -269,10 +278,12 @@ class ReferenceEnvironment:
         return values
 
     def _rewards(self, intended: Matrix, pending: Matrix, outcome: Outcome, events: Events) -> list[float]:
-        config, values = self.config, outcome.values
+        config = self.config
+        values = outcome.values
         if config.reward_function != "efficiency":
             fairness = self._fair_service_so_far()
-            change, self.fairness = fairness - self.fairness, fairness
+            change = fairness - self.fairness
+            self.fairness = fairness
             change /= max(sum(events.present), 1)
             mix = 1.0 if config.reward_function == "fairness" else 0.3
             values = [(1.0 - mix) * value + mix * change for value in values]
@@ -297,7 +308,8 @@ class ReferenceEnvironment:
 
     def _fair_service_so_far(self) -> float:
         """Return what was served, times Jain's index of the service ratios of the agents that had demand."""
-        ratios, total = [], 0.0
+        ratios = []
+        total = 0.0
         for i in self.agents:
             demanded = sum(self.demanded[i][r] / self.unit[r] for r in self.resources)
             served = sum(self.served[i][r] / self.unit[r] for r in self.resources)

@@ -50,7 +50,9 @@ def test_an_agreement_is_told_what_agents_may_know() -> None:
     env.reset()
     for _ in range(12):
         state = env.state
-        weights, capacity, askable = state.weights, state.capacity, env.state.offer.most
+        weights = state.weights
+        capacity = state.capacity
+        askable = env.state.offer.most
         env.step(np.full((2, 4), 5))
         context = agreement.context
         assert context.groups is env.constraints.groups

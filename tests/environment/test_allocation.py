@@ -98,15 +98,19 @@ class TestByHand:
 
     def test_whole_serves_many_one_after_another(self) -> None:
         rng = np.random.default_rng(0)
-        requests, order = rng.uniform(1.0, 9.0, 50), rng.permutation(50)
-        left, expected = 100.0, np.zeros(50)
+        requests = rng.uniform(1.0, 9.0, 50)
+        order = rng.permutation(50)
+        left = 100.0
+        expected = np.zeros(50)
         for agent in np.argsort(order):
             if requests[agent] <= left:
-                left, expected[agent] = left - requests[agent], requests[agent]
+                left = left - requests[agent]
+                expected[agent] = requests[agent]
         assert granted("whole", requests.tolist(), [100], order=order.tolist()) == pytest.approx(expected)
 
     def test_whole_units(self) -> None:
-        capacity, groups = np.array([[[7.0]]]), Groups.from_membership(np.ones((1, 4)))
+        capacity = np.array([[[7.0]]])
+        groups = Groups.from_membership(np.ones((1, 4)))
         requests = np.array([[[6.0], [3.0], [5.0], [0.0]]])
         shares = requests * 7.0 / 14.0  # 3, 1.5, 2.5: of equal remainders the lower index goes first
         assert in_whole_units(shares, requests, capacity, groups)[0, :, 0].tolist() == [3, 2, 2, 0]
@@ -152,7 +156,8 @@ class TestShapes:
         rng = np.random.default_rng(5)
         requests, capacity = rng.random((3, 6, 2)), rng.random((3, 4, 2)) * 2  # (B, N, R), (B, K, R)
         membership = rng.integers(0, 2, (4, 6))  # (K, N)
-        weights, order = rng.integers(1, 4, (3, 6)), rng.integers(0, 4, (3, 6))
+        weights = rng.integers(1, 4, (3, 6))
+        order = rng.integers(0, 4, (3, 6))
         together = allocate(
             requests, capacity, strategy, weights, membership, None, order, np.random.default_rng(9)
         )

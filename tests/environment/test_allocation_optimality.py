@@ -21,9 +21,11 @@ def levels_by_linear_programmes(top: np.ndarray, coefficients: np.ndarray, limit
     more: who could not is closed.
     """
     size = len(top)
-    low, open_agents = np.zeros(size), np.ones(size, dtype=bool)
+    low = np.zeros(size)
+    open_agents = np.ones(size, dtype=bool)
     bounded = np.isfinite(limits)
-    rows, ceilings = coefficients[bounded], limits[bounded]
+    rows = coefficients[bounded]
+    ceilings = limits[bounded]
 
     def highest(objective: np.ndarray, common: bool) -> float:
         """Maximise over levels and, last, the common level of all open agents."""
@@ -60,7 +62,9 @@ def instances(
     draw: st.DrawFn, max_resources: int = 2
 ) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
     """Draw requests (N, R), capacity (K, R), membership (K, N) and weights (N,)."""
-    num_agents, num_resources, num_groups = draw(st.integers(1, 5)), draw(st.integers(1, max_resources)), 3
+    num_agents = draw(st.integers(1, 5))
+    num_resources = draw(st.integers(1, max_resources))
+    num_groups = 3
     return (
         draw(arrays.arrays(float, (num_agents, num_resources), elements=AMOUNTS)),
         draw(arrays.arrays(float, (num_groups, num_resources), elements=AMOUNTS | st.just(np.inf))),
@@ -79,7 +83,8 @@ def test_max_min_is_what_sequential_linear_programmes_give(
     weights = weights if strategy == "weighted_max_min" else np.ones_like(weights)
     grants = allocate(requests, capacity, strategy, weights, membership)  # (N, R)
     for resource in range(requests.shape[1]):
-        asked, limits = requests[:, resource], capacity[:, resource]
+        asked = requests[:, resource]
+        limits = capacity[:, resource]
         levels = levels_by_linear_programmes(asked / weights, membership * weights, limits)  # (N,)
         np.testing.assert_allclose(grants[:, resource], levels * weights, atol=1e-5)
 
@@ -94,7 +99,8 @@ def test_drf_is_what_sequential_linear_programmes_give(instance: tuple[np.ndarra
     )  # (N, K, R), what each bundle takes of each capacity
     shares = np.where(drawn > 0, drawn / np.where(capacity > 0, capacity, 1e-300), 0.0)  # (N, K, R)
     dominant = shares.max(axis=(1, 2))  # (N,)
-    starved, free = dominant > 1e100, dominant == 0.0
+    starved = dominant > 1e100
+    free = dominant == 0.0
     np.testing.assert_array_equal(grants[starved], 0.0)
     np.testing.assert_array_equal(grants[free], requests[free])
     rest = ~starved & ~free
@@ -137,7 +143,8 @@ SIZES = st.just(0.0) | st.integers(1, 8).map(float) | st.floats(-6, 6).map(lambd
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(data=st.data())
 def test_proportional_fair_meets_the_optimality_conditions(data: st.DataObject) -> None:
-    num_agents, num_groups = data.draw(st.integers(1, 6)), data.draw(st.integers(1, 4))
+    num_agents = data.draw(st.integers(1, 6))
+    num_groups = data.draw(st.integers(1, 4))
     cells = (num_groups, num_agents)
     membership = data.draw(arrays.arrays(float, cells, elements=st.sampled_from([0.0, 1.0, 1.0])))
     requests = data.draw(arrays.arrays(float, (2, num_agents, 1), elements=SIZES))  # (B, N, R)
@@ -161,7 +168,8 @@ def test_proportional_fair_is_what_a_general_solver_finds(instance: tuple[np.nda
     if not live.any():
         return
     bounded = np.isfinite(capacity[:, 0])
-    rows, limits = membership[bounded][:, live], capacity[bounded, 0]
+    rows = membership[bounded][:, live]
+    limits = capacity[bounded, 0]
     found = minimize(
         lambda x: -(weights[live] * np.log(x)).sum(),
         np.minimum(requests[live, 0], 1e-3),

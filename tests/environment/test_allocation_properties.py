@@ -27,7 +27,9 @@ class Holds(StrEnum):
     NEVER = "never"  # a counterexample with one group exists
 
 
-_ALWAYS, _DISJOINT, _NEVER = Holds.ALWAYS, Holds.DISJOINT, Holds.NEVER
+_ALWAYS = Holds.ALWAYS
+_DISJOINT = Holds.DISJOINT
+_NEVER = Holds.NEVER
 
 _COLUMNS = (
     "within_request",  # 0 <= grant <= request
@@ -200,11 +202,9 @@ CAPACITIES = st.one_of(AMOUNTS, AMOUNTS, AMOUNTS, st.just(np.inf))
 @st.composite
 def problems(draw: st.DrawFn, disjoint: bool) -> Problem:
     """Draw a problem of up to six agents, three resources and four groups."""
-    num_agents, num_resources, num_groups = (
-        draw(st.integers(1, 6)),
-        draw(st.integers(1, 3)),
-        draw(st.integers(1, 4)),
-    )
+    num_agents = draw(st.integers(1, 6))
+    num_resources = draw(st.integers(1, 3))
+    num_groups = draw(st.integers(1, 4))
     if disjoint:
         of_agent = draw(st.lists(st.integers(0, num_groups), min_size=num_agents, max_size=num_agents))
         membership = (np.arange(num_groups)[:, None] == np.array(of_agent)).astype(float)  # (K, N)

@@ -13,7 +13,8 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import Contest, Resolution
 from tests.environment.problems import problem
 
-COPIES, AGENTS = 3, 5
+COPIES = 3
+AGENTS = 5
 # Who shares what; agents 0 and 4 are in no group of "loners".
 MEMBERSHIPS: dict[str, Any] = {
     "one pool": [[1, 1, 1, 1, 1]],
@@ -30,7 +31,8 @@ def resolved(
 
     The capacities (K, R) are the nominal ones, and those of the step: None for the nominal ones.
     """
-    members, nominal = np.array(membership, float), np.array(capacity, float)
+    members = np.array(membership, float)
+    nominal = np.array(capacity, float)
     constraints = Constraints.build(members, nominal, np.full((AGENTS, 2), 9.0))
     contest = Contest(problem(num_agents=AGENTS, contention=contention), constraints)
     requests = np.random.default_rng(0).uniform(0.0, 4.0, (COPIES, AGENTS, 2))

@@ -10,7 +10,8 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS, Heuristic
 from camac_dra.utils.schema import Config
 
-SEED, EPISODES = 1_000_000, 8
+SEED = 1_000_000
+EPISODES = 8
 # What agents earn that always ask for their fair share. Whoever changes it makes all figures measured so far
 # incomparable.
 FROZEN = [1027.4904371572554, 1173.1585153567792]

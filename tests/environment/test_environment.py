@@ -23,11 +23,13 @@ KINDS: dict[str, Any] = {"discrete": 3, "multi_discrete": [2, 5], "continuous": 
 
 def test_it_does_what_the_core_does() -> None:
     for config in ({**SMALL, "credit": "marginal"}, {**COMING_AND_GOING, "credit": "individual"}):
-        env, core = Environment(config), VectorEnvironment(config, num_envs=1, autoreset=False)
+        env = Environment(config)
+        core = VectorEnvironment(config, num_envs=1, autoreset=False)
         rng = np.random.default_rng(0)
         for episode in range(3):
             seed = 11 if episode == 0 else None
-            obs, rows = env.reset(seed), core.reset(seed)[0]
+            obs = env.reset(seed)
+            rows = core.reset(seed)[0]
             done = False
             while not done:
                 here = core.present[0]
@@ -39,7 +41,8 @@ def test_it_does_what_the_core_does() -> None:
                 result = core.step(actions[None])
                 given = {agent: actions[i] for i, agent in enumerate(env.agent_ids) if here[i]}
                 obs, rewards, dones, info = env.step(given)
-                rows, done = result.observations[0], dones["__all__"]
+                rows = result.observations[0]
+                done = dones["__all__"]
                 assert list(rewards) == env.agent_ids
                 assert list(rewards.values()) == result.rewards[0].tolist()
                 left = result.terminated[0].tolist()
@@ -283,11 +286,13 @@ def test_there_is_nothing_but_the_table() -> None:
 
 
 def test_requests_can_be_made_instead_of_actions() -> None:
-    env, core = Environment(SMALL), VectorEnvironment(SMALL, num_envs=1, autoreset=False)
+    env = Environment(SMALL)
+    core = VectorEnvironment(SMALL, num_envs=1, autoreset=False)
     env.reset(5)
     core.reset(5)
     asked = np.zeros((1, 4, 2))
-    asked[0, 1], asked[0, 3] = [0.5, 0.25], [9.0, 0.0]
+    asked[0, 1] = [0.5, 0.25]
+    asked[0, 3] = [9.0, 0.0]
     observations, rewards, dones, info = env.step_requests({"agent_1": asked[0, 1], "agent_3": [9.0, 0.0]})
     expected = core.step_requests(asked)
     assert np.array_equal(np.array(list(observations.values())), expected.observations[0])

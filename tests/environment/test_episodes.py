@@ -57,13 +57,15 @@ def test_other_seeds_bring_other_episodes() -> None:
 
 
 def test_the_configured_seed_is_used_when_none_is_given() -> None:
-    one, other = problem(seed=7), problem(seed=8)
+    one = problem(seed=7)
+    other = problem(seed=8)
     np.testing.assert_array_equal(VectorEnvironment(one).reset(), VectorEnvironment(other, seed=7).reset())
 
 
 def test_a_reset_without_a_seed_goes_on() -> None:
     env = VectorEnvironment(problem(), 2)
-    first, second = env.reset(), env.reset()
+    first = env.reset()
+    second = env.reset()
     assert not np.array_equal(first, second)
     np.testing.assert_array_equal(env.reset(seed=0), first)
     np.testing.assert_array_equal(env.reset(), second)
@@ -95,16 +97,19 @@ def test_events_do_not_depend_on_what_agents_do(mechanism: str) -> None:
 
 def test_an_episode_that_ends_is_followed_by_the_next_at_once() -> None:
     config = problem(max_episode_length=3)
-    env, apart = VectorEnvironment(config, 2), VectorEnvironment(config, 2, autoreset=False)
+    env = VectorEnvironment(config, 2)
+    apart = VectorEnvironment(config, 2, autoreset=False)
     env.reset(), apart.reset()
     actions = np.full((2, 4), 4)
     for _ in range(2):
-        result, end = env.step(actions), apart.step(actions)
+        result = env.step(actions)
+        end = apart.step(actions)
         assert not result.done.any()
         assert not result.truncated.any()
         assert result.final_observations is None
         assert result.episodes == []
-    result, end = env.step(actions), apart.step(actions)
+    result = env.step(actions)
+    end = apart.step(actions)
     for last in (result, end):
         assert last.done.all()
         assert last.truncated.all()
@@ -133,7 +138,8 @@ def test_measures_are_those_of_one_episode() -> None:
 
 def test_stepping_needs_a_running_episode() -> None:
     env = VectorEnvironment(problem(max_episode_length=1), autoreset=False)
-    actions, requests = np.zeros((1, 4), int), np.zeros((1, 4, 2))
+    actions = np.zeros((1, 4), int)
+    requests = np.zeros((1, 4, 2))
     for _ in range(2):
         with pytest.raises(ActionError, match=r"no episode is running; call reset\(\) first"):
             env.step(actions)
@@ -148,7 +154,8 @@ def test_stepping_needs_a_running_episode() -> None:
 
 
 def test_contention_wastes_what_too_many_ask_for() -> None:
-    everything, infos = np.full((1, 4), 9), []
+    everything = np.full((1, 4), 9)
+    infos = []
     for contention in (0.0, 100.0):
         env = VectorEnvironment(problem({"load": 3.0}, contention=contention, contention_floor=0.0))
         env.reset()

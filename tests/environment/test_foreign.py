@@ -38,7 +38,9 @@ class Walk(ParallelEnv):
         self.agents: list[str] = []
         self._action = spaces.Discrete(3, start=-1) if action_space is None else action_space
         self._view = spaces.Box(-np.inf, np.inf, (3,), np.float64)
-        self._deadly, self._cut, self._noise = deadly, cut, noise
+        self._deadly = deadly
+        self._cut = cut
+        self._noise = noise
         self.received: list[dict[str, Any]] = []
         self.closed = False
 
@@ -133,7 +135,8 @@ def test_it_does_what_the_environments_do(space: Callable[[], spaces.Space]) -> 
         return made[-1]
 
     env = ForeignVectorEnvironment(factory, num_envs=3, seed=2)
-    rng, reference = np.random.default_rng(0), [Walk(space(), deadly=4.0, cut=5) for _ in range(3)]
+    rng = np.random.default_rng(0)
+    reference = [Walk(space(), deadly=4.0, cut=5) for _ in range(3)]
     seeds = np.random.default_rng(2)
     rows = env.reset()
     names = made[0].possible_agents
@@ -479,8 +482,11 @@ def test_without_autoreset_copies_stay_empty_until_the_next_reset() -> None:
 
 @pytest.mark.parametrize("make", [simple_crypto_v3.parallel_env, small_pursuit])
 def test_environments_of_pettingzoo_do_the_same_without_their_detours(make: Callable[[], Any]) -> None:
-    env, plain = ForeignVectorEnvironment(make), make()
-    rows, seeds, names = env.reset(seed=3), np.random.default_rng(3), plain.possible_agents
+    env = ForeignVectorEnvironment(make)
+    plain = make()
+    rows = env.reset(seed=3)
+    seeds = np.random.default_rng(3)
+    names = plain.possible_agents
     seen, _ = plain.reset(seed=draw_seed(seeds))
     for step in range(30):
         for name in plain.agents:

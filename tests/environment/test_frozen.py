@@ -55,7 +55,8 @@ def problem(name: str, root: Path, folder: Path) -> Any:
 def test_figures_are_what_they_were(
     name: str, granted: float, rewarded: float, root: Path, tmp_path: Path
 ) -> None:
-    env, rng = VectorEnvironment(problem(name, root, tmp_path), 3, seed=5), np.random.default_rng(1)
+    env = VectorEnvironment(problem(name, root, tmp_path), 3, seed=5)
+    rng = np.random.default_rng(1)
     env.reset()
     sums = np.zeros(2)
     for step in range(env.episode_length // 2):

@@ -51,7 +51,8 @@ def test_the_price_is_that_of_a_bisection() -> None:
     def load(place: float) -> float:
         return sum(np.interp(place, places, demand[0, i, :, 0]) for i in range(5))
 
-    low, high = 0.0, len(PRICES) - 1.0
+    low = 0.0
+    high = len(PRICES) - 1.0
     for _ in range(60):
         middle = (low + high) / 2.0
         low, high = (middle, high) if load(middle) > 2.0 else (low, middle)
@@ -88,7 +89,9 @@ def test_prices_of_a_tree_of_two_levels() -> None:
 def test_who_draws_on_two_groups_pays_for_both(seed: int) -> None:
     rng = np.random.default_rng(seed)
     members = np.zeros((3, 30))
-    members[0, :14], members[1, 8:24], members[2] = 1, 1, 1
+    members[0, :14] = 1
+    members[1, 8:24] = 1
+    members[2] = 1
     room = np.array([4.0, 5.0, 12.0])
     worth = rng.uniform(0.3, 5.0, 30)
     # Everybody takes less and less of two units the more they cost, and none at what they are worth.
@@ -112,7 +115,8 @@ def test_who_draws_on_two_groups_pays_for_both(seed: int) -> None:
 
 def test_bids_are_cut_to_what_may_be_asked_for() -> None:
     shares = np.ones((1, 1, 3, 1)) * np.array([1.0, 0.5, 0.0])[:, None]
-    most, pending = np.array([[[4.0]]]), np.array([[[10.0]]])
+    most = np.array([[[4.0]]])
+    pending = np.array([[[10.0]]])
     assert demand_of(shares, most, pending)[0, 0, :, 0].tolist() == [4.0, 4.0, 0.0]
 
 

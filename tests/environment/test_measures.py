@@ -170,7 +170,9 @@ def test_measures_are_sums_over_the_steps() -> None:
     env.reset()
     share = env.constraints.fair_share
     sums = dict.fromkeys(("demanded", "served", "granted", "lost", "cost", "efficiency", "reward"), 0.0)
-    conflicts, granted, capacity = 0.0, 0.0, 0.0
+    conflicts = 0.0
+    granted = 0.0
+    capacity = 0.0
     for _ in range(12):
         arrivals = env.state.draw.arrivals
         result = env.step(np.full((2, 4), 5))

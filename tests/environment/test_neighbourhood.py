@@ -9,7 +9,8 @@ from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourD
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.topology import TopologyOptions
 
-COPIES, RESOURCES = 3, 2
+COPIES = 3
+RESOURCES = 2
 
 
 def topology(kind: str, size: int) -> Topology:
@@ -25,7 +26,8 @@ def naive_sums(graph: Topology, weights: np.ndarray, heard: np.ndarray) -> np.nd
         for i, name in enumerate(graph.agents):
             for neighbour in graph.get_neighbors(name):
                 j = graph.agents.index(neighbour)
-                mine, theirs = weights[copy, i], weights[copy, j]
+                mine = weights[copy, i]
+                theirs = weights[copy, j]
                 kind = 0 if theirs > mine else 1 if theirs == mine else 2
                 sums[copy, i, kind] += heard[copy, i, j]
     return sums.reshape(len(weights), size, -1)
@@ -109,7 +111,8 @@ def test_longer_edges_take_a_step_at_least() -> None:
 
 def test_new_neighbours_are_heard_and_what_others_said_stays() -> None:
     graph = Topology(["a", "b", "c"], [("a", "b", 1.0)])
-    mailbox, rng = Mailbox(graph, 1, 1, delay=1.0, loss=0.0), np.random.default_rng(0)
+    mailbox = Mailbox(graph, 1, 1, delay=1.0, loss=0.0)
+    rng = np.random.default_rng(0)
     shown = []
     for time in range(8):
         if time == 3:
@@ -137,7 +140,10 @@ def test_what_is_lost_leaves_what_was_heard_before(delay: float) -> None:
     graph = topology("ring", 20)
     mailbox = Mailbox(graph, 2, 1, delay, loss=0.3)
     rng = np.random.default_rng(0)
-    late, before, lost, cells = int(delay), np.zeros((2, 20, 2)), 0, 0
+    late = int(delay)
+    before = np.zeros((2, 20, 2))
+    lost = 0
+    cells = 0
     for time in range(60):
         rows = np.full((2, 20, 1), float(time + 1))
         heard = mailbox.exchange(rows, rng)[..., 0]  # (B, N, M)

@@ -104,7 +104,8 @@ def fair_of(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray, left_out
     """Return what was served of one copy's agents times Jain's index of those that had demand, from sums
     (N, R), without one of them.
     """
-    asked, got = (demanded / unit).sum(axis=1), (served / unit).sum(axis=1)
+    asked = (demanded / unit).sum(axis=1)
+    got = (served / unit).sum(axis=1)
     ratios = [got[j] / asked[j] for j in range(len(got)) if asked[j] > 0.0 and j != left_out]
     squares = sum(ratio**2 for ratio in ratios)
     total = sum(got[j] for j in range(len(got)) if j != left_out) / served.shape[1]
@@ -119,15 +120,18 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: 
     env, again = (VectorEnvironment(config, 2, seed, autoreset=False, **made) for _ in range(2))
     env.reset()
     again.reset()
-    rng, unit = np.random.default_rng(seed), env.constraints.unit
+    rng = np.random.default_rng(seed)
+    unit = env.constraints.unit
     served = demanded = np.zeros(env.state.pending.shape)  # (B, N, R)
     before = np.zeros((2, env.num_agents))  # what an agent adds to that
     while not env._over:
         requests = env.requests_from_actions(random_actions(config, 2, rng))  # (B, N, R)
-        state, arrivals = env.get_state(), env.state.draw.arrivals
+        state = env.get_state()
+        arrivals = env.state.draw.arrivals
         result = env.step_requests(requests)
         earned, credited = result.info["objectives"], result.info["objective_rewards"]  # (B, N, O)
-        served, demanded = served + result.info["served"], demanded + arrivals
+        served = served + result.info["served"]
+        demanded = demanded + arrivals
         for i in range(env.num_agents):
             again.set_state(state)
             without = requests.copy()
@@ -178,7 +182,8 @@ def test_solving_again_is_the_definition_in_each_objective(made: dict[str, Any])
 
 def test_a_team_shares_each_objective() -> None:
     for result in steps_of(problem(EVENTFUL, credit="team", **WEIGHTED)):
-        earned, active = result.info["objectives"], result.active
+        earned = result.info["objectives"]
+        active = result.active
         count = np.maximum(active.sum(axis=1), 1)[:, None]
         mean = (earned * active[..., None]).sum(axis=1) / count  # (B, O)
         expected = mean[:, None] * active[..., None]
@@ -224,7 +229,8 @@ def test_conditioned_observations_hold_the_preference(kind: str, size: int | Non
 
 
 def test_all_else_is_as_without_preferences() -> None:
-    config, plain = problem(EVENTFUL, **SAMPLED), problem(EVENTFUL)
+    config = problem(EVENTFUL, **SAMPLED)
+    plain = problem(EVENTFUL)
     for one, other in zip(steps_of(config), steps_of(plain), strict=True):
         for name in ("grants", "served", "price", "values"):
             np.testing.assert_array_equal(one.info[name], other.info[name])
@@ -241,7 +247,9 @@ def test_preferences_are_drawn_per_episode_from_the_seed() -> None:
             found.append(env.preferences)
         return found
 
-    first, again, other = drawn(1), drawn(1), drawn(2)
+    first = drawn(1)
+    again = drawn(1)
+    other = drawn(2)
     np.testing.assert_array_equal(first, again)
     assert not np.array_equal(first, other)
     assert len({row.tobytes() for batch in first for row in batch}) == 12
@@ -278,14 +286,16 @@ def test_a_preference_is_set_from_the_next_reset_on() -> None:
 
 def test_preferences_survive_a_snapshot() -> None:
     config = problem(EVENTFUL, credit="marginal", **SAMPLED)
-    env, other = VectorEnvironment(config, 3, seed=1), VectorEnvironment(config, 3, seed=2)
+    env = VectorEnvironment(config, 3, seed=1)
+    other = VectorEnvironment(config, 3, seed=2)
     env.reset()
     other.reset()
     for _ in range(4):
         env.step(np.full((3, 4), 5))
     other.set_state(env.get_state())
     for _ in range(20):
-        one, two = env.step(np.full((3, 4), 5)), other.step(np.full((3, 4), 5))
+        one = env.step(np.full((3, 4), 5))
+        two = other.step(np.full((3, 4), 5))
         np.testing.assert_array_equal(one.rewards, two.rewards)
         np.testing.assert_array_equal(one.observations, two.observations)
 

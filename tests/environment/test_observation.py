@@ -46,7 +46,8 @@ def nominal_share(env: VectorEnvironment, agent: int, resource: int) -> float:
 
 def own_row(env: VectorEnvironment, copy: int, agent: int) -> list[float]:
     """Return the agent's own row as documented."""
-    state, constraints = env.state, env.constraints
+    state = env.state
+    constraints = env.constraints
     groups = [k for k in range(env.num_groups) if constraints.membership[k, agent]]
     shares = [nominal_share(env, agent, r) for r in range(env.num_resources)]
     amounts = (state.draw.arrivals, state.backlog, state.last_request, state.last_grant)
@@ -94,7 +95,8 @@ def neighbour_sums(env: VectorEnvironment) -> np.ndarray:
             neighbours = env.topology.get_neighbors(name)
             for neighbour in neighbours:
                 j = env.agent_ids.index(neighbour)
-                mine, theirs = env.state.weights[b, i], env.state.weights[b, j]
+                mine = env.state.weights[b, i]
+                theirs = env.state.weights[b, j]
                 kind = 0 if theirs > mine else 1 if theirs == mine else 2
                 for r in range(env.num_resources):
                     share = nominal_share(env, i, r) * len(neighbours)
@@ -220,14 +222,17 @@ def test_edges_act_from_the_next_step_on(
     )
 
     def seen(connected_at: int | None) -> np.ndarray:
-        env, shown = VectorEnvironment(config, COPIES), []
+        env = VectorEnvironment(config, COPIES)
+        shown = []
         for step in range(10):
             if step == connected_at:
                 env.topology.add_edge("agent_0", "agent_2", weight)
             shown.append(env.step(np.full((COPIES, size), step)).observations if step else env.reset())
         return np.array(shown)
 
-    never, always, late = seen(None), seen(0), seen(4)
+    never = seen(None)
+    always = seen(0)
+    late = seen(4)
     np.testing.assert_array_equal(late[:4], never[:4])
     since = 4 + math.ceil(weight * delay)  # what is as old as a long way was not kept
     np.testing.assert_allclose(late[since:], always[since:], rtol=1e-5, atol=1e-6)

@@ -167,13 +167,15 @@ def enumerated(
     episodes: Episodes, membership: np.ndarray, limit: float, holding: float, loss: float
 ) -> float:
     """Return the best that whole grants can earn, all tried; one copy, one resource, fair share 1."""
-    weights, draws = episodes.weights[0], episodes.draws
+    weights = episodes.weights[0]
+    draws = episodes.draws
 
     def best(t: int, backlog: np.ndarray) -> float:
         if t == len(draws):
             return 0.0
         pending = backlog + draws[t].arrivals[0, :, 0]
-        price, capacity = draws[t].price[0, 0], draws[t].capacity[0, :, 0]
+        price = draws[t].price[0, 0]
+        capacity = draws[t].capacity[0, :, 0]
         found = -np.inf
         for grant in itertools.product(*(range(int(p) + 1) for p in pending)):
             granted = np.array(grant, float)
@@ -191,7 +193,8 @@ def enumerated(
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
 def test_small_problems_agree_with_trying_everything(data: st.DataObject) -> None:
-    steps, agents = 3, 2
+    steps = 3
+    agents = 2
     own_pools = data.draw(st.booleans())
     membership = np.array([[1.0, 1.0], [0.0, 1.0]]) if own_pools else np.ones((1, 2))
     amounts = st.integers(0, 3).map(float)
@@ -232,15 +235,15 @@ def test_the_bound_lies_between_its_plan_and_the_programme_with_free_losses() ->
     solution = solve_oracle(episodes)
     arrivals = np.array([draw.arrivals[0, :, 0] for draw in episodes.draws])  # (T, N)
     steps, agents = arrivals.shape
-    fair_share, cells = 10.0, steps * agents
+    fair_share = 10.0
+    cells = steps * agents
     weights = np.tile(episodes.weights[0], steps)
     price = np.repeat([draw.price[0, 0] for draw in episodes.draws], agents)
-    one, before = np.eye(cells), np.eye(cells, k=-agents)
-    grant_cost, wait_cost, loss_cost = (
-        price - weights,
-        config.holding_cost * weights,
-        config.loss_cost * weights,
-    )
+    one = np.eye(cells)
+    before = np.eye(cells, k=-agents)
+    grant_cost = price - weights
+    wait_cost = config.holding_cost * weights
+    loss_cost = config.loss_cost * weights
     found = linprog(
         np.concatenate([grant_cost, wait_cost, loss_cost]),
         A_ub=np.hstack([np.kron(np.eye(steps), np.ones((1, agents))), np.zeros((steps, 2 * cells))]),

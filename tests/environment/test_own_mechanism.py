@@ -73,7 +73,9 @@ def in_a_row(
 def test_it_may_work_on_its_arguments() -> None:
     env = VectorEnvironment({**SMALL, "mechanism": in_a_row, "contention": 0.0})
     env.reset(0)
-    capacity, most, weights = env.constraints.capacity.copy(), env.state.offer.most, env.state.weights.copy()
+    capacity = env.constraints.capacity.copy()
+    most = env.state.offer.most
+    weights = env.state.weights.copy()
     asked = most.copy()
     served = VectorEnvironment({**SMALL, "mechanism": "first_come", "contention": 0.0})
     served.reset(0)

@@ -114,10 +114,12 @@ def test_agents_may_choose_how_far_they_trust_their_session_to_stay(tmp_path: Pa
 def test_choices_are_read_alike_where_agents_run_by_themselves(tmp_path: Path) -> None:
     env = VectorEnvironment(chooser(tmp_path), autoreset=False)
     env.reset(0)
-    menu, share = env.state.offer.menu, env.state.fair_share
+    menu = env.state.offer.menu
+    share = env.state.fair_share
     assert menu is not None
     apart = RequestReader(env.config, env.constraints, 1)
-    levels, agents = np.array([1, 0]), np.array([1, 0])
+    levels = np.array([1, 0])
+    agents = np.array([1, 0])
     together = env.requests_from_actions(levels[agents][None])[0]
     given = (levels, agents, env.state.offer.most[0][agents], np.broadcast_to(share, (1, 2, 1))[0][agents])
     assert np.array_equal(apart.of_agents(*given, menu[0][agents]), together[agents])

@@ -67,7 +67,8 @@ def test_it_passes_pettingzoos_seed_and_aec_tests() -> None:
 
 @pytest.mark.parametrize("config", CONFIGS)
 def test_the_same_seed_gives_the_same_whole_episodes(config: dict[str, Any]) -> None:
-    first, second = list(whole_episodes(config, 3)), list(whole_episodes(config, 3))
+    first = list(whole_episodes(config, 3))
+    second = list(whole_episodes(config, 3))
     assert len(first) == len(second) == 3 * 13
     for one, other in zip(first, second, strict=True):
         assert data_equivalence(one, other)
@@ -78,7 +79,8 @@ def test_the_same_seed_gives_the_same_whole_episodes(config: dict[str, Any]) -> 
 
 def test_it_does_what_the_core_does() -> None:
     config = {**SMALL, **CHURN}
-    env, core = parallel_env(config), VectorEnvironment(config, num_envs=1, autoreset=False)
+    env = parallel_env(config)
+    core = VectorEnvironment(config, num_envs=1, autoreset=False)
     rng = np.random.default_rng(0)
     obs, infos = env.reset(seed=5)
     rows = core.reset(5)[0]
@@ -105,7 +107,8 @@ def test_absent_agents_stay_masked_and_what_they_do_is_ignored() -> None:
     for action_of_absent in (0, 9, None):
         env = parallel_env(config)
         _, infos = env.reset(seed=0)
-        total, absences = 0.0, 0
+        total = 0.0
+        absences = 0
         while env.agents:
             actions = {}
             for agent in env.agents:
@@ -140,7 +143,8 @@ def test_masks_are_what_the_spaces_sample_with() -> None:
 
 
 def test_what_a_field_calls_impossible_is_masked() -> None:
-    env, impossible = parallel_env(DOCKS), 0
+    env = parallel_env(DOCKS)
+    impossible = 0
     observations, infos = env.reset(seed=0)
     while env.agents:
         for agent, seen in observations.items():
@@ -198,5 +202,6 @@ class Forgetful(ParallelEnvironment):
 
 def test_the_whole_episode_seed_test_can_fail(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(globals(), "parallel_env", Forgetful)
-    first, second = list(whole_episodes(SMALL, 3)), list(whole_episodes(SMALL, 3))
+    first = list(whole_episodes(SMALL, 3))
+    second = list(whole_episodes(SMALL, 3))
     assert not all(data_equivalence(one, other) for one, other in zip(first, second, strict=True))

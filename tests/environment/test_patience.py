@@ -103,7 +103,8 @@ def test_what_waits_is_never_older_than_patience_whatever_agents_ask_for(seed: i
         before = np.cumsum(lots, axis=0) - lots
         lots = lots - np.clip(info["served"] - before, 0.0, lots)
         old = max(0, len(lots) - patience + 1)
-        late, lots = lots[:old].sum(axis=0), lots[old:]
+        late = lots[:old].sum(axis=0)
+        lots = lots[old:]
         np.testing.assert_allclose(info["lost"], late, atol=1e-9 * env.constraints.unit.max())
         np.testing.assert_allclose(info["backlog"], lots.sum(axis=0), atol=1e-9 * env.constraints.unit.max())
 
@@ -121,7 +122,8 @@ def test_rules_share_several_resources_and_pools_that_overlap() -> None:
     policy.begin(env)
     for _ in range(50):
         asked = policy.requests(env)
-        load, capacity = env.constraints.groups.load(asked), env.state.capacity
+        load = env.constraints.groups.load(asked)
+        capacity = env.state.capacity
         assert (load <= capacity * (1.0 + 1e-9)).all()
         full = (load >= capacity * (1.0 - 1e-9)).astype(float)
         stuck = env.constraints.groups.sum_over_groups(full) > 0.0

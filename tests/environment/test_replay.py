@@ -117,7 +117,8 @@ def test_prices_and_capacities_are_replayed(tmp_path: Path, demand: str) -> None
             "price_base": 0.25,
         },
     )
-    dynamics, rng = begun(config).dynamics, np.random.default_rng(0)
+    dynamics = begun(config).dynamics
+    rng = np.random.default_rng(0)
     draws = [dynamics.draw(rng, t) for t in range(6)]
     assert [draw.price[0].tolist() for draw in draws] == [[0.25, t / 2] for t in (0, 1, 2, 3, 4, 4)]
     assert [draw.capacity[0, 0].tolist() for draw in draws] == [[t, 8.0] for t in (2, 3, 4, 5, 6, 6)]
@@ -324,7 +325,8 @@ def test_prices_may_reach_beyond_the_demand(tmp_path: Path, demand: str) -> None
 
 def test_state_restores_the_stretches_being_played(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
-    env, other = begun(config, 4, seed=1), begun(config, 4, seed=2)
+    env = begun(config, 4, seed=1)
+    other = begun(config, 4, seed=2)
     env.step_requests(env.state.offer.most)
     other.set_state(env.get_state())
     for _ in range(7):

@@ -167,8 +167,10 @@ def test_some_agents_actions_mean_what_they_mean_among_all(action_type: str, lim
 
 def test_a_menu_may_name_the_resource_that_an_action_asks_all_of() -> None:
     env = started(action_size=3)
-    reader, agents = RequestReader(env.config, env.constraints, 1), np.arange(4)
-    most, actions = env.state.offer.most[0], np.array([0, 1, 2, 1])
+    reader = RequestReader(env.config, env.constraints, 1)
+    agents = np.arange(4)
+    most = env.state.offer.most[0]
+    actions = np.array([0, 1, 2, 1])
     named = np.array([[0, 1, 1], [1, 0, 0], [0, 0, 1], [0, 1, 0]])  # (n, L)
     amounts = np.where(np.arange(2) == named[..., None], np.inf, 0.0)  # (n, L, R)
     asked = [reader.of_agents(actions, agents, most, most, menu) for menu in (named, amounts)]

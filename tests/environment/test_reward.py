@@ -42,7 +42,8 @@ def test_the_users_reward_is_of_shares_of_the_fair_part(reward_fn: Any) -> None:
 
 
 def test_the_users_reward_can_be_shared_by_the_team() -> None:
-    own, team = stepped(reward_fn=share_of_the_part), stepped(reward_fn=share_of_the_part, credit="team")
+    own = stepped(reward_fn=share_of_the_part)
+    team = stepped(reward_fn=share_of_the_part, credit="team")
     np.testing.assert_allclose(team.rewards, np.repeat(own.rewards.mean(axis=1, keepdims=True), 4, axis=1))
 
 

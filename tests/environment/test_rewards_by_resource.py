@@ -57,11 +57,13 @@ def make(given: dict[str, Any], wanted: bool, reward_function: str = "efficiency
 @settings(max_examples=40, deadline=None)
 @given(given=problems, reward_function=st.sampled_from(["efficiency", "fairness", "hybrid"]))
 def test_they_add_up_to_the_rewards(given: dict[str, Any], reward_function: str) -> None:
-    plain, split = make(given, False, reward_function), make(given, True, reward_function)
+    plain = make(given, False, reward_function)
+    split = make(given, True, reward_function)
     rng = np.random.default_rng(given["seed"])
     for _ in range(plain.episode_length):
         actions = random_actions(plain.config, COPIES, rng)
-        expected, found = plain.step(actions), split.step(actions)
+        expected = plain.step(actions)
+        found = split.step(actions)
         assert expected.rewards_by_resource is None
         assert found.rewards_by_resource is not None
         assert found.rewards_by_resource.shape == (*found.rewards.shape, plain.num_resources)
@@ -77,11 +79,13 @@ def test_they_add_up_to_the_rewards(given: dict[str, Any], reward_function: str)
 @settings(max_examples=30, deadline=None)
 @given(given=problems)
 def test_what_is_asked_of_one_resource_changes_nothing_of_another(given: dict[str, Any]) -> None:
-    one, other = make(given, True), make(given, True)
+    one = make(given, True)
+    other = make(given, True)
     actions = random_actions(one.config, COPIES, np.random.default_rng(given["seed"]))
     changed = actions.copy()
     changed[..., 1] = one.config.action_size - 1 - actions[..., 1]
-    first, second = one.step(actions).rewards_by_resource, other.step(changed).rewards_by_resource
+    first = one.step(actions).rewards_by_resource
+    second = other.step(changed).rewards_by_resource
     assert first is not None
     assert second is not None
     np.testing.assert_allclose(second[..., 0], first[..., 0], rtol=1e-9, atol=1e-9)

@@ -56,11 +56,14 @@ def test_stock_rllib_samples_whole_episodes(config: dict[str, Any]) -> None:
 
 def test_it_does_what_the_core_does() -> None:
     config = {**SMALL, **CHURN, "max_episode_length": 40}
-    env, core = RLlibEnvironment(config), VectorEnvironment(config, num_envs=1, autoreset=False)
+    env = RLlibEnvironment(config)
+    core = VectorEnvironment(config, num_envs=1, autoreset=False)
     rng = np.random.default_rng(0)
     for seed in (5, None):
         obs, _ = env.reset(seed=seed)
-        rows, present, truncated = core.reset(seed)[0], core.present[0], False
+        rows = core.reset(seed)[0]
+        present = core.present[0]
+        truncated = False
         while not truncated:
             acting = [agent for agent, here in zip(env.agents, present, strict=True) if here]
             assert list(obs) == acting
@@ -80,7 +83,8 @@ def test_it_does_what_the_core_does() -> None:
             for agent, info in infos.items():
                 granted = result.info["grants"][0, env.agents.index(agent)]
                 assert info["granted"].tolist() == granted.tolist()
-            rows, present = result.observations[0], result.present[0]
+            rows = result.observations[0]
+            present = result.present[0]
         assert list(obs) == env.agents  # everybody gets a last observation
         assert np.array_equal(np.array(list(obs.values())), rows)
         assert env.episode_measures == result.episodes[0]

@@ -93,7 +93,10 @@ def test_table_holds_whole_slots_within_each_stay(sessions: str) -> None:
 def test_episode_by_hand(sessions: str) -> None:
     env = VectorEnvironment(problem(sessions), seed=0, autoreset=False)
     env.reset()
-    arrivals, present, leaving, lost = [], [], [], []
+    arrivals = []
+    present = []
+    leaving = []
+    lost = []
     for _ in range(8):
         draw = env.state.draw
         assert draw.present is not None
@@ -103,7 +106,8 @@ def test_episode_by_hand(sessions: str) -> None:
         leaving.append(draw.leaving[0].tolist())
         result = env.step_requests(np.full((1, 2, 1), 9.0))
         lost.append(result.info["lost"][0, :, 0].tolist())
-    no, yes = False, True
+    no = False
+    yes = True
     assert arrivals == [[0, 0], [0, 0], [3, 8], [0, 0], [0, 0], [0, 0], [1, 0], [0, 0]]
     assert present == [[no, no]] * 2 + [[yes, yes]] * 2 + [[no, yes]] * 2 + [[yes, yes]] * 2
     assert leaving == [[no, no]] * 3 + [[yes, no]] + [[no, no]] * 3 + [[yes, yes]]
@@ -116,7 +120,8 @@ def test_episode_by_hand(sessions: str) -> None:
 def test_what_is_left_on_leaving_is_lost_and_paid_for(sessions: str) -> None:
     env = VectorEnvironment(problem(sessions), seed=0, autoreset=False)
     env.reset()
-    rewards, lost = np.zeros(2), np.zeros(2)
+    rewards = np.zeros(2)
+    lost = np.zeros(2)
     for step in range(8):
         asked = np.full((1, 2, 1), 1.0 if step < 4 else 0.0)
         result = env.step_requests(asked)
@@ -130,7 +135,8 @@ def test_what_is_left_on_leaving_is_lost_and_paid_for(sessions: str) -> None:
 
 def test_a_session_that_ended_has_terminated(sessions: str) -> None:
     config = problem(sessions)
-    env, loop = VectorEnvironment(config), Environment(config)
+    env = VectorEnvironment(config)
+    loop = Environment(config)
     env.reset(0)
     loop.reset(0)
     ended = []

@@ -36,7 +36,8 @@ def assert_continues(config: EnvironmentConfig, num_envs: int = COPIES) -> None:
     original.reset()
     rng = np.random.default_rng(2)
     play(original, 17, rng)  # into the second episode
-    saved, actions = original.get_state(), rng.bit_generator.state
+    saved = original.get_state()
+    actions = rng.bit_generator.state
     expected = play(original, 20, rng)
 
     other = VectorEnvironment(config, num_envs, 99)
@@ -102,11 +103,9 @@ def test_changed_topologies_continue(observation_type: str, network: tuple[float
         message_delay=delay,
         message_loss=loss,
     )
-    env, other, rng = (
-        VectorEnvironment(config, COPIES),
-        VectorEnvironment(config, COPIES),
-        np.random.default_rng,
-    )
+    env = VectorEnvironment(config, COPIES)
+    other = VectorEnvironment(config, COPIES)
+    rng = np.random.default_rng
     env.topology.add_edge("agent_0", "agent_3", 0.5)
     env.reset()
     play(env, 14, rng(0))  # into the second episode
@@ -230,7 +229,8 @@ def test_there_must_be_something_to_save() -> None:
     ],
 )
 def test_states_of_another_size_are_refused(num_envs: int, settings: Any, got: str) -> None:
-    env, other = VectorEnvironment(problem(), COPIES), VectorEnvironment(problem(**settings), num_envs)
+    env = VectorEnvironment(problem(), COPIES)
+    other = VectorEnvironment(problem(**settings), num_envs)
     env.reset(), other.reset()
     before = env.get_state()
     with pytest.raises(CheckpointError, match=rf"resources, groups\) = \(2, 4, 2, 1\), got {got}"):

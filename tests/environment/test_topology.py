@@ -101,7 +101,8 @@ def test_generated_graphs_are_connected_and_reproducible(kind: str, count: int) 
 
 
 def test_random_graphs_hold_the_ring_and_about_the_asked_share_of_the_other_edges() -> None:
-    count, probability = 200, 0.1
+    count = 200
+    probability = 0.1
     topology = Topology.generate("random", names(count), options(edge_probability=probability, seed=1))
     pairs = pairs_of(topology)
     assert pairs_of(Topology.generate("ring", names(count))) <= pairs
@@ -133,7 +134,8 @@ def test_changes_are_known_and_can_be_undone(kind: str) -> None:
     assert topology.changes.tolist() == [[0.0, 3.0, 4.0], [0.0, 1.0, 0.5]]
     assert topology.largest_weight == 4.0
     assert sorted(topology.weights)[0] == 0.5
-    other, version = Topology.generate(kind, names(6)), topology.version
+    other = Topology.generate(kind, names(6))
+    version = topology.version
     other.changes = topology.changes
     topology.changes = np.zeros((0, 3))
     assert topology.version > version

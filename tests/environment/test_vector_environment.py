@@ -128,7 +128,8 @@ def test_a_bundle_is_served_by_its_scarcest_part_worked_by_hand() -> None:
     env.reset()
     # Both need 5 cpu and 2 memory and get 5 and 1: half of each is served, but all that was granted is paid.
     value = ((2.5 - 5) / 5 + (1 - 1) / 2) / 2
-    grants, served = [5, 1, 5, 1], [2.5, 1, 2.5, 1]
+    grants = [5, 1, 5, 1]
+    served = [2.5, 1, 2.5, 1]
     assert_step(env, [1, 1], grants=grants, served=served, backlog=served, rewards=[value, value])
 
 
@@ -163,7 +164,8 @@ def test_grants_fit_whatever_is_asked_for(section: Any, seed: int) -> None:
         # Far more than there is, far more than is pending.
         wanted = env.constraints.fair_share * rng.exponential(5.0, pending.shape)
         result = env.step_requests(wanted)
-        grants, capacity = result.info["grants"], result.info["capacity"]
+        grants = result.info["grants"]
+        capacity = result.info["capacity"]
         assert (grants >= 0.0).all()
         assert (grants <= np.minimum(wanted, env.constraints.agent_limit)).all()
         load = np.einsum("kn,bnr->bkr", env.constraints.membership, grants)
@@ -204,7 +206,9 @@ def test_absent_agents_demand_nothing_get_nothing_and_are_not_rewarded(credit: s
     env.reset()
     seen = 0
     for _ in range(60):
-        absent, leaving, pending = ~env.present, env.state.draw.leaving, env.state.pending
+        absent = ~env.present
+        leaving = env.state.draw.leaving
+        pending = env.state.pending
         seen += int(absent.sum())
         result = env.step(np.full((3, 4), 9))
         assert not pending[absent].any()
@@ -249,7 +253,8 @@ def test_rewards_may_be_changed_in_place() -> None:
 
 
 def test_what_happened_can_be_tried_again_later_and_in_many_copies() -> None:
-    env, rng = VectorEnvironment(problem(EVENTFUL), 2, seed=4), np.random.default_rng(0)
+    env = VectorEnvironment(problem(EVENTFUL), 2, seed=4)
+    rng = np.random.default_rng(0)
     env.reset()
     steps = []
     for _ in range(8):

@@ -23,7 +23,8 @@ from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
 
 AGENTS = 2
 
-TWO_STEP_BEST, TWO_STEP_SAFE = 8.0, 7.0
+TWO_STEP_BEST = 8.0
+TWO_STEP_SAFE = 7.0
 
 
 class FixedLengthEnvironment:
@@ -50,7 +51,8 @@ class FixedLengthEnvironment:
         """
         if num_envs < 1:
             raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
-        self.num_envs, self.length = num_envs, length
+        self.num_envs = num_envs
+        self.length = length
         self.agent_ids = [f"agent_{i}" for i in range(num_agents)]
         self.single_observation_space = spaces.Box(-np.inf, np.inf, observation_shape, np.float32)
         self.single_action_space: spaces.Discrete = spaces.Discrete(num_actions)
@@ -97,7 +99,8 @@ class FixedLengthEnvironment:
         Raises:
             ActionError: the shape does not fit, or an action is out of range.
         """
-        actions, most = np.asarray(actions), int(self.single_action_space.n)
+        actions = np.asarray(actions)
+        most = int(self.single_action_space.n)
         if actions.shape != self._everybody.shape:
             raise ActionError(f"actions must have shape {self._everybody.shape}, got {actions.shape}")
         if not ((actions >= 0) & (actions < most)).all():
@@ -105,7 +108,10 @@ class FixedLengthEnvironment:
         rewards = self._play(actions)
         self.returns += rewards.mean(1)
         self.time += 1
-        here, over, final, episodes = self._everybody, self.time == self.length, None, []
+        here = self._everybody
+        over = self.time == self.length
+        final = None
+        episodes = []
         if over:
             final = self._observe()
             episodes = [{"reward": float(one)} for one in self.returns]

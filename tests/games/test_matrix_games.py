@@ -31,11 +31,13 @@ def test_the_two_step_game_by_hand() -> None:
 
 
 def test_a_game_goes_on_from_its_state() -> None:
-    one, two = two_step_game(2, 0), two_step_game(2, 1)
+    one = two_step_game(2, 0)
+    two = two_step_game(2, 1)
     one.step(np.array([[1, 0], [0, 0]]))
     two.set_state(one.get_state())
     actions = np.array([[1, 1], [1, 1]])
-    first, second = one.step(actions), two.step(actions)
+    first = one.step(actions)
+    second = two.step(actions)
     np.testing.assert_array_equal(first.rewards, second.rewards)
     np.testing.assert_array_equal(first.rewards[:, 0], [8, 7])
     assert second.episodes == first.episodes

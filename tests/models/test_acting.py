@@ -70,7 +70,8 @@ def test_what_does_not_act_is_refused() -> None:
 
 
 def test_plain_modules_and_ready_policies_act() -> None:
-    layer, x = nn.Sequential(nn.Linear(6, 50), nn.Dropout(0.5), nn.Linear(50, 4)), RNG.normal(size=6)
+    layer = nn.Sequential(nn.Linear(6, 50), nn.Dropout(0.5), nn.Linear(50, 4))
+    x = RNG.normal(size=6)
     policy = as_policy(layer, 4)
     layer.train()
     actions = {policy.act(x) for _ in range(50)}  # dropout is for learning
@@ -93,7 +94,8 @@ def test_masked_actions_are_not_taken_and_something_must_be_possible() -> None:
 
 
 def test_what_is_no_number_is_refused() -> None:
-    model, state = QNetwork(6, 4), np.zeros(6)
+    model = QNetwork(6, 4)
+    state = np.zeros(6)
     state[5] = np.inf
     with pytest.raises(ModelError, match=r"^observation must be finite, got inf at \[5\]$"):
         as_policy(model, 4).act(state)
@@ -115,13 +117,15 @@ ACTION_SPACES = {
 @pytest.mark.parametrize("action", list(ACTION_SPACES))
 @pytest.mark.parametrize("assignment", [(0, 0, 0, 0), (0, 1, 2, 3), (1, 0, 0, 1)])
 def test_everybody_acts_as_the_network_that_decides_for_it(action: str, assignment: tuple[int, ...]) -> None:
-    space, count = ACTION_SPACES[action], max(assignment) + 1
+    space = ACTION_SPACES[action]
+    count = max(assignment) + 1
     team = Team(("a", "b", "c", "d"), tuple("pqrs"[:count]), assignment, (6,), space)
     actors = []
     for seed in range(count):
         actors.append(make_actor(Config(), team, torch.Generator().manual_seed(seed)))
         actors[-1].observation_scaler.set_moments(RunningMoments.of(torch.randn(50, 6) * 2 + 1))
-    policy, observations = JointPolicy(actors, team), torch.randn(7, 4, 6)
+    policy = JointPolicy(actors, team)
+    observations = torch.randn(7, 4, 6)
     best = policy.actions(observations.numpy())
     drawn, log_probs = policy.sample(observations, torch.Generator().manual_seed(0))
     for agent, number in enumerate(assignment):
@@ -143,9 +147,11 @@ def test_policies_remember_until_they_are_reset() -> None:
     )
     with torch.no_grad():
         actor.output.weight.mul_(100.0)
-    policy, other = JointPolicy([actor], team), JointPolicy([actor], team)
+    policy = JointPolicy([actor], team)
+    other = JointPolicy([actor], team)
     states = RNG.normal(size=(3, 6))
-    first, second = policy.act(states[0], "a"), policy.act(states[1], "a")
+    first = policy.act(states[0], "a")
+    second = policy.act(states[1], "a")
     assert other.act(states[1], "a") != second  # memories are the policies', not the model's
     assert policy.act(states[0], "b") == first  # each agent has its own
     policy.reset()

@@ -57,7 +57,8 @@ class Sampler(ParallelEnv):
 
     def __init__(self, observations, actions):
         self.possible_agents = list(range(len(observations)))  # names need not be strings
-        self._observations, self._actions = observations, actions
+        self._observations = observations
+        self._actions = actions
 
     def observation_space(self, agent):
         return self._observations[agent]
@@ -163,7 +164,8 @@ def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
     actor = make_actor(build_config(RECURRENT), team)
     with torch.no_grad():
         actor.output.weight.mul_(50.0)
-    evaluated, own_loop = JointPolicy([actor], team), JointPolicy([actor], team)
+    evaluated = JointPolicy([actor], team)
+    own_loop = JointPolicy([actor], team)
     env.reset(0)
     own = env.envs[0]
     for time in range(9):

@@ -47,7 +47,9 @@ def shaken() -> AttentionNetwork:
 
 def test_it_is_multi_head_attention() -> None:
     network = shaken()
-    queries, keys, values = entities(4, 2, seed=1), entities(4, 5, seed=2), entities(4, 5, seed=3)
+    queries = entities(4, 2, seed=1)
+    keys = entities(4, 5, seed=2)
+    values = entities(4, 5, seed=3)
     mask = torch.tensor([True, False, True, True, False]).expand(4, 5)
     for seen in (None, mask):
         unseen = None if seen is None else ~seen
@@ -80,8 +82,10 @@ OPTIONS = [{}, {"output_size": 4, "hidden_sizes": (8,)}]
     st.sampled_from(OPTIONS),
 )
 def test_masked_entities_have_no_influence(seen: list[bool], junk: float, options: dict[str, Any]) -> None:
-    network, mask = make(**options), torch.tensor(seen).expand(3, 5)
-    queries, keys = entities(3, 2, seed=1), entities(3, 5, seed=2)
+    network = make(**options)
+    mask = torch.tensor(seen).expand(3, 5)
+    queries = entities(3, 2, seed=1)
+    keys = entities(3, 5, seed=2)
     other = keys.clone()
     other[~mask] = junk
     expected = network(queries, keys, keys, mask)
@@ -94,11 +98,9 @@ def test_masked_entities_have_no_influence(seen: list[bool], junk: float, option
 @given(st.permutations(range(5)), st.sampled_from(OPTIONS), st.integers(0, 50))
 def test_the_order_of_entities_does_not_matter(order: list[int], options: dict[str, Any], seed: int) -> None:
     network = make(**options)
-    queries, keys, mask = (
-        entities(3, 2, seed=seed),
-        entities(3, 5, seed=seed + 1),
-        entities(3, 5, seed=seed)[..., 0] > 0,
-    )
+    queries = entities(3, 2, seed=seed)
+    keys = entities(3, 5, seed=seed + 1)
+    mask = entities(3, 5, seed=seed)[..., 0] > 0
     expected = network(queries, keys, keys, mask)
     torch.testing.assert_close(
         network(queries, keys[:, order], keys[:, order], mask[:, order]), expected, rtol=1e-4, atol=1e-5

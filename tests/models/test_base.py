@@ -72,9 +72,11 @@ def shaken(model: BaseModel) -> BaseModel:
 
 @pytest.mark.parametrize("kind", MODELS)
 def test_what_was_saved_acts_exactly_alike(kind: str, tmp_path: Path) -> None:
-    model, path = shaken(MODELS[kind]()), tmp_path / "new" / "model.pt"
+    model = shaken(MODELS[kind]())
+    path = tmp_path / "new" / "model.pt"
     model.save(path)
-    loaded, other = load_model(path), MODELS[kind]()
+    loaded = load_model(path)
+    other = MODELS[kind]()
     other.load(path)
     for copy in (loaded, other):
         assert type(copy) is type(model)

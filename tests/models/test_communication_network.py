@@ -15,7 +15,9 @@ from camac_dra.models.team import Team
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
-F, C, M = 6, 3, 4
+F = 6
+C = 3
+M = 4
 
 
 def network(**options) -> CommunicationNetwork:
@@ -31,7 +33,8 @@ def observe(rows: int = 7, seed: int = 1) -> torch.Tensor:
 
 
 def test_gradients_reach_the_encoder_of_whoever_is_heard() -> None:
-    net, shown = network(), observe()
+    net = network()
+    shown = observe()
     shown[:, 2, -1] = 0.0
     shown.requires_grad_()
     net.outputs(shown)[0].square().sum().backward()
@@ -45,14 +48,16 @@ def test_gradients_reach_the_encoder_of_whoever_is_heard() -> None:
 
 
 def test_the_order_of_messages_does_not_matter() -> None:
-    net, shown = network(), observe()
+    net = network()
+    shown = observe()
     shown[:, 3, -1] = 0.0
     for order in ([0, 4, 3, 2, 1], [0, 2, 3, 4, 1]):
         torch.testing.assert_close(net.outputs(shown[:, order]), net.outputs(shown))
 
 
 def test_a_lost_message_changes_only_what_its_receiver_does() -> None:
-    net, shown = network(), observe()
+    net = network()
+    shown = observe()
     before = net.outputs(shown)
     lost = shown.clone()
     lost[2, 3, -1] = 0.0
@@ -65,7 +70,8 @@ def test_a_lost_message_changes_only_what_its_receiver_does() -> None:
 
 
 def test_nothing_but_messages_passes_between_agents() -> None:
-    net, shown = network(), observe()
+    net = network()
+    shown = observe()
     with torch.no_grad():
         net.encoder[1].weight.zero_()
     other = shown.clone()
@@ -74,21 +80,25 @@ def test_nothing_but_messages_passes_between_agents() -> None:
 
 
 def test_whoever_hears_nobody_decides_alone() -> None:
-    net, shown = network(), observe()
+    net = network()
+    shown = observe()
     alone = net.outputs(shown[:, 0, :-1])
     shown[:, 1:, -1] = 0.0
     torch.testing.assert_close(net.outputs(shown), alone)
 
 
 def test_attention_is_that_of_a_loop() -> None:
-    net, shown = network(), observe(3)
-    rows, messages = shown[:, 0, :-1], net.encode(shown[:, 1:, :-1])
+    net = network()
+    shown = observe(3)
+    rows = shown[:, 0, :-1]
+    messages = net.encode(shown[:, 1:, :-1])
     assert messages.abs().max() < 1.0
     for b in range(3):
         found = []
         for head in range(2):
             part = slice(4 * head, 4 * head + 4)
-            query, keys = net.query(rows[b])[part], net.key(messages[b])[:, part]
+            query = net.query(rows[b])[part]
+            keys = net.key(messages[b])[:, part]
             weights = torch.softmax(keys @ query / 2.0, 0)
             found.append(weights @ net.value(messages[b])[:, part])
         expected = net.output(net.mixer(torch.cat([rows[b], *found])))
@@ -111,7 +121,8 @@ def test_decisions_on_messages_are_those_on_rows() -> None:
     neighbours = shown[:, 1:].flatten(0, 1).numpy()
     messages = listener.speak(neighbours).reshape(70, M, C)
     assert messages.dtype == np.float32
-    own, mask = shown[:, 0].numpy(), shown[:, 1:, -1].numpy() > 0.5
+    own = shown[:, 0].numpy()
+    mask = shown[:, 1:, -1].numpy() > 0.5
     expected = policy.actions(shown[None].numpy())
     found = listener.act(own, messages, mask)[None]
     np.testing.assert_allclose(found, expected, rtol=1e-4, atol=1e-5)

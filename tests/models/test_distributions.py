@@ -74,7 +74,8 @@ def test_mode_is_the_likeliest_action() -> None:
 
 def test_gaussian_agrees_with_torch() -> None:
     head = make_action_head(spaces.Box(-1, 1, (3,), np.float32))
-    mean, log_std = torch.randn(3, 7), torch.randn(3, 7) * 0.5
+    mean = torch.randn(3, 7)
+    log_std = torch.randn(3, 7) * 0.5
     distribution = head.distribution(torch.cat([mean, log_std]))
     reference = torch.distributions.Independent(torch.distributions.Normal(mean.t(), log_std.t().exp()), 1)
     actions = torch.randn(7, 3)

@@ -24,7 +24,9 @@ def learner(**options: Any) -> DQNAgent:
 
 
 def walk(agent: DQNAgent, steps: int) -> list[float]:
-    room, losses, rng = 0, [], np.random.default_rng(0)
+    room = 0
+    losses = []
+    rng = np.random.default_rng(0)
     for _ in range(steps):
         action = int(rng.integers(2))
         following, reward, done = {
@@ -65,7 +67,8 @@ def test_one_update_by_hand(double: bool, following: float) -> None:
 
 
 def test_dueling_is_value_plus_centred_advantage() -> None:
-    network, x = QNetwork(4, 3, hidden_sizes=(8,), seed=0), torch.randn(5, 4)
+    network = QNetwork(4, 3, hidden_sizes=(8,), seed=0)
+    x = torch.randn(5, 4)
     features = network.torso(x)
     advantage = network.advantage(features)
     torch.testing.assert_close(
@@ -84,7 +87,8 @@ def test_what_is_learned_of_one_resource_holds_for_all() -> None:
 
 
 def test_one_seed_gives_one_history_and_global_generators_are_left_alone() -> None:
-    one, two = learner(), learner()
+    one = learner()
+    two = learner()
     before = torch.get_rng_state()
     assert walk(one, 60) == walk(two, 60)
     drawn = [[agent.select_action(ROOMS[0], 1.0) for _ in range(100)] for agent in (one, two)]

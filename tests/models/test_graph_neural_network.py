@@ -16,7 +16,8 @@ from camac_dra.models import GraphNeuralNetwork
 from camac_dra.models.networks.graph import AttentionLayer, MeanLayer
 from camac_dra.utils.errors import ConfigurationError
 
-F, KINDS = 5, ("attention", "mean")
+F = 5
+KINDS = ("attention", "mean")
 
 
 def make(aggregation: str = "attention", **options: Any) -> GraphNeuralNetwork:
@@ -51,7 +52,8 @@ def layer_by_definition(layer: Any, x: torch.Tensor, adjacency: torch.Tensor) ->
         for head in range(len(layer.score)):
             width = layer.score.shape[1]
             part = slice(head * width, (head + 1) * width)
-            messages, asked = layer.source(heard)[:, part], layer.target(x[i])[part]
+            messages = layer.source(heard)[:, part]
+            asked = layer.target(x[i])[part]
             scores = functional.leaky_relu(messages + asked, 0.2) @ layer.score[head]
             heads.append(scores.softmax(0) @ messages)
         result.append(layer.own(x[i]) + torch.cat(heads))
@@ -63,7 +65,8 @@ def test_layers_are_as_defined(layer: Any) -> None:
     with torch.no_grad():
         for parameter in layer.parameters():
             parameter.add_(torch.rand(parameter.shape) - 0.4)
-    adjacency, x = random_adjacency(6, 3), rows(6, seed=3)
+    adjacency = random_adjacency(6, 3)
+    x = rows(6, seed=3)
     adjacency[2] = False  # hears nobody
     found = layer(x, x[None].expand(6, -1, -1), adjacency)
     torch.testing.assert_close(found, layer_by_definition(layer, x, adjacency), rtol=1e-4, atol=1e-5)
@@ -71,7 +74,9 @@ def test_layers_are_as_defined(layer: Any) -> None:
 
 @given(st.permutations(range(7)), st.integers(0, 30), st.sampled_from(KINDS))
 def test_numbering_agents_otherwise_numbers_outputs_otherwise(order: list[int], seed: int, kind: str) -> None:
-    network, x, adjacency = make(kind), rows(2, 7, seed=seed), random_adjacency(7, seed)
+    network = make(kind)
+    x = rows(2, 7, seed=seed)
+    adjacency = random_adjacency(7, seed)
     expected = network(x, edges_of(adjacency))[:, order]
     turned = network(x[:, order], edges_of(adjacency[order][:, order]))
     torch.testing.assert_close(turned, expected, rtol=1e-4, atol=1e-5)
@@ -79,7 +84,9 @@ def test_numbering_agents_otherwise_numbers_outputs_otherwise(order: list[int], 
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_absent_agents_have_no_influence(kind: str) -> None:
-    network, x, adjacency = make(kind), rows(2, 6), random_adjacency(6, 1)
+    network = make(kind)
+    x = rows(2, 6)
+    adjacency = random_adjacency(6, 1)
     mask = rows(2, 6, seed=1)[..., 0] > 0
     result = network(x, edges_of(adjacency), mask=mask)
     for b in range(2):
@@ -90,7 +97,8 @@ def test_absent_agents_have_no_influence(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_influence_goes_along_edges_one_layer_a_step(kind: str) -> None:
-    network, x = make(kind), rows(5).requires_grad_()
+    network = make(kind)
+    x = rows(5).requires_grad_()
     chain = torch.tensor([[0, 1, 2, 3], [1, 2, 3, 4]])  # from 0 towards 4
     network(x, chain)[3].sum().backward()
     assert [bool(row.any()) for row in x.grad] == [False, True, True, True, False]
@@ -99,7 +107,8 @@ def test_influence_goes_along_edges_one_layer_a_step(kind: str) -> None:
 @pytest.mark.parametrize("kind", KINDS)
 def test_one_network_serves_any_number_of_agents(kind: str) -> None:
     """An agent far from the change decides on a ring of 200 as on one of 20."""
-    network, small = make(kind), rows(20)
+    network = make(kind)
+    small = rows(20)
     large = torch.cat([small[:10], rows(180, seed=9), small[10:]])
     results = []
     for x in (small, large):

@@ -99,7 +99,8 @@ PROBLEMS = {
 @pytest.mark.parametrize("case", PROBLEMS)
 @pytest.mark.parametrize("name", HEURISTICS)
 def test_requests_are_amounts_and_episodes_repeat_themselves(name: str, case: str) -> None:
-    policy, config = HEURISTICS[name](), PROBLEMS[case]
+    policy = HEURISTICS[name]()
+    config = PROBLEMS[case]
     env = begun(policy, config)
     efficiency = None
     while efficiency is None:
@@ -134,7 +135,8 @@ def test_plain_policies_ask_for_what_their_names_say() -> None:
     config = problem({"load": 2.0}, constraints={"agent_limits": {"cpu": 15.0}})
     for policy in (Greedy(), GreedyAgreed(), FairShare(), RandomRequests()):
         env = begun(policy, config)
-        asked, most = policy.requests(env), env.state.offer.most
+        asked = policy.requests(env)
+        most = env.state.offer.most
         if isinstance(policy, Greedy):
             np.testing.assert_array_equal(asked, most)
         elif isinstance(policy, FairShare):
@@ -164,7 +166,9 @@ def test_an_agreement_takes_contention_out_of_greed() -> None:
 @pytest.mark.parametrize("kind", [AIMD, TunedAIMD])
 def test_windows_grow_by_a_constant_and_shrink_by_a_factor(kind: type[AIMD]) -> None:
     policy = kind()
-    policy.increase, policy.decrease, policy.most = 0.25, 0.5, 1.5
+    policy.increase = 0.25
+    policy.decrease = 0.5
+    policy.most = 1.5
     # Two racks: the first is over its capacity at first, the second never.
     config = problem(CONSTANT | {"load": 4.0}, constraints={"num_groups": 2}, backlog_limit=None)
     env = begun(policy, config, num_envs=1)
@@ -189,7 +193,8 @@ def test_prices_follow_the_load_and_agents_respond_by_worth() -> None:
         CONSTANT | {"load": 4.0}, weights=[1.5, 2.0, 2.5, 4.0], holding_cost=0.0, backlog_limit=None
     )
     policy = CongestionPrice()
-    policy.step, policy.slope = 0.1, 0.5
+    policy.step = 0.1
+    policy.slope = 0.5
     env = begun(policy, config, num_envs=1)
     mean = 2.5
     free = policy.requests(env)[0, :, 0] / 10.0  # in fair shares
@@ -223,13 +228,15 @@ def test_no_feasible_requests_are_worth_more_in_this_step(
 ) -> None:
     costs = {"holding_cost": 0.1, "loss_cost": 1.0, "mechanism": "proportional", "credit": "individual"}
     config = EnvironmentConfig.model_validate(section | costs)
-    policy, rng = CentralMyopic(), np.random.default_rng(seed)
+    policy = CentralMyopic()
+    rng = np.random.default_rng(seed)
     env = begun(policy, config, seed=seed)
     for _ in range(lead):  # let queues fill
         env.step_requests(env.state.offer.most * rng.uniform(0.0, 0.4))
     best = policy.requests(env)
     value = step_value(env, best)
-    constraints, capacity = env.constraints, env.state.capacity
+    constraints = env.constraints
+    capacity = env.state.capacity
     for trial in range(12):
         # From the planner's own requests a little way, or from anywhere.
         other = env.state.offer.most * rng.random(best.shape)
@@ -262,7 +269,8 @@ def test_the_most_valuable_and_the_most_urgent_go_first() -> None:
     # loss costs 1 more; there is room for 3 of them once the others are served.
     np.testing.assert_allclose(policy.requests(env).ravel(), [3.0, 15.0, 12.0])
     # At half a unit served per unit used 40 have to be used for those 20; the rest is not worth it.
-    gain, price = np.array([0.5, 1.0, 1.0]).reshape(1, 3, 1), np.array([[0.9]])
+    gain = np.array([0.5, 1.0, 1.0]).reshape(1, 3, 1)
+    price = np.array([[0.9]])
     show(env, pending, service_yield=gain, price=price, capacity=np.full((1, 1, 1), 100.0))
     np.testing.assert_allclose(policy.requests(env).ravel(), [40.0, 15.0, 12.0])
 
@@ -322,10 +330,13 @@ def test_only_who_is_told_decides_by_who_leaves_with_this_step(name: str) -> Non
 def test_copies_planned_side_by_side_get_the_plans_they_get_alone() -> None:
     config = problem(constraints={"num_groups": 2})
     env = begun(Greedy(), config, num_envs=3)
-    agents, resources = np.arange(4), np.array([1])
+    agents = np.arange(4)
+    resources = np.array([1])
     rng = np.random.default_rng(0)
-    arrivals, capacity = rng.uniform(0.0, 4.0, (3, 3, 4, 1)), rng.uniform(2.0, 6.0, (3, 3, 2, 1))
-    price, weights = rng.uniform(0.5, 2.0, (3, 3, 4, 1)), rng.choice([1.0, 2.0, 4.0], (3, 4))
+    arrivals = rng.uniform(0.0, 4.0, (3, 3, 4, 1))
+    capacity = rng.uniform(2.0, 6.0, (3, 3, 2, 1))
+    price = rng.uniform(0.5, 2.0, (3, 3, 4, 1))
+    weights = rng.choice([1.0, 2.0, 4.0], (3, 4))
 
     def outlook(copies: list[int]) -> Outlook:
         rows = [array[:, copies].reshape(3, -1, 1) for array in (arrivals, capacity, price)]
@@ -344,7 +355,8 @@ def test_copies_planned_side_by_side_get_the_plans_they_get_alone() -> None:
 
 def test_the_published_tariff_is_what_comes() -> None:
     env = begun(Greedy(), problem({"price_base": 0.5, "day_length": 7.0}), num_envs=2)
-    forecasts, prices = [], []
+    forecasts = []
+    prices = []
     for _ in range(9):
         forecasts.append(np.broadcast_to(tariff_or_persistence(env, 3), (3, 2, 2)))
         prices.append(np.broadcast_to(env.state.draw.price, (2, 2)))
@@ -360,7 +372,8 @@ def expected(config: EnvironmentConfig, steps: int, ahead: int) -> tuple[np.ndar
     for _ in range(steps):
         forecast.expect(env, 1)
         env.step_requests(env.state.offer.most)
-    found, came = forecast.expect(env, ahead), []
+    found = forecast.expect(env, ahead)
+    came = []
     for _ in range(ahead):
         came.append(env.state.draw.arrivals)
         env.step_requests(env.state.offer.most)

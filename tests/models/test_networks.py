@@ -28,7 +28,8 @@ def test_unknown_activations_are_refused_with_the_nearest_name() -> None:
 
 
 def test_layers_follow_each_other_and_none_are_the_identity() -> None:
-    x, network = torch.randn(3, 5), MLP(5, (4, 2), "elu")
+    x = torch.randn(3, 5)
+    network = MLP(5, (4, 2), "elu")
     assert MLP(5, (), "relu")(x) is x
     first, _, second, _ = network
     torch.testing.assert_close(network(x), elu(second(elu(first(x)))))
@@ -42,7 +43,9 @@ def test_acting_needs_everything_but_the_critic(critic: str) -> None:
     def make(seed: int) -> ActorCritic:
         return PPO(config, team).make_policy(torch.Generator().manual_seed(seed))
 
-    one, same, other = make(1), make(1), make(2)
+    one = make(1)
+    same = make(1)
+    other = make(2)
     x = torch.randn(4, 6)
     assert torch.equal(one(x), same(x))
     assert not torch.equal(one(x), other(x))
@@ -94,14 +97,16 @@ def test_a_network_of_one_s_own_gets_what_is_shown_in_its_shape(
 def test_a_network_that_reads_rows_of_numbers_gets_images_as_rows() -> None:
     config = Config().with_value("model.type", f"{OWN}.CustomModel")
     team = Team(("a",), ("shared",), (0,), (4, 3, 2), spaces.Discrete(4), rows=False)
-    actor, x = make_actor(config, team), torch.rand(3, 4, 3, 2)
+    actor = make_actor(config, team)
+    x = torch.rand(3, 4, 3, 2)
     torch.testing.assert_close(actor(x), actor.torso.model(x.flatten(1)).t())
 
 
 def test_networks_of_rows_read_them_whoever_shows_them() -> None:
     config = Config().with_value("model.type", "camac_dra.models.AttentionNetwork")
     team = Team(("a",), ("shared",), (0,), (3, 9), spaces.Discrete(4), rows=False)
-    actor, x = make_actor(config, team), torch.rand(2, 3, 9)
+    actor = make_actor(config, team)
+    x = torch.rand(2, 3, 9)
     x[:, 2, -1] = 0.0  # no third row
     other = x.clone()
     other[:, 2, :-1] += 1.0

@@ -129,7 +129,8 @@ LOADED: dict[str, tuple[BaseModel, dict[str, Any]]] = {
 def test_models_take_over_the_weights_of_checkpoints(save: Saver, kind: str, policies: str) -> None:
     model, settings = LOADED[kind]
     folder = save(**settings, training__policies=policies)
-    policy, agent = load_policy(folder), "agent_1"
+    policy = load_policy(folder)
+    agent = "agent_1"
     model.load(folder / "model_weights.pt", policy=None if policies == "shared" else agent)
     observations = 8.0 * np.concatenate([observe(policy, seed) for seed in range(40)])  # some are clipped
     observations[..., -1] = 1.0
@@ -242,13 +243,16 @@ def test_recorded_actions_have_a_number_per_step(
 
 
 def test_of_a_run_the_best_is_taken_and_else_the_latest(save: Saver) -> None:
-    first, second = save(1), save(2)
-    run, observations = first.parent.parent, observe(load_policy(first))
+    first = save(1)
+    second = save(2)
+    run = first.parent.parent
+    observations = observe(load_policy(first))
 
     def acts(path: Path) -> list[int]:
         return load_policy(path).actions(observations[None])[0].tolist()
 
-    one, two = acts(first), acts(second)
+    one = acts(first)
+    two = acts(second)
     assert acts(run) == two != one
     save(3, score=1.0)
     three = acts(run)
@@ -257,7 +261,8 @@ def test_of_a_run_the_best_is_taken_and_else_the_latest(save: Saver) -> None:
 
 
 def test_agents_are_named_where_it_matters(save: Saver) -> None:
-    shared, apart = load_policy(save(1)), load_policy(save(2, training__policies="per_agent"))
+    shared = load_policy(save(1))
+    apart = load_policy(save(2, training__policies="per_agent"))
     observation = observe(shared)[0]
     assert shared.act(observation) == shared.act(observation, "agent_0")
     with pytest.raises(ModelError, match=r"agent_id must be one of the \d+ agents .*got None"):
@@ -303,7 +308,8 @@ def test_runs_that_were_given_what_never_acted_still_load() -> None:
 
 
 def test_files_of_models_act(tmp_path: Path) -> None:
-    path, state = tmp_path / "model.pt", np.random.default_rng(0).normal(size=6)
+    path = tmp_path / "model.pt"
+    state = np.random.default_rng(0).normal(size=6)
     agent = DQNAgent(6, 4, hidden_sizes=(8,))
     agent.save(path)
     assert load_policy(path).act(state) == agent.select_action(state)

@@ -36,10 +36,12 @@ def test_states_of_any_lead_become_outputs_and_values(kind: str) -> None:
 
 
 def test_it_scales_what_it_sees_and_what_it_says() -> None:
-    policy, plain = make_policy(normalize_observations=True, normalize_returns=True), make_policy()
+    policy = make_policy(normalize_observations=True, normalize_returns=True)
+    plain = make_policy()
     states = torch.randn(5, 6) + 1
     torch.testing.assert_close(policy(states), plain(states))  # not yet
-    seen, returns = RunningMoments.of(states), RunningMoments.of(torch.randn(50, 1) * 9 + 4)
+    seen = RunningMoments.of(states)
+    returns = RunningMoments.of(torch.randn(50, 1) * 9 + 4)
     before = policy.values(states)
     policy.return_scaler.set_moments(returns, [[policy.value.output]])
     torch.testing.assert_close(policy.values(states), before)

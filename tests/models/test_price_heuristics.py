@@ -61,7 +61,8 @@ def test_work_does_not_wait_for_hours_that_are_too_small(tmp_path: Path, name: s
 
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
 def test_tuning_never_sees_held_out_time(tmp_path: Path, name: str) -> None:
-    first_steps, settings = [], []
+    first_steps = []
+    settings = []
     for later in ([3.0, 1.0] * 40, [3.0, *[50.0, 90.0, 70.0] * 26, 50.0]):
         config = priced(tmp_path, [3.0, 1.0] * 24 + later, np.full((128, 1), 4.0), 48)
         settings.append(np.ravel(getattr(make_heuristic(name, config), "settings", 0)).tolist())

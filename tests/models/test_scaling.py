@@ -33,7 +33,8 @@ def test_merging_parts_gives_the_moments_of_the_whole(sizes: list[int], shift: f
 
 def test_merging_does_not_depend_on_the_order() -> None:
     a, b = (RunningMoments.of(torch.randn(n, 2) * n) for n in (10, 30))
-    one, two = a.merge(b), b.merge(a)
+    one = a.merge(b)
+    two = b.merge(a)
     np.testing.assert_allclose(one.mean, two.mean)
     np.testing.assert_allclose(one.squares, two.squares)
 
@@ -64,7 +65,9 @@ def test_observation_scaler_centres_scales_and_clips() -> None:
 
 
 def test_new_return_units_keep_the_predictions_in_real_units() -> None:
-    scaler, output, features = ReturnScaler(), nn.Linear(8, 1), torch.randn(20, 8)
+    scaler = ReturnScaler()
+    output = nn.Linear(8, 1)
+    features = torch.randn(20, 8)
     for scale in (3.0, 50.0, 0.2):
         before = scaler.to_returns(output(features))
         scaler.set_moments(RunningMoments.of(torch.randn(500, 1) * scale + 2 * scale), [[output]])

@@ -27,7 +27,8 @@ def in_time(work: Work, rule: str, units: float) -> float:
     """Return the share of the work that is done on time with so many units."""
     first: Callable = {"first_come": oldest, "worth_first": valuable}.get(rule, urgent)
     lots: list[Lot] = []
-    done, steps = 0.0, len(work.amounts)
+    done = 0.0
+    steps = len(work.amounts)
     for now in range(steps + int(work.patience.max())):
         if now < steps:
             lots += [[agent, now, units] for agent, units in enumerate(work.amounts[now]) if units > 0.0]
@@ -37,7 +38,8 @@ def in_time(work: Work, rule: str, units: float) -> float:
             for team, quota in enumerate(work.quotas):
                 own = [lot for lot in lots if work.team[lot[0]] == team]
                 used = serve(own, units * quota / work.quotas.sum(), partial(first, work, now))
-                done, left = done + used, left - used
+                done = done + used
+                left = left - used
         if rule != "fixed_quotas":
             done += serve(lots, left, partial(first, work, now))
     return done / work.amounts.sum()

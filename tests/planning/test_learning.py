@@ -19,7 +19,8 @@ def test_nothing_is_better_than_the_optimum_which_urgent_work_first_reaches_wher
         work = work_of(seed, steps=30)
         alike = replace(work, worth=np.ones(5))
         for units in work.wanted * np.array([0.7, 1.1]):
-            best, best_alike = best_worth(work, units), best_worth(alike, units)
+            best = best_worth(work, units)
+            best_alike = best_worth(alike, units)
             for way in WAYS.values():
                 assert play(work, way.rule(work), np.array([units])).worth[0] <= best + 1e-6
             reached = play(alike, WAYS["least_slack"].rule(alike), np.array([units])).worth[0]
@@ -28,7 +29,8 @@ def test_nothing_is_better_than_the_optimum_which_urgent_work_first_reaches_wher
 
 def test_learned_bids_are_near_the_optimum_on_time_that_they_never_saw() -> None:
     """Agents want most at noon; every second one can wait for 12 hours, and they are worth 1, 2 and 4."""
-    rng, hour = np.random.default_rng(0), np.arange(504)[:, None]
+    rng = np.random.default_rng(0)
+    hour = np.arange(504)[:, None]
     amounts = (2.0 + 12.0 * (np.abs(hour % 24 - 12) < 3)) * rng.lognormal(0.0, 0.3, (504, 6))
     work = replace(
         work_of(0, agents=6),
@@ -36,7 +38,8 @@ def test_learned_bids_are_near_the_optimum_on_time_that_they_never_saw() -> None
         patience=np.array([1, 12] * 3),
         worth=np.array([1.0, 1.0, 2.0, 2.0, 4.0, 4.0]),
     )
-    held_out, units = replace(work, amounts=amounts[336:]), work.wanted * np.array([0.9, 1.2])
+    held_out = replace(work, amounts=amounts[336:])
+    units = work.wanted * np.array([0.9, 1.2])
     best = np.array([best_worth(held_out, one) for one in units])
     share = {name: play(held_out, way.rule(work), units).worth / best for name, way in WAYS.items()}
     assert share["learned"].min() >= 0.97

@@ -94,7 +94,8 @@ def test_where_work_is_worth_different_sums_it_is_said_what_learned_bids_would_b
 
 def test_the_cheapest_number_of_units_leaves_work_late_where_that_costs_little(tmp_path: Path) -> None:
     """One team wants 2 units most of the time, and 10 every fourth hour."""
-    path, units = table(tmp_path, {"maps": [2.0, 2.0, 2.0, 10.0]}), quotas(tmp_path, maps=10)
+    path = table(tmp_path, {"maps": [2.0, 2.0, 2.0, 10.0]})
+    units = quotas(tmp_path, maps=10)
     found = {}
     for late_cost in (2.0, 8.0):
         plan = make_plan(path, quotas=units, cost=1.0, late_cost=late_cost)

@@ -11,7 +11,9 @@ from camac_dra.rllib.distributions import Categorical
 @pytest.mark.parametrize("shape", [(4,), (7, 4), (7, 3, 4)])
 def test_values_and_gradients_are_rllibs(shape):
     torch.manual_seed(0)
-    logits, other, actions = torch.randn(shape), torch.randn(shape), torch.randint(3, shape[:-1])
+    logits = torch.randn(shape)
+    other = torch.randn(shape)
+    actions = torch.randint(3, shape[:-1])
     logits[..., -1] = other[..., -1] = IMPOSSIBLE
     logits.requires_grad_()
 

@@ -90,7 +90,8 @@ def test_arrays_have_masks_and_never_impossible_actions() -> None:
     finally:
         runner.stop()
     active = episodes.columns[ACTIVE]
-    masks, actions = episodes.columns[MASK][active], episodes.columns[Columns.ACTIONS][active]
+    masks = episodes.columns[MASK][active]
+    actions = episodes.columns[Columns.ACTIONS][active]
     assert not masks.all()
     assert masks[np.arange(len(actions)), actions].all()
 
@@ -98,7 +99,8 @@ def test_arrays_have_masks_and_never_impossible_actions() -> None:
 @pytest.mark.parametrize("normalised", [True, False])
 def test_actions_are_scaled_as_rllib_is_told(normalised: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The environment takes numbers from 0 to 1; what a network says is from -1 to 1 only if normalised."""
-    played, step = [], VectorEnvironment.step
+    played = []
+    step = VectorEnvironment.step
 
     def watched(env: VectorEnvironment, actions: np.ndarray) -> StepResult:
         played.append(actions)
@@ -117,7 +119,9 @@ def test_actions_are_scaled_as_rllib_is_told(normalised: bool, monkeypatch: pyte
 
 def test_what_is_not_learned_from_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     """The figures of a step take many times what a learner gets of it."""
-    kept, most, step = [], [], VectorEnvironment.step
+    kept = []
+    most = []
+    step = VectorEnvironment.step
 
     def watched(env: VectorEnvironment, actions: np.ndarray) -> StepResult:
         result = step(env, actions)

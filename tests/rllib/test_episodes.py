@@ -17,7 +17,8 @@ from camac_dra.utils.errors import TrainingDivergedError
 
 def episodes(copies: int, steps: int = 3, agents: int = 2) -> ArrayEpisodes:
     """Observations are 100 * copy + 10 * agent + step; copy 0 ends an episode at step 1, which 999 ends."""
-    copy, agent = np.arange(copies)[:, None], np.arange(agents)
+    copy = np.arange(copies)[:, None]
+    agent = np.arange(agents)
     seen = (100 * copy + 10 * agent + np.arange(steps + 1)[:, None, None])[..., None].astype(np.float32)
     done = np.zeros((steps, copies), bool)
     done[1, 0] = True

@@ -169,7 +169,8 @@ class Away(VectorEnvironment):
     steps = 0
 
     def step(self, actions: np.ndarray) -> StepResult:
-        result, self.steps = super().step(actions), self.steps + 1
+        result = super().step(actions)
+        self.steps = self.steps + 1
         active = result.active.copy()
         active[: self.num_envs // 2 + 1, 1] = False
         active &= self.steps // 5 % 2 == 0

@@ -28,7 +28,8 @@ AGENTS = ("Müller", "web-7d9f", "rack 4", "O'Neill & Co", "北京", "r&d")
 def a_layout(rng: np.random.Generator, amounts: np.ndarray, agents: list[str]) -> tuple[str, str]:
     """Return demand (T, N) as some table, and what was chosen."""
     times = pd.date_range("2024-01-25", periods=len(amounts), freq=rng.choice(["h", "30min", "D"]))
-    date, wide = str(rng.choice(DATES)), bool(rng.random() < 0.5)
+    date = str(rng.choice(DATES))
+    wide = bool(rng.random() < 0.5)
     separator, decimal = [(",", "."), (";", ","), ("\t", "."), ("|", ".")][rng.integers(4)]
     frame = pd.DataFrame(amounts, columns=agents)
     frame.insert(0, "Datum", times.strftime(date))
@@ -58,7 +59,8 @@ def test_known_demand_is_read_back(tmp_path: Path, seed: int) -> None:
 @pytest.mark.parametrize("seed", range(60))
 def test_damaged_tables_are_read_or_refused(tmp_path: Path, seed: int) -> None:
     """Cut, mix and overwrite bytes of good tables: all that may happen is a `TraceError`."""
-    rng, names = np.random.default_rng(seed), sorted(SAMPLES.glob("*.csv"))
+    rng = np.random.default_rng(seed)
+    names = sorted(SAMPLES.glob("*.csv"))
     one, other = (names[place].read_bytes() for place in rng.integers(len(names), size=2))
     cut = int(rng.integers(len(one)))
     content = bytearray(one[:cut] + other[int(rng.integers(len(other))) :] if seed % 2 else one)

@@ -42,7 +42,8 @@ def test_the_summary_names_the_end_or_the_duration(tmp_path: Path) -> None:
 
 
 def test_two_columns_that_fill_each_others_gaps_are_one_end(tmp_path: Path) -> None:
-    table, failed = jobs().assign(cpus=counts(most=9)), counts(seed=3) % 5 == 0
+    table = jobs().assign(cpus=counts(most=9))
+    failed = counts(seed=3) % 5 == 0
     split = table.assign(completed=table["end"].where(~failed), failed=table["end"].where(failed))
     demand = demand_of(tmp_path, split.drop(columns="end"))
     assert demand.notes[0].endswith("rows end at completed and failed")

@@ -40,7 +40,8 @@ def test_what_is_the_same_for_all_at_one_time_is_no_demand(tmp_path: Path) -> No
 
 
 def test_a_sensor_that_reports_changes_holds_until_the_next(tmp_path: Path) -> None:
-    rng, rows = np.random.default_rng(0), []
+    rng = np.random.default_rng(0)
+    rows = []
     for sensor in ("door", "gate"):
         times = HOURS[0] + pd.to_timedelta(rng.integers(600, 20_000, 120).cumsum(), unit="s")
         rows += [(time, sensor, place % 2) for place, time in enumerate(times)]
@@ -86,7 +87,8 @@ def test_a_day_with_the_times_of_begin_and_end_is_held_between(tmp_path: Path) -
 
 def test_how_long_a_row_lasts_is_no_amount_and_parts_of_an_agent_are_no_resources(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
-    begins, minutes = HOURS[0] + pd.to_timedelta(np.arange(600) * 1700, unit="s"), rng.integers(9, 200, 600)
+    begins = HOURS[0] + pd.to_timedelta(np.arange(600) * 1700, unit="s")
+    minutes = rng.integers(9, 200, 600)
     table = pd.DataFrame({"a": begins, "b": begins + pd.to_timedelta(minutes, unit="min"), "m": minutes})
     table["part"] = rng.choice(["web", "index", "train", "serve"], 600)
     table["team"] = table["part"].map({"web": "search", "index": "search", "train": "ml", "serve": "ml"})

@@ -137,7 +137,8 @@ def test_the_standard_workload_format_holds_processors_from_submission_on(tmp_pa
 
 def test_the_accounting_of_grid_engine(tmp_path: Path) -> None:
     """Fields have no names: the owner is the 4th, and the 35th are the slots."""
-    begin, lines = 1_709_251_200, ["# Version: 8.1.9"]
+    begin = 1_709_251_200
+    lines = ["# Version: 8.1.9"]
     for n in range(99):
         times = [begin + 900 * n, begin + 900 * n + 60, begin + 900 * n + 1860]
         fields = [
@@ -194,7 +195,8 @@ def test_a_log_of_slurm_without_the_parts_of_jobs(tmp_path: Path) -> None:
 
 def test_a_log_of_slurm_whose_columns_are_underlined(tmp_path: Path) -> None:
     """One blank stands between wide columns, and nothing in those of job steps without an account."""
-    names, widths = ["JobID", "Account", "AllocCPUS", "Start", "End"], [12, 10, 10, 19, 19]
+    names = ["JobID", "Account", "AllocCPUS", "Start", "End"]
+    widths = [12, 10, 10, 19, 19]
     rows = [names, ["-" * width for width in widths]]
     for job, hour in enumerate(HOURS):
         start, end = (at.isoformat() for at in (hour, hour + pd.Timedelta(hours=2)))

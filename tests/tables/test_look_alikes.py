@@ -75,7 +75,9 @@ def test_a_gauge_that_is_added_up_is_a_close_call(tmp_path: Path) -> None:
 
 def test_an_agent_that_rarely_asks_is_not_the_sum_of_others_like_it(tmp_path: Path) -> None:
     rare = np.zeros((3, 400))
-    rare[0, [10, 20]], rare[1, [30, 40]], rare[2, [50, 60]] = 20, 30, 70
+    rare[0, [10, 20]] = 20
+    rare[1, [30, 40]] = 30
+    rare[2, [50, 60]] = 70
     table = {"time": HOURS.repeat(3), "site": [*"abc"] * 400, "kWh": rare.T.ravel()}
     assert demand_of(tmp_path, table).agents == [*"abc"]
 
@@ -91,7 +93,8 @@ def test_dates_in_both_orders_are_refused_with_one_of_each(tmp_path: Path, swapp
 def test_the_skipped_hour_is_filled_where_hours_are_named_after_their_end(tmp_path: Path) -> None:
     ends = pd.date_range("2021-03-10 01:00", periods=200, freq="h").drop(pd.Timestamp("2021-03-14 03:00"))
     demand = demand_of(tmp_path, {"hour ending": ends, "load": 2 * counts(199)})
-    place, load = demand.times.index("2021-03-14T03:00:00"), demand.amounts.ravel()
+    place = demand.times.index("2021-03-14T03:00:00")
+    load = demand.amounts.ravel()
     assert load[place] == (load[place - 1] + load[place + 1]) / 2
 
 
@@ -159,7 +162,9 @@ def test_meter_values_of_ocpp_count_up_for_each_charge_point(tmp_path: Path) -> 
 
 
 def test_transactions_of_ocpp_use_the_difference_of_their_meter_readings(tmp_path: Path) -> None:
-    point, used, start = counts() % 4, 20 * counts(seed=1), moments()
+    point = counts() % 4
+    used = 20 * counts(seed=1)
+    start = moments()
     stop = 100_000 * (1 + point) + pd.Series(used).groupby(point).cumsum()
     table = {"transactionId": np.arange(400), "chargePointId": [f"CP{n}" for n in point], "connectorId": 1}
     table |= {"startTimestamp": start, "stopTimestamp": start + pd.to_timedelta(counts(most=50), unit="min")}
@@ -180,7 +185,8 @@ def test_init_keeps_what_was_said_in_its_commands_and_names_the_ways_to_count(
 
 
 def test_empty_cells_are_counted_and_estimated_unless_they_mean_zero(tmp_path: Path) -> None:
-    flow, rare = 50.5 + np.arange(400) % 24, np.where(np.arange(400) % 2, counts(), np.nan)
+    flow = 50.5 + np.arange(400) % 24
+    rare = np.where(np.arange(400) % 2, counts(), np.nan)
     broken = np.where((np.arange(400) >= 100) & (np.arange(400) < 150), np.nan, flow)
     demand = demand_of(tmp_path, {"time": HOURS, "north": broken, "south": counts(seed=1), "west": rare})
     assert demand.amounts[:, 0, 0] == pytest.approx(flow)
@@ -249,7 +255,8 @@ def test_a_tiny_count_among_agents_is_a_close_call(tmp_path: Path) -> None:
 
 
 def test_accounting_of_pbs_is_read_from_the_jobs_that_ended(tmp_path: Path) -> None:
-    path, queued = tmp_path / "20240410", "04/10/2024 00:00:00;Q;1.head;queue=batch\n"
+    path = tmp_path / "20240410"
+    queued = "04/10/2024 00:00:00;Q;1.head;queue=batch\n"
     path.write_text(queued)
     with pytest.raises(TraceError, match="Torque or PBS must have records of ended jobs"):
         read_demand(path)
@@ -302,7 +309,8 @@ def test_a_stay_begins_at_the_date_that_mostly_comes_first(tmp_path: Path) -> No
 
 
 def test_dates_and_other_units_are_recognized_in_any_language(tmp_path: Path) -> None:
-    hours, energy = pd.date_range("2024-11-25", periods=1000, freq="h"), counts(1000) / 50
+    hours = pd.date_range("2024-11-25", periods=1000, freq="h")
+    energy = counts(1000) / 50
     table = {"Ura": hours, "Leto": hours.year, "Mesec": hours.month, "Energija": energy}
     demand = demand_of(tmp_path, table | {"Moc": 4 * energy})
     assert (demand.agents, demand.close) == (["Energija"], {})
@@ -361,7 +369,8 @@ def test_bills_that_follow_each_other_are_no_jobs(tmp_path: Path) -> None:
 
 
 def test_a_small_quantity_is_no_part_of_the_revenue() -> None:
-    cost, profit = 900 * counts(seed=1), 700 * counts(seed=2)
+    cost = 900 * counts(seed=1)
+    profit = 700 * counts(seed=2)
     assert sums_among(np.array([counts(most=9), cost, profit, cost + profit], float)) == {3: [1, 2]}
 
 

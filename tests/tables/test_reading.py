@@ -87,7 +87,8 @@ def test_a_log_of_jobs_names_jobs_that_are_no_demand(tmp_path: Path, name: str, 
     assert any("held from start to end" in note for note in demand.notes)
 
 
-DAY, ISO = "%d.%m.%Y %H:%M", "%Y-%m-%d %H:%M"
+DAY = "%d.%m.%Y %H:%M"
+ISO = "%Y-%m-%d %H:%M"
 FORMS = {
     "as spreadsheets in Germany save it": (DAY, ";", "1.234,5", "cp1252"),
     "as spreadsheets in the USA save it": ("%m/%d/%y %H:%M", ",", '"1,234.5"', "utf-8-sig"),

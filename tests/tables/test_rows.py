@@ -133,7 +133,8 @@ def test_columns_have_the_numbers_of_the_file(tmp_path: Path) -> None:
     """Also where hours stand across, or a cell has several amounts."""
     table = pd.DataFrame({"date": np.repeat(HOURS[::24].strftime("%Y-%m-%d"), 2)})
     table[[f"{hour:02d}:00" for hour in range(24)]] = 5
-    table["site"], table["note"] = [7, 8] * 17, "x"
+    table["site"] = [7, 8] * 17
+    table["note"] = "x"
     assert demand_of(tmp_path, table, agent="26").agents == ["7", "8"]
     table = pd.DataFrame(
         {"time": HOURS, "tres": "cpu=8,mem=64G", "who": ["a", "b"] * 200, "by": ["c", "d", "d", "e"] * 100}
@@ -184,7 +185,8 @@ def test_a_country_is_the_sum_of_its_regions_whatever_its_name(tmp_path: Path) -
 
 def test_counters_beside_gauges(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
-    done, threads = rng.integers(0, 9, 400), rng.integers(10, 30, 400)
+    done = rng.integers(0, 9, 400)
+    threads = rng.integers(10, 30, 400)
     parts = {"transactions_total": done.cumsum() - done, "live_threads": threads}
     table = pd.concat(
         pd.DataFrame({"time": HOURS, "pod": "a", "metric": name, "value": one}) for name, one in parts.items()
@@ -249,7 +251,8 @@ def test_a_number_that_is_called_a_timestamp_is_no_amount(tmp_path: Path) -> Non
 
 def test_a_name_that_is_mistyped_once_is_no_other_one(tmp_path: Path) -> None:
     table = pd.DataFrame({"time": HOURS, "team": ["a", "b"] * 200, "type": "cpu", "n": 2})
-    table.loc[7, "type"], table.loc[0, "team"] = "cqu", "A."
+    table.loc[7, "type"] = "cqu"
+    table.loc[0, "team"] = "A."
     demand = demand_of(tmp_path, table)
     assert (demand.agents, demand.resources, demand.amounts.sum()) == (["a", "b"], ["n"], 800.0)
 
@@ -295,7 +298,8 @@ def test_the_time_of_calls_stands_beside_their_day(tmp_path: Path) -> None:
     moments = moments[(moments.hour > 7) & (moments.hour < 20)]
     moments += pd.to_timedelta(rng.integers(0, 60, len(moments)), unit="min")
     table = pd.DataFrame({"Date": moments.date, "Call Time": moments.time, "place": "a"})
-    table["Agent ID"], table.loc[::2, "place"] = rng.integers(1, 25, len(table)), "b"
+    table["Agent ID"] = rng.integers(1, 25, len(table))
+    table.loc[::2, "place"] = "b"
     demand = demand_of(tmp_path, table.assign(seats=2))
     assert (len(demand.agents), demand.step_seconds) == (24, 3600.0)
     assert demand.times[0] == f"{moments.min().floor('h'):%Y-%m-%dT%H:%M:%S}"
@@ -358,7 +362,8 @@ def test_shares_are_no_demand_beside_the_numbers_that_they_are_of(tmp_path: Path
 def test_meters_of_large_and_small_customers_ask(tmp_path: Path) -> None:
     """Their names come of what they read, as names of ranges do, but there is much between them."""
     rng = np.random.default_rng(0)
-    names, when = np.tile(["pump", "oven", "car"], 300), np.sort(rng.uniform(1.71e9, 1.7102e9, 900))
+    names = np.tile(["pump", "oven", "car"], 300)
+    when = np.sort(rng.uniform(1.71e9, 1.7102e9, 900))
     watts = np.tile([900, 200, 3000], 300) + rng.integers(-40, 40, 900)
     table = pd.DataFrame({"thing": names, "state": watts, "time": pd.to_datetime(when, unit="s")})
     assert demand_of(tmp_path, table.sort_values("thing")).agents == ["car", "oven", "pump"]
@@ -401,7 +406,8 @@ def test_a_sum_of_some_columns_is_none_of_them(tmp_path: Path) -> None:
 def test_days_that_are_not_all_known_do_not_ask(tmp_path: Path) -> None:
     days = pd.date_range("2020-01-01", "2022-12-31")
     table = pd.DataFrame({"year": days.year, "month": days.month, "day": days.day.astype(float)})
-    table.loc[700:, "day"], table.loc[30, "day"] = np.nan, 99
+    table.loc[700:, "day"] = np.nan
+    table.loc[30, "day"] = 99
     births = pd.Series(1 + np.arange(len(days)) % 7, days)
     demand = demand_of(tmp_path, table.assign(births=births.to_numpy()))
     assert demand.amounts[:, 0, 0].tolist() == births.resample("MS").sum().tolist()
@@ -416,7 +422,9 @@ def test_entries_with_a_day_and_a_time_last_as_long_as_they_say(tmp_path: Path) 
         {"who": ["ana", "bob"] * 60, "Start date": begins.dt.date, "Start time": begins.dt.time}
     )
     ends = begins + pd.Timedelta(minutes=90)
-    table["End date"], table["End time"], table["Duration"] = ends.dt.date, ends.dt.time, "01:30:00"
+    table["End date"] = ends.dt.date
+    table["End time"] = ends.dt.time
+    table["Duration"] = "01:30:00"
     demand = demand_of(tmp_path, table)
     assert demand.amounts.sum() * demand.step_seconds == pytest.approx(120 * 5400)
     assert not demand.close

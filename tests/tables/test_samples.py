@@ -15,8 +15,11 @@ from camac_dra.tables import Columns, read_demand
 from camac_dra.utils.errors import TraceError
 
 SAMPLES = Path(__file__).parent / "samples"
-MINUTE, HOUR, DAY = 60, 3600, 86_400
-HALLS, BOTH = "Halle A,Halle B", "Verbrauch,Kosten"
+MINUTE = 60
+HOUR = 3600
+DAY = 86_400
+HALLS = "Halle A,Halle B"
+BOTH = "Verbrauch,Kosten"
 
 
 class Right(NamedTuple):
@@ -240,7 +243,8 @@ RIGHT = {
 
 @pytest.mark.parametrize("name", RIGHT)
 def test_what_people_save_is_understood(name: str) -> None:
-    demand, right = read_demand(SAMPLES / f"{name}.csv"), RIGHT[name]
+    demand = read_demand(SAMPLES / f"{name}.csv")
+    right = RIGHT[name]
     assert (demand.times[0], len(demand.times), demand.step_seconds) == (
         right.first,
         right.steps,

@@ -158,7 +158,8 @@ def test_a_stray_quotation_mark_swallows_no_rows(tmp_path: Path, note: str, open
 
 
 def test_a_bad_row_after_a_very_long_cell_is_named(tmp_path: Path) -> None:
-    notes, load = ["x" * 200_000 * (n == 250) for n in range(300)], [3] * 299 + [-1]
+    notes = ["x" * 200_000 * (n == 250) for n in range(300)]
+    load = [3] * 299 + [-1]
     demand = demand_of(tmp_path, time=pd.date_range("2024", periods=300), load=load, note=notes)
     assert "1 of 300 rows has a negative 'load', such as line 301 ('-1'): left out." in demand.notes
 

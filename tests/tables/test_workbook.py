@@ -30,9 +30,11 @@ def a_workbook(sheets: Mapping[str, Sequence[Sequence[str | float]]], last: str 
     Its first column has dates as numbers of days, one of the name Elapsed lengths; far behind
     the last one is a cell that has a colour only.
     """
-    texts, out = list[str](), io.BytesIO()
+    texts = list[str]()
+    out = io.BytesIO()
     with zipfile.ZipFile(out, "w", zipfile.ZIP_DEFLATED) as file:
-        names, links = "", ""
+        names = ""
+        links = ""
         for number, (name, rows) in enumerate(sheets.items(), 1):
             data = ""
             for line, row in enumerate(rows, 1):

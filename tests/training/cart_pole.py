@@ -10,7 +10,12 @@ from gymnasium import spaces
 from camac_dra.environment.vector_api import StepResult
 
 LENGTH = 200
-TAU, GRAVITY, POLE_MASS, TOTAL_MASS, HALF_LENGTH, FORCE = 0.02, 9.8, 0.1, 1.1, 0.5, 10.0
+TAU = 0.02
+GRAVITY = 9.8
+POLE_MASS = 0.1
+TOTAL_MASS = 1.1
+HALF_LENGTH = 0.5
+FORCE = 10.0
 
 
 class CartPoles:
@@ -23,7 +28,8 @@ class CartPoles:
     def __init__(self, num_envs: int, seed: int) -> None:
         self.num_envs = num_envs
         self._rng = np.random.default_rng(seed)
-        self.state, self.clock = np.zeros((num_envs, 4)), np.zeros(num_envs, int)
+        self.state = np.zeros((num_envs, 4))
+        self.clock = np.zeros(num_envs, int)
 
     def reset(self, seed: int | None = None) -> np.ndarray:
         if seed is not None:
@@ -45,7 +51,8 @@ class CartPoles:
     def step(self, actions: np.ndarray) -> StepResult:
         x, speed, angle, turning = self.state.T
         force = np.where(actions[:, 0] == 1, FORCE, -FORCE)
-        cos, sin = np.cos(angle), np.sin(angle)
+        cos = np.cos(angle)
+        sin = np.sin(angle)
         push = (force + POLE_MASS * HALF_LENGTH * turning**2 * sin) / TOTAL_MASS
         turn = (GRAVITY * sin - cos * push) / (HALF_LENGTH * (4 / 3 - POLE_MASS * cos**2 / TOTAL_MASS))
         gain = push - POLE_MASS * HALF_LENGTH * turn * cos / TOTAL_MASS

@@ -26,7 +26,8 @@ class Signals(ParallelEnv):
     def __init__(self, length: int = 5, careless: bool = False) -> None:
         self.possible_agents = ["stayer", "leaver"]
         self.agents: list[str] = []
-        self._length, self._careless = length, careless
+        self._length = length
+        self._careless = careless
         self._sizes = {"stayer": 2, "leaver": 3}
 
     def observation_space(self, agent: str) -> spaces.Space:
@@ -37,7 +38,8 @@ class Signals(ParallelEnv):
 
     def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
         self._rng = np.random.default_rng(None if self._careless else seed)
-        self.agents, self._time = list(self.possible_agents), 0
+        self.agents = list(self.possible_agents)
+        self._time = 0
         return self._draw(), {agent: {} for agent in self.agents}
 
     def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
@@ -77,7 +79,8 @@ class Forbidding(Signals):
 
     def __init__(self, in_infos: bool = False, several: bool = False) -> None:
         super().__init__()
-        self._in_infos, self._several = in_infos, several
+        self._in_infos = in_infos
+        self._several = several
         self._spaces = {
             agent: spaces.MultiDiscrete([3, 2]) if several else spaces.Discrete(3)
             for agent in self.possible_agents
@@ -137,7 +140,8 @@ class Hands(ParallelEnv):
         return self._spaces[agent]
 
     def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
-        self.agents, self._time = list(self.possible_agents), 0
+        self.agents = list(self.possible_agents)
+        self._time = 0
         return self._seen(), {}
 
     def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
@@ -187,7 +191,8 @@ class Treasure(ParallelEnv):
         return spaces.Discrete(5)
 
     def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
-        self._rng, self._time = np.random.default_rng(seed), 0
+        self._rng = np.random.default_rng(seed)
+        self._time = 0
         self.agents = list(self.possible_agents)
         return self._draw(), {agent: {} for agent in self.agents}
 

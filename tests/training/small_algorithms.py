@@ -49,7 +49,8 @@ def learner_of(
     kind: str = "actor_critic", space: spaces.Space[Any] | None = None, **settings: Any
 ) -> Learner:
     """Return what learns in the toy environment."""
-    env, config = ToyVectorEnvironment(1, 0, action_space=space), config_of(kind, **settings)
+    env = ToyVectorEnvironment(1, 0, action_space=space)
+    config = config_of(kind, **settings)
     return learner_class(kind)(config, Team.of(env, config.training.policies))
 
 

@@ -24,7 +24,8 @@ class SignalAfter(Display):
     """Sends this process a signal when an iteration has been shown."""
 
     def __init__(self, iteration: int, number: int = signal.SIGINT) -> None:
-        self._left, self._number = iteration, number
+        self._left = iteration
+        self._number = number
         self.said: list[str] = []
 
     def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:

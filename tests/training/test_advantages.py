@@ -36,7 +36,8 @@ def obvious(rewards, values, final_values, terminated, done, active, gamma, gae_
                 return rewards[t, b, i] + gamma * values[u, b, i] - values[t, b, i], u
 
     for t, b, i in np.argwhere(active):
-        row, factor = t, 1.0
+        row = t
+        factor = 1.0
         while row is not None:
             delta, row = residual(row, b, i)
             advantages[t, b, i] += factor * delta
@@ -70,7 +71,8 @@ def test_advantages_are_the_sum_of_discounted_residuals(seed, shape, masked, gam
 def one_agent(rewards, values, *, terminated=(), done=(), active=None, final_values=()):
     T = len(rewards)
     column = np.zeros((T, 1, 1), bool)
-    ended, cut = column.copy(), column[..., 0].copy()
+    ended = column.copy()
+    cut = column[..., 0].copy()
     ended[list(terminated)] = True
     cut[list(done)] = True
     taken = np.ones((T, 1, 1), bool) if active is None else np.array(active, bool)[:, None, None]
@@ -110,7 +112,8 @@ def test_an_episode_that_ends_while_the_agent_is_away_bootstraps_from_its_last_o
 
 @pytest.mark.parametrize("active", [True, False])
 def test_inputs_are_left_alone(active: bool) -> None:
-    rewards, values = np.ones((2, 1, 2), np.float32), np.ones((3, 1, 2), np.float32)
+    rewards = np.ones((2, 1, 2), np.float32)
+    values = np.ones((3, 1, 2), np.float32)
     off = np.zeros((2, 1, 2), bool)
     on = np.ones((2, 1, 2), bool)
     on[0, 0, 0] = active

@@ -92,7 +92,8 @@ def test_resuming_is_as_if_it_had_not_stopped(make: Make, kind: str, settings: d
 
 
 def test_without_what_is_remembered_a_resumed_training_says_so_and_goes_on(make: Make) -> None:
-    algorithm, resumed = make(kind="dqn"), make(kind="dqn")
+    algorithm = make(kind="dqn")
+    resumed = make(kind="dqn")
     algorithm.train()
     resumed.train()
     resumed.set_training_state(algorithm.get_training_state())
@@ -125,7 +126,8 @@ def test_rewards_that_are_not_finite_stop_the_training_at_the_last_good_state(ma
     algorithm = make({"poison": 25}, kind, **EVERYTHING)
     for _ in range(2):
         algorithm.train()
-    good, counters = algorithm.learner.get_state(), algorithm.counters
+    good = algorithm.learner.get_state()
+    counters = algorithm.counters
     with pytest.raises(TrainingDivergedError, match=r"finite.* got NaN or infinity"):
         algorithm.train()
     assert algorithm.counters == counters
@@ -140,7 +142,8 @@ def test_an_update_that_diverges_is_rolled_back(
     algorithm = make(kind=kind, **EVERYTHING)
     algorithm.train()
     good = algorithm.learner.get_state()
-    original, calls = algorithm.learner.loss, []
+    original = algorithm.learner.loss
+    calls = []
 
     def poisoned(name: str, batch: dict[str, torch.Tensor]) -> tuple[torch.Tensor, dict[str, Any]]:
         calls.append(1)
@@ -186,7 +189,8 @@ def test_schedules_reach_their_ends(make: Make) -> None:
 
 def watched(algorithm: Any) -> list[tuple[str, dict[str, torch.Tensor]]]:
     """Return a list that gets every minibatch from now on."""
-    seen, original = [], algorithm.learner.loss
+    seen = []
+    original = algorithm.learner.loss
 
     def watching(name: str, batch: dict[str, torch.Tensor]) -> Any:
         seen.append((name, batch))
@@ -198,7 +202,8 @@ def watched(algorithm: Any) -> list[tuple[str, dict[str, torch.Tensor]]]:
 
 def test_per_agent_policies_learn_from_their_own_rows_only(make: Make) -> None:
     algorithm = make({"absent": True, "length": 100}, policies="per_agent")
-    before, seen = weights(algorithm), watched(algorithm)
+    before = weights(algorithm)
+    seen = watched(algorithm)
     algorithm.train()
     rows = dict.fromkeys(("agent_0", "agent_1", "agent_2"), 0)
     for name, batch in seen:
@@ -294,8 +299,11 @@ def test_it_solves_cart_pole(make: Make) -> None:
 
 def mean_length(algorithm: Any, copies: int = 20) -> float:
     """Return the mean length of episodes of the greedy policy."""
-    env, policy = CartPoles(copies, 12345), algorithm.joint_policy()
-    observations, lengths, over = env.reset(), np.zeros(copies), np.zeros(copies, bool)
+    env = CartPoles(copies, 12345)
+    policy = algorithm.joint_policy()
+    observations = env.reset()
+    lengths = np.zeros(copies)
+    over = np.zeros(copies, bool)
     for _ in range(200):
         result = env.step(policy.actions(observations))
         lengths += ~over

@@ -18,7 +18,8 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
-AGENTS, STEPS = 4, 10
+AGENTS = 4
+STEPS = 10
 
 
 class Prizes(Dynamics):
@@ -82,12 +83,14 @@ def test_who_wins_pays_what_the_next_would_have_gained() -> None:
     fragment = algorithm.env_runner.sample()
     learner = algorithm.learner
     assert isinstance(learner, Auction)
-    paid, duels = learner._paid(fragment), learner._duels(fragment)
+    paid = learner._paid(fragment)
+    duels = learner._duels(fragment)
     policy = learner.policies["shared"]
     seen = torch.from_numpy(fragment.observations[:-1])
     with torch.no_grad():
         worth = policy(seen.flatten(0, 2))[0].unflatten(0, seen.shape[:3]).numpy()
-    free, won = fragment.observations[:-1, ..., 1] > 0.0, fragment.rewards > 0.0
+    free = fragment.observations[:-1, ..., 1] > 0.0
+    won = fragment.rewards > 0.0
     for t in range(AGENTS - 1):  # the last one wins without a rival
         for copy in range(3):
             (winner,) = np.flatnonzero(won[t, copy])

@@ -165,7 +165,8 @@ EARNED = {"near": {"a": (18.0, 20.0), "b": (12.0, 19.0)}, "far": {"a": (15.0, 15
 @pytest.fixture
 def played(small: Any, tmp_path: Path) -> list[Run]:
     """Return runs that are over, with results made by hand; seed 1 of ``b`` is missing in ``far``."""
-    config, runs = small(), []
+    config = small()
+    runs = []
 
     def keep(run: Run, result: dict[str, Any]) -> None:
         run.path.mkdir(parents=True)

@@ -68,7 +68,8 @@ def saved(tmp_path: Path) -> Path:
 
 
 def test_what_was_saved_comes_back(saved: Path) -> None:
-    loaded, original = read_checkpoint(saved), make_checkpoint()
+    loaded = read_checkpoint(saved)
+    original = make_checkpoint()
     assert torch.equal(loaded.weights["shared"]["layer"], original.weights["shared"]["layer"])
     assert loaded.optimizers["shared_default"]["param_groups"] == [{"lr": 0.5}]
     assert loaded.optimizers["shared_default"]["state"][0]["step"] == 4.0

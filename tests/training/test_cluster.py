@@ -41,7 +41,8 @@ def test_a_cluster_that_is_too_small_is_waited_for_if_it_can_grow(
 
 def test_data_above_the_limit_stays_behind_and_is_named(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(shipping, "MOST_BYTES", 100)
-    small, large = tmp_path / "small.csv", tmp_path / "large.csv"
+    small = tmp_path / "small.csv"
+    large = tmp_path / "large.csv"
     small.write_bytes(b"s" * 60)
     large.write_bytes(b"l" * 70)
     with shipping.packed([str(large), str(small)]) as modules:

@@ -119,7 +119,8 @@ def test_evaluation_takes_the_coordination_of_a_whole_configuration(agreed: Conf
 
 
 def test_who_does_not_bid_agrees_beside_a_market_as_well(agreed: Config) -> None:
-    greedy, market = HEURISTICS["greedy"](), agreed.with_value("environment.action_type", "bids")
+    greedy = HEURISTICS["greedy"]()
+    market = agreed.with_value("environment.action_type", "bids")
     beside = evaluate(greedy, market, 2, SEED)
     assert (beside.decides, beside.messages) == ("together", evaluate(greedy, agreed, 2, SEED).messages)
     assert beside.episodes["conflict_rate"].tolist() == [0.0, 0.0]

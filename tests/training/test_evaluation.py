@@ -29,7 +29,8 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import time_limit
 from tests.environment.problems import problem
 
-SEED, EPISODES = 11, 3
+SEED = 11
+EPISODES = 3
 
 
 def result(efficiency: list[float], name: str = "some", **measures: list[float]) -> EvaluationResult:
@@ -202,7 +203,8 @@ def printed(comparison: Comparison, width: int = 200) -> str:
 def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
     _, comparison = compared
     text = printed(comparison)
-    table, text = text.partition("Optimum:")[0], " ".join(text.split())
+    table = text.partition("Optimum:")[0]
+    text = " ".join(text.split())
     lines = {line.split()[0]: line for line in table.splitlines() if line.strip()}
     assert [name for name in lines if name in HEURISTICS] == list(HEURISTICS)
     assert max(map(len, printed(comparison, width=80).splitlines())) <= 80

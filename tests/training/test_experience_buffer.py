@@ -50,7 +50,8 @@ def test_it_is_ready_when_it_has_enough_and_not_after_clearing() -> None:
 
 
 def test_it_goes_on_from_its_state() -> None:
-    one, other = filled(30, max_size=20), ExperienceBuffer(20, seed=5)
+    one = filled(30, max_size=20)
+    other = ExperienceBuffer(20, seed=5)
     other.set_state(one.get_state())
     for t in range(3):
         for buffer in (one, other):

@@ -78,7 +78,8 @@ def test_events_are_there_once_per_step(finished: Path) -> None:
 
 def test_policies_and_agents_can_be_told_apart(small: Any) -> None:
     _, run = train(small(training__policies="per_agent"))
-    metrics, events = metrics_of(run), EventAccumulator(str(run)).Reload()
+    metrics = metrics_of(run)
+    events = EventAccumulator(str(run)).Reload()
     agents = [f"agent_{i}" for i in range(3)]
     for kind, quantity, mean in (("policy", "loss", np.mean), ("agent", "reward", np.sum)):
         points = [[p.value for p in events.Scalars(f"{quantity}_by_{kind}/{name}")] for name in agents]
@@ -180,7 +181,8 @@ class Failing:
     """A reward function that works for so many calls, then returns NaN or raises."""
 
     def __init__(self, calls: int, error: Exception | None = None) -> None:
-        self._left, self._error = calls, error
+        self._left = calls
+        self._error = error
 
     def __call__(self, agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> float:
         self._left -= 1

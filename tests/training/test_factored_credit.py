@@ -23,7 +23,8 @@ from tests.training.small_algorithms import config_of as small_config
 from tests.training.small_algorithms import learner_of
 from tests.training.test_networks_of_all_kinds import config_of
 
-ROWS, SIZES = 40, [2, 5, 3]
+ROWS = 40
+SIZES = [2, 5, 3]
 # The loss
 
 
@@ -31,10 +32,12 @@ def reference_loss(
     logits: torch.Tensor, values: torch.Tensor, given: dict[str, torch.Tensor], clip: float
 ) -> torch.Tensor:
     """PPO of each component by itself, differentiated by torch; ``logits`` are (C * W, rows)."""
-    total, width = torch.zeros(()), max(SIZES)
+    total = torch.zeros(())
+    width = max(SIZES)
     for c, size in enumerate(SIZES):
         own = torch.distributions.Categorical(logits=logits[c * width : c * width + size].t())
-        log_prob, advantage = own.log_prob(given["actions"][:, c]), given["advantages"][:, c]
+        log_prob = own.log_prob(given["actions"][:, c])
+        advantage = given["advantages"][:, c]
         ratio = (log_prob - given["log_probs"][:, c]).exp()
         clipped = ratio.clamp(1.0 - clip, 1.0 + clip)
         gain = advantage * log_prob if clip == 0.0 else torch.minimum(advantage * ratio, advantage * clipped)
@@ -68,7 +71,8 @@ def test_loss_and_gradients_are_those_of_each_component(kind: str) -> None:
 
 def test_log_probabilities_are_the_parts_of_the_joint_one() -> None:
     space = spaces.MultiDiscrete(SIZES)
-    one, other = make_action_head(space), factored_head(space)
+    one = make_action_head(space)
+    other = factored_head(space)
     logits = torch.randn(one.num_outputs, ROWS)
     drawn = [h.distribution(logits).sample(torch.Generator().manual_seed(3)) for h in (one, other)]
     assert torch.equal(drawn[0][0], drawn[1][0])
@@ -83,9 +87,13 @@ def test_log_probabilities_are_the_parts_of_the_joint_one() -> None:
 @pytest.mark.parametrize("present", [1.0, 0.6])
 def test_advantages_of_a_component_come_from_its_own_rewards_and_values(present: float) -> None:
     rng = np.random.default_rng(0)
-    T, B, N, C = 9, 2, 3, 4
+    T = 9
+    B = 2
+    N = 3
+    C = 4
     done = rng.random((T, B)) < 0.2
-    rewards, values = rng.normal(size=(T, B, N, C)), rng.normal(size=(T + 1, B, N, C))
+    rewards = rng.normal(size=(T, B, N, C))
+    values = rng.normal(size=(T + 1, B, N, C))
     finals = rng.normal(size=(int(done.sum()), N, C))
     active = rng.random((T, B, N)) < present
     terminated = (rng.random((T, B, N)) < 0.1) & active
@@ -105,7 +113,8 @@ class OneComponentEarns(FixedLengthEnvironment):
     """One agent with two components: the first earns 1 by its level 2, and the second nothing but noise."""
 
     def __init__(self, num_envs: int, seed: int, noise: float = 30.0, split: bool = True) -> None:
-        self.noise, self.split = noise, split
+        self.noise = noise
+        self.split = split
         super().__init__(num_envs, seed, num_agents=1, observation_shape=(1,), num_actions=3, length=4)
         self.single_action_space: Any = spaces.MultiDiscrete([3, 3])
 
@@ -167,6 +176,7 @@ def test_the_algorithm_refuses_what_it_cannot_split() -> None:
 def test_a_trainer_goes_without_it_for_its_models_have_one_value(tmp_path: Path) -> None:
     config = config_of("factored_centralized", tmp_path).with_value("training.critic", "local")
     env = Environment(config.environment)
-    space, features = env.core.single_action_space, int(np.prod(env.core.single_observation_space.shape))
+    space = env.core.single_action_space
+    features = int(np.prod(env.core.single_observation_space.shape))
     model = PolicyNetwork(features, 8, action_space=space, hidden_sizes=(8,))
     assert not Trainer(env, model, config).config.training.factored_credit

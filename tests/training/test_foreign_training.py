@@ -215,7 +215,8 @@ def test_only_possible_actions_are_taken_and_learned(
         model__learning_rate=1e-2,
     )
     _, run = train(config)  # the environment raises where an action is impossible
-    policy, factory = load_policy(run), ForeignFactory.of(config.environment)
+    policy = load_policy(run)
+    factory = ForeignFactory.of(config.environment)
     trained = play_policy(policy, factory, 20, 0)
     drawn = play_baseline("random", RandomActions(0), factory, 20, 0)
     assert trained.per_agent.mean() > drawn.per_agent.mean() + 1.0
@@ -308,7 +309,8 @@ def test_a_network_of_one_s_own_learns_from_images_and_grids(kind: str, tmp_path
         **MAPS[kind],
     )
     _, run = train(config)
-    policy, factory = load_policy(run), ForeignFactory.of(config.environment)
+    policy = load_policy(run)
+    factory = ForeignFactory.of(config.environment)
     assert play_policy(policy, factory, 8, 0).per_agent.min() == 20.0
     for agent, seen in factory.make().reset(0)[0].items():
         assert policy.act(seen, agent) == np.argwhere(seen)[0, 0]

@@ -112,7 +112,8 @@ def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(
 
 PROBLEM = {"num_agents": 3, "max_episode_length": 4}
 ON_GPU = {"training": {"num_gpus": 1, "batch_size": 8, "num_epochs": 1}}
-FEATURES, LEVELS = 64, 10
+FEATURES = 64
+LEVELS = 10
 
 MODELS: dict[str, Callable[[], BaseModel]] = {
     "dqn": lambda: DQNAgent(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True),

@@ -118,7 +118,8 @@ def test_each_policy_and_each_agent_has_a_curve() -> None:
 def test_the_one_of_a_thousand_policies_that_diverges_stands_out_and_has_its_name() -> None:
     losses = [1.0 + i / 1000 for i in range(1000)]
     losses[517] = 1e6
-    apart, names = policies_apart(learned(losses)), [f"agent_{i}" for i in range(1000)]
+    apart = policies_apart(learned(losses))
+    names = [f"agent_{i}" for i in range(1000)]
     assert curves_apart("policy", names, apart) == {
         "loss_by_policy/least": 1.0,
         "loss_by_policy/least_of": 0,

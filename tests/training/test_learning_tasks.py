@@ -37,7 +37,8 @@ def learn() -> Any:
         algorithm = build_algorithm(config_of(**{**COMMON, "env_steps": steps, **settings}), factory)
         while algorithm.counters.env_steps < steps:
             algorithm.train()
-        policy, sampled = algorithm.joint_policy(), algorithm.env_runner
+        policy = algorithm.joint_policy()
+        sampled = algorithm.env_runner
         algorithm.stop()
         return policy, sampled.env
 

@@ -54,7 +54,8 @@ def played(config: Config) -> tuple[Market, Fragment]:
     learner = Market(config, Team.of(env))
     shape = (2, env.num_agents, *env.single_action_space.shape)
     bids = np.broadcast_to((0.7 * np.exp(-PRICES))[:, None], shape).astype(np.float32)
-    observations, seen = [env.reset(4)], []
+    observations = [env.reset(4)]
+    seen = []
     for _ in range(STEPS):
         seen.append(env.state)
         observations.append(env.step(bids).observations)
@@ -84,7 +85,9 @@ def test_the_look_back_finds_what_playing_again_with_more_in_the_queue_does(even
     rng = np.random.default_rng(0)
     gain = np.repeat(rng.normal(0.05, 0.05, (STEPS, 2, 3, 2, 1)), LENGTHS + 1, -1)
     came = learner._look_back(fragment, gain)
-    dynamics, constraints, mean = learner._dynamics, learner._constraints, config.environment.mean_weight
+    dynamics = learner._dynamics
+    constraints = learner._constraints
+    mean = config.environment.mean_weight
     share = constraints.fair_share
 
     def earned(first: int, more: float) -> np.ndarray:
@@ -92,13 +95,12 @@ def test_the_look_back_finds_what_playing_again_with_more_in_the_queue_does(even
         total = np.zeros((2, 3, 2))
         for t in range(first, STEPS):
             state = fragment.seen[t]
-            draw, grants = state.draw, np.zeros((2, 3, 2))
+            draw = state.draw
+            grants = np.zeros((2, 3, 2))
             paid = np.broadcast_to(learner._paid(fragment, t), grants.shape)
             if t == first:
-                world, draw = (
-                    {"waiting": (2.0 + more) * np.ones((2, 1, 1)) * share},
-                    replace(draw, arrivals=grants),
-                )
+                world = {"waiting": (2.0 + more) * np.ones((2, 1, 1)) * share}
+                draw = replace(draw, arrivals=grants)
             else:
                 offer = dynamics.offer(world, draw)
                 tensors = (torch.from_numpy(a.copy()) for a in (gain[t], paid, offer.pending / share))

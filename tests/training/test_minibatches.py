@@ -31,7 +31,8 @@ def test_every_epoch_uses_every_row_once(sizes: dict[str, int], size: int) -> No
 
 
 def test_figures_are_means_over_minibatches() -> None:
-    learner, g = learner_of(), torch.Generator().manual_seed(0)
+    learner = learner_of()
+    g = torch.Generator().manual_seed(0)
     batch = {
         "observations": torch.randn(96, 7, generator=g),
         "actions": torch.randint(3, (96,), generator=g),

@@ -30,8 +30,10 @@ def loss_of(module: nn.Module) -> torch.Tensor:
 
 @pytest.mark.parametrize("kind", OPTIMIZERS)
 def test_each_kind_is_torchs_own_on_the_same_parameters(kind: str) -> None:
-    ours, theirs = network(), network()
-    optimizer, stock = Optimizer(ours, kind, 0.1), TORCHS[kind](theirs.parameters())
+    ours = network()
+    theirs = network()
+    optimizer = Optimizer(ours, kind, 0.1)
+    stock = TORCHS[kind](theirs.parameters())
     for _ in range(5):
         optimizer.step(loss_of(ours))
         stock.zero_grad()
@@ -65,7 +67,8 @@ def test_what_is_not_finite_changes_nothing() -> None:
 
 
 def test_it_goes_on_from_its_state() -> None:
-    one, two = network(), network()
+    one = network()
+    two = network()
     first = Optimizer(one, "adam", 0.1)
     for _ in range(3):
         first.step(loss_of(one))
@@ -88,7 +91,8 @@ def test_parts_are_clipped_each_by_itself() -> None:
     """A steep loss of one part must not shorten the steps of another."""
     module = nn.ModuleDict({"steep": nn.Linear(2, 1), "flat": nn.Linear(2, 3)})
     optimizer = Optimizer(module, "sgd", 1.0, 1.0, parts=[module["steep"], module["flat"]])
-    x, before = torch.ones(1, 2), module["flat"].bias.detach().clone()
+    x = torch.ones(1, 2)
+    before = module["flat"].bias.detach().clone()
     norm = optimizer.step(100.0 * module["steep"](x).sum() + 0.1 * module["flat"](x).sum())
     assert norm == pytest.approx((100.0**2 * 3 + 0.1**2 * 9) ** 0.5)
     torch.testing.assert_close(before - module["flat"].bias, torch.full((3,), 0.1))

@@ -77,7 +77,8 @@ def test_a_conditioned_policy_is_trained_once_and_told_each_weight(
     assert [(point.method, point.weights) for point in points] == [(CONDITIONED, w) for w in WEIGHTS]
     folder = tmp_path / "runs" / trained[0]
     assert build_config(str(folder / "config.yaml")).training.num_episodes == 16
-    training, policy = settings.training, load_policy(folder)
+    training = settings.training
+    policy = load_policy(folder)
     for point in points:
         played = evaluate(
             policy,

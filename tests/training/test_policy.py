@@ -89,7 +89,8 @@ def test_a_run_gives_its_best_policy_and_a_checkpoint_its_own(config: Any) -> No
 def test_policies_of_other_environments_and_networks_are_refused(config: Any) -> None:
     setup = config()
     with Experiment.start(setup) as experiment:
-        learner, run = experiment.algorithm.learner, experiment.run.path
+        learner = experiment.algorithm.learner
+        run = experiment.run.path
         experiment.train()
     with pytest.raises(CheckpointError, match=r"another environment: agents: 3 .*actions: Disc"):
         load_policy_for(run, config(environment__num_agents=5, environment__action_size=7).environment)

@@ -61,7 +61,8 @@ def test_ray_is_left_when_something_fails(started: list[dict[str, Any]]) -> None
 @pytest.mark.parametrize("ctrl_c", [signal.default_int_handler, signal.SIG_IGN])
 def test_sigterm_interrupts_what_runs_on_ray(started: list[dict[str, Any]], ctrl_c: Any) -> None:
     """Also in the background of a script, where Ctrl-C is ignored."""
-    before, usual = signal.getsignal(signal.SIGTERM), signal.signal(signal.SIGINT, ctrl_c)
+    before = signal.getsignal(signal.SIGTERM)
+    usual = signal.signal(signal.SIGINT, ctrl_c)
     try:
         with pytest.raises(KeyboardInterrupt, match=r"^$"), ray_session(1):
             signal.raise_signal(signal.SIGTERM)

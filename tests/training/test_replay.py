@@ -164,7 +164,8 @@ def test_units_of_values_change_and_predictions_stay(kind: str) -> None:
     from tests.training.small_algorithms import BOX
 
     learner: Any = learner_of(kind, BOX["action_space"] if kind == "sac" else None, normalize_returns=True)
-    networks, x = learner.policies["shared"], torch.randn(5, 7)
+    networks = learner.policies["shared"]
+    x = torch.randn(5, 7)
     inputs = (x, torch.randn(5, 2)) if kind == "sac" else (x,)
 
     def predicted() -> list[torch.Tensor]:

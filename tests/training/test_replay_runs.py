@@ -56,7 +56,8 @@ def test_the_command_line_trains_and_evaluates(
 
 def assert_decides_alike_everywhere(run: Path) -> None:
     """Compare the trained policy, the one without RLlib, and the one that travels to other processes."""
-    trained, loaded = load_policy(run), load_policy(run)
+    trained = load_policy(run)
+    loaded = load_policy(run)
     env = VectorEnvironment(loaded.config.environment, num_envs=1, seed=3)
     observations = env.reset()
     for _ in range(3):

@@ -101,7 +101,8 @@ def test_an_iteration_that_a_signal_cuts_short_is_made_whole_when_the_run_goes_o
     _, whole = train(small(training__name="whole"))
     with Experiment.start(small(training__name="cut")) as experiment:
         busy = getattr(experiment.algorithm, part)
-        work, calls = getattr(busy, name), count(1)
+        work = getattr(busy, name)
+        calls = count(1)
 
         def interrupted(*arguments: Any) -> Any:
             if next(calls) == 3:

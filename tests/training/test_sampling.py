@@ -46,7 +46,9 @@ def test_a_fragment_is_what_happened(space: spaces.Space) -> None:
     runner = make_runner(**options)
     fragment = runner.sample()
     env = ToyVectorEnvironment(4, runner.env_seed, **options)
-    observations, finals, episodes = env.reset(seed=runner.env_seed), [], []
+    observations = env.reset(seed=runner.env_seed)
+    finals = []
+    episodes = []
     for t in range(12):
         np.testing.assert_array_equal(fragment.observations[t], observations)
         actions = runner.policy.actors[0].head.to_environment(torch.from_numpy(fragment.actions[t]))
@@ -82,7 +84,10 @@ def test_log_probabilities_are_those_of_each_agents_policy(policies: str) -> Non
 
 
 def test_the_same_seed_samples_the_same_and_others_do_not() -> None:
-    one, two, other, worker = make_runner(), make_runner(), make_runner(seed=2), make_runner(worker_index=1)
+    one = make_runner()
+    two = make_runner()
+    other = make_runner(seed=2)
+    worker = make_runner(worker_index=1)
     first = one.sample()
     assert_equal(first, two.sample())
     assert not np.array_equal(first.observations, other.sample().observations)
@@ -90,7 +95,8 @@ def test_the_same_seed_samples_the_same_and_others_do_not() -> None:
 
 
 def test_sampling_goes_on_exactly_from_its_state() -> None:
-    runner, other = make_runner(absent=True), make_runner(absent=True)
+    runner = make_runner(absent=True)
+    other = make_runner(absent=True)
     runner.sample()
     state = runner.get_sampling_state()
     expected = [runner.sample() for _ in range(2)]

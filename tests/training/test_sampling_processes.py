@@ -39,7 +39,8 @@ def policy_weights(runner: EnvRunner) -> dict[str, torch.Tensor]:
 
 def train(algorithm: ArrayAlgorithm, lag: float = 1.0, actors: int = 2) -> None:
     """One iteration; meanwhile the actors sample the next fragments with the weights from before it."""
-    before, steps = algorithm.learner.policies["shared"].acting_weights(), algorithm.counters.env_steps
+    before = algorithm.learner.policies["shared"].acting_weights()
+    steps = algorithm.counters.env_steps
     assert algorithm.train()["off_policy_lag"] == algorithm.off_policy_lag == lag
     assert algorithm.counters.env_steps == steps + 30 * actors
     assert not any(name.startswith(("target", "value")) for name in before)
@@ -76,7 +77,9 @@ def resume(algorithm: ArrayAlgorithm) -> None:
     """What was on the way is forgotten; new episodes, not the first ones, are sampled with the state's
     weights.
     """
-    state, expected, before = algorithm.get_training_state(), algorithm.learner.get_state(), seeds(algorithm)
+    state = algorithm.get_training_state()
+    expected = algorithm.learner.get_state()
+    before = seeds(algorithm)
     train(algorithm)
     algorithm.set_training_state(state)
     assert_equal_states(algorithm.learner.get_state(), expected)
@@ -88,7 +91,8 @@ def resume(algorithm: ArrayAlgorithm) -> None:
 
 def throw_away(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> None:
     """Nothing is learned from what was sampled with weights of long ago."""
-    weights, now = algorithm.learner.acting_weights(), algorithm.counters.iterations
+    weights = algorithm.learner.acting_weights()
+    now = algorithm.counters.iterations
     algorithm.processes.take_over(weights, Counters(now + 1))
     with caplog.at_level(logging.WARNING):
         assert algorithm.processes.sample() == []
@@ -108,7 +112,8 @@ def replace(algorithm: ArrayAlgorithm) -> None:
 
 def lose_a_fragment(algorithm: ArrayAlgorithm, *, killed: bool) -> None:
     """A fragment on a node that is cut off or lost neither arrives nor fails. It is not waited for."""
-    processes, never = algorithm.processes, ray.remote(num_cpus=0)(lambda: time.sleep(600)).remote()
+    processes = algorithm.processes
+    never = ray.remote(num_cpus=0)(lambda: time.sleep(600)).remote()
     processes._asked = {never if place == 0 else answer: place for answer, place in processes._asked.items()}
     if killed:
         replace(algorithm)
@@ -119,7 +124,9 @@ def lose_a_fragment(algorithm: ArrayAlgorithm, *, killed: bool) -> None:
 
 def miss_one_for_a_while(algorithm: ArrayAlgorithm) -> None:
     counters = algorithm.counters
-    deadline, steps, sampled = time.monotonic() + 120, counters.env_steps, []
+    deadline = time.monotonic() + 120
+    steps = counters.env_steps
+    sampled = []
     while sampled[-2:] != [30, 60] and time.monotonic() < deadline:
         algorithm.train()
         sampled.append(counters.env_steps - steps)
@@ -132,7 +139,8 @@ def replace_all(algorithm: ArrayAlgorithm) -> None:
     """Where all have died at once, training waits for them."""
     for process in of_runners(algorithm, lambda runner: os.getpid()):
         os.kill(process, signal.SIGKILL)
-    done, deadline = algorithm.counters.iterations, time.monotonic() + 120
+    done = algorithm.counters.iterations
+    deadline = time.monotonic() + 120
     while algorithm.counters.iterations < done + 3 and time.monotonic() < deadline:
         algorithm.train()
     assert algorithm.counters.iterations == done + 3
@@ -161,7 +169,8 @@ def slow_down(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> Non
     of_runners(algorithm, sleep_first)
     with monkeypatch.context() as patched:
         patched.setattr(module, "LATE", 0.1)
-        deadline, sampled = time.monotonic() + 60, []
+        deadline = time.monotonic() + 60
+        sampled = []
         while sampled[-3:] != [60] * 3 and time.monotonic() < deadline:
             steps = algorithm.counters.env_steps
             algorithm.train()

@@ -153,7 +153,8 @@ def test_a_trial_that_was_interrupted_goes_on(
 
     monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "t1"))
     monkeypatch.setattr(search.tune, "report", tell)
-    config, folder = as_yaml(small()), str(tmp_path / "trials")
+    config = as_yaml(small())
+    folder = str(tmp_path / "trials")
     with pytest.raises(KeyboardInterrupt, match="the machine went down"):
         run_trial({"model.learning_rate": 2e-3}, config=config, folder=folder)
     assert reported == [160, 320]

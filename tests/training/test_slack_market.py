@@ -54,7 +54,8 @@ def test_a_shifted_clock_is_that_of_a_later_time() -> None:
         columns[:, Column.CLOCK : Column.CLOCK + 4] = torch.stack(clock, 1)
         return columns
 
-    now, shift = torch.tensor([0.3, 4.0]), torch.tensor([0.5, -0.2])
+    now = torch.tensor([0.3, 4.0])
+    shift = torch.tensor([0.5, -0.2])
     torch.testing.assert_close(shift_clock(columns_at(now), shift), columns_at(now + shift))
 
 

@@ -182,7 +182,8 @@ def checkpoints(run):
 
 @pytest.mark.parametrize("written", [0, 1, 2])
 def test_a_checkpoint_that_was_half_uploaded_does_not_count(store, tmp_path, written):
-    here, there = tmp_path / "here", tmp_path / "there"
+    here = tmp_path / "here"
+    there = tmp_path / "there"
     with (
         pytest.raises(
             OutputError, match=f"url: cannot be written; the run is in {here}: the network is down"
@@ -227,7 +228,9 @@ def test_pruned_checkpoints_go_but_a_deleted_working_copy_deletes_nothing(store,
 
 
 def test_a_store_keeps_up_although_each_checkpoint_is_pruned_while_it_is_sent(store, tmp_path, monkeypatch):
-    here, write, latest = tmp_path / "here", store.write, [1]
+    here = tmp_path / "here"
+    write = store.write
+    latest = [1]
 
     def slow(name, data):
         if name.startswith("checkpoints") and latest[0] < 30:

@@ -29,7 +29,8 @@ from camac_dra.utils.errors import (
 )
 from tests.training.custom_model import CustomModel
 
-FEATURES, LEVELS = 64, 4
+FEATURES = 64
+LEVELS = 4
 
 
 @pytest.fixture
@@ -140,7 +141,8 @@ def test_it_learns_the_small_problem(settings: dict[str, Any], kind: str, learni
     settings["training"].update(learning)
     settings["model"].update(gamma=0.9, learning_rate=0.001 if kind == "dqn" else 0.005)
     trainer = trainer_of(settings, MODELS[kind]())
-    problem, seed = trainer.env.core.config, trainer.config.training.evaluation_seed
+    problem = trainer.env.core.config
+    seed = trainer.config.training.evaluation_seed
     random = evaluate(HEURISTICS["random"](), problem, 20, seed).efficiency.mean()
     trainer.train(learning["num_episodes"])
     assert trainer.evaluate(20)["efficiency"] > random + 10.0
@@ -230,7 +232,8 @@ def test_a_model_whose_option_is_a_lambda_is_trained(settings):
 
 def test_two_trainers_of_one_model_both_train_it(settings: dict[str, Any]) -> None:
     model = dqn()
-    first, second = trainer_of(settings, model), trainer_of(settings, model)
+    first = trainer_of(settings, model)
+    second = trainer_of(settings, model)
     for trainer in (second, first, second):
         before = weights(model.online)
         trainer.train(2)
@@ -242,9 +245,11 @@ def test_episodes_one_by_one_share_what_plays_them(
     settings: dict[str, Any], kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Making environments and networks anew takes longer than an episode."""
-    model, make = MODELS[kind](), VectorEnvironment.__init__
+    model = MODELS[kind]()
+    make = VectorEnvironment.__init__
     trainer = trainer_of(settings, model)
-    made, seen = [], []
+    made = []
+    seen = []
     monkeypatch.setattr(VectorEnvironment, "__init__", lambda *a, **k: made.append(1) or make(*a, **k))
     for episode in range(1, 5):
         before = weights(model)
@@ -328,12 +333,14 @@ def test_a_checkpoint_is_a_policy_that_acts_as_the_model(
     trainer = trainer_of(settings, MODELS[kind]())
     trainer.train(2)
     trainer.save_checkpoint(tmp_path / "checkpoint")
-    again, seed = load_policy(tmp_path / "checkpoint"), trainer.config.training.evaluation_seed
+    again = load_policy(tmp_path / "checkpoint")
+    seed = trainer.config.training.evaluation_seed
     assert evaluate(again, trainer.config.held_out(), 3, seed).means() == trainer.evaluate(3)
 
 
 def test_ppo_goes_on_from_a_checkpoint_to_the_last_bit(settings: dict[str, Any], tmp_path: Path) -> None:
-    first, second = normalizing(), normalizing()
+    first = normalizing()
+    second = normalizing()
     straight = trainer_of(settings, first)
     straight.train(3)
     straight.train_episode()
@@ -350,7 +357,8 @@ def test_ppo_goes_on_from_a_checkpoint_to_the_last_bit(settings: dict[str, Any],
 def test_dqn_goes_on_from_a_checkpoint_but_for_what_it_remembers(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:
-    model, again = dqn(), dqn(seed=1)
+    model = dqn()
+    again = dqn(seed=1)
     trainer = trainer_of(settings, model)
     trainer.train(4)
     trainer.save_checkpoint(tmp_path / "checkpoint")
@@ -434,7 +442,8 @@ def test_edges_that_env_was_given_are_there_in_training(settings: dict[str, Any]
 def test_weights_for_scaled_observations_are_loaded_before_a_trainer_is_made(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:
-    env, model = Environment(settings["environment"]), dqn(normalize_observations=True)
+    env = Environment(settings["environment"])
+    model = dqn(normalize_observations=True)
     trainer = Trainer(env, model, settings)
     trainer.train(4)
     trainer.save_checkpoint(tmp_path / "checkpoint")

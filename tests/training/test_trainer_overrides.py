@@ -24,7 +24,10 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
-AGENTS, STEPS, FEATURES, LEVELS = 3, 5, 64, 4
+AGENTS = 3
+STEPS = 5
+FEATURES = 64
+LEVELS = 4
 PROBLEM = {"num_agents": AGENTS, "max_episode_length": STEPS, "action_size": LEVELS}
 FINE = -1000.0
 

@@ -41,7 +41,8 @@ def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_p
     config, run = trained(kind, tmp_path)
     topology = "grid" if config.environment.observation_type == "graph" else "fully_connected"
     problem = changed(config, num_agents=9, topology=topology, dynamics=SECOND)
-    own, other = load_policy(run), load_policy_for(run, problem)
+    own = load_policy(run)
+    other = load_policy_for(run, problem)
     own.action_mode = other.action_mode = "most_likely"
     env = VectorEnvironment(problem, 3)
     observations = env.reset(4)
@@ -60,7 +61,8 @@ def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_p
 def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> None:
     config, run = trained("gnn", tmp_path)
     wider = changed(config, max_neighbors=6)
-    own, other = load_policy(run), load_policy_for(run, wider)
+    own = load_policy(run)
+    other = load_policy_for(run, wider)
     own.action_mode = other.action_mode = "most_likely"
     narrow = VectorEnvironment(config.environment, 8).reset(3)
     padded = VectorEnvironment(wider, 8).reset(3)
@@ -91,6 +93,7 @@ def test_whoever_sees_everybody_in_order_is_refused(tmp_path: Path) -> None:
     config = config_of("policy_gradient", tmp_path, num_episodes=8)
     seen = {"environment.observation_type": "full", "environment.observation_size": 200}
     config = build_config(config, seen)
-    run, full = train(config)[1], config.environment
+    run = train(config)[1]
+    full = config.environment
     with pytest.raises(CheckpointError, match=r"for other agents environment\.observation_type must be"):
         load_policy_for(run, full.model_copy(update={"num_agents": 5}))

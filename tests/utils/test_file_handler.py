@@ -67,7 +67,8 @@ def test_a_pipe_or_device_is_written_to_and_not_replaced(tmp_path: Path) -> None
 
 
 def test_links_are_followed(tmp_path: Path) -> None:
-    target, link = tmp_path / "target", tmp_path / "link"
+    target = tmp_path / "target"
+    link = tmp_path / "link"
     target.write_text("one")
     link.symlink_to(target)
     atomic_write_text(link, "two")

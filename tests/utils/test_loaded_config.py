@@ -22,7 +22,8 @@ def config(root: Path) -> dict[str, Any]:
 
 
 def test_what_follows_from_a_setting_follows_its_changes(config: dict[str, Any]) -> None:
-    environment, training = config["environment"], config["training"]
+    environment = config["environment"]
+    training = config["training"]
     with_protocol = (environment["agreement"], environment["max_multiple"], training["deferral_price"])
     config["coordination"]["protocol"] = "none"
     assert (environment["agreement"], environment["max_multiple"], training["deferral_price"]) == (
@@ -69,7 +70,8 @@ def test_of_two_names_the_one_that_was_changed_last_counts(config: dict[str, Any
     ],
 )
 def test_the_size_of_a_state_is_what_agents_see(config: dict[str, Any], changes: dict[str, Any]) -> None:
-    environment, model = config["environment"], config["model"]
+    environment = config["environment"]
+    model = config["model"]
     before = model["state_size"]
     for name, value in changes.items():
         environment[name] = value

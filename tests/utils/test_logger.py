@@ -25,7 +25,8 @@ def _files_are_closed() -> Iterator[None]:
 def test_messages_have_level_and_name_and_come_once(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    path, root = tmp_path / "logs" / "debug.log", logging.getLogger()
+    path = tmp_path / "logs" / "debug.log"
+    root = logging.getLogger()
     handler = logging.StreamHandler()  # what a program that uses us may have set up
     root.addHandler(handler)
     try:

@@ -16,7 +16,8 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.requirements import refuse_excess, sampled, to_judge, to_train
 from camac_dra.utils.errors import ConfigurationError
 
-GIB, ROOT = 2**30, Path(__file__).resolve().parents[2]
+GIB = 2**30
+ROOT = Path(__file__).resolve().parents[2]
 
 
 def refusal(monkeypatch: pytest.MonkeyPatch, memory: int | None, **settings: Any) -> str:
@@ -46,7 +47,8 @@ def test_many_agents_fit_a_large_one(monkeypatch: pytest.MonkeyPatch, agents: in
 
 
 def test_settings_that_fit_one_by_one_need_not_fit_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    many, long = {"training__num_envs": 5000}, {"training__fragment_length": 2000}
+    many = {"training__num_envs": 5000}
+    long = {"training__fragment_length": 2000}
     assert refusal(monkeypatch, 4 * GIB, **many) == ""
     assert refusal(monkeypatch, 4 * GIB, **long) == ""
     both = refusal(monkeypatch, 4 * GIB, **many, **long)
@@ -98,7 +100,9 @@ class Pictures:
 
     def __init__(self, agents: int = 4, side: int = 100, actions: int = 3, nested: bool = False) -> None:
         self.possible_agents = [f"camera_{index}" for index in range(agents)]
-        self._side, self._actions, self._nested = side, actions, nested
+        self._side = side
+        self._actions = actions
+        self._nested = nested
 
     def observation_space(self, agent: str) -> spaces.Space[Any]:
         side = self._side if agent == self.possible_agents[-1] else 1

@@ -50,7 +50,8 @@ def test_tasks_are_drawn_independently_of_each_other() -> None:
 
 def test_interval_covers_the_truth_about_as_often_as_it_says(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.utils.reporting.statistics.RESAMPLES", 300)
-    rng, hits = np.random.default_rng(3), 0
+    rng = np.random.default_rng(3)
+    hits = 0
     for _ in range(200):
         interval = stratified_bootstrap_interval(rng.normal(size=(20, 2)), rng)
         hits += interval.low <= 0.0 <= interval.high

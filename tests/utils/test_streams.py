@@ -30,7 +30,8 @@ WRITERS: dict[str, Callable[[TextIO], object]] = {
 def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[], None]]]:
     """Yield a stream of the kind in the parameter, and a function that makes its reader leave."""
     if request.param == "full disk":
-        reader, writer = os.open(os.devnull, os.O_RDONLY), os.open("/dev/full", os.O_WRONLY)
+        reader = os.open(os.devnull, os.O_RDONLY)
+        writer = os.open("/dev/full", os.O_WRONLY)
     else:
         reader, writer = os.pipe() if request.param == "pipe" else os.openpty()
     with suppress(OSError), open(writer, "w") as stream:

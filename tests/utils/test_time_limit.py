@@ -43,7 +43,8 @@ def test_what_needs_too_much_is_refused_before_it_begins() -> None:
 def test_steps_that_will_not_get_done_are_given_up_early(
     clock: list[float], seconds: float, most_steps: int
 ) -> None:
-    pace, done = Pace(100), 0
+    pace = Pace(100)
+    done = 0
     with time_limit(100.0):
         try:
             for _ in range(100):

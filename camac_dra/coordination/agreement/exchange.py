@@ -88,13 +88,16 @@ class Channel:
         """
         names, self.party_of = np.unique(list(homes.values()), return_inverse=True)
         self.names: list[str] = names.tolist()
-        self.party, self.clock = int(self.party_of[agents[0]]), clock
+        self.party = int(self.party_of[agents[0]])
+        self.clock = clock
         self.steps = np.full(len(names), -1)
         self.awaited = np.ones(len(names), bool)
         self._step, self._before = -1, self.steps.copy()  # the last decision, and ``steps`` when it began
         self._answered = np.zeros(len(names), bool)  # whether each said in time what was asked of it
         self._apart = np.zeros(len(names), bool)
-        self._topic, self._bus, self._sleep = topic, bus, sleep
+        self._topic = topic
+        self._bus = bus
+        self._sleep = sleep
         self._faults = faults or MessageFaults()
         self._rng = np.random.default_rng(
             [self._faults.seed, zlib.crc32(f"{topic}/{self.names[self.party]}".encode())]
@@ -139,7 +142,8 @@ class Channel:
             keys = [(self.names[party], self._topic) for party in missing]
             seconds = max(0.0, until - self.clock())
             values = self._bus.latest_many(keys, at_least=version, timeout=seconds)
-            left, slowest = max(0.0, until - self.clock()), 0.0
+            left = max(0.0, until - self.clock())
+            slowest = 0.0
             for party, value in zip(missing, values, strict=True):
                 lateness = self._lateness()
                 if value is not None and lateness <= left:
@@ -194,7 +198,8 @@ class Exchange:
             partners: who hears whom.
             usual: (P, C, L, R) what stands for a party until it is heard for the first time.
         """
-        self._channel, self._partners = channel, partners
+        self._channel = channel
+        self._partners = partners
         self._demand = np.array(usual, np.float64)  # (P, C, L, R), of the decisions ``channel.steps``
         self._versions = len(self._demand) + 1  # of a decision: one for each round that there may be
 
@@ -212,13 +217,19 @@ class Exchange:
         Parties in ``gone`` are known to be dead and want nothing. Nothing passes between those in ``cut`` and
         the others. A fifth of the time until ``deadline`` is left for somebody silent, and only once.
         """
-        channel, me = self._channel, self._channel.party
+        channel = self._channel
+        me = self._channel.party
         until = channel.begin(step, deadline, cut)
-        self._demand[me], channel.steps[me] = own, step
-        self._step, self._messages, self._bytes, rounds = step, 0, 0, 0
+        self._demand[me] = own
+        channel.steps[me] = step
+        self._step = step
+        self._messages = 0
+        self._bytes = 0
+        rounds = 0
         alive = np.array([name not in gone for name in channel.names])  # (P,)
         speaking = np.flatnonzero(alive & channel.awaited).tolist()
-        first, last = step * self._versions, (step + 1) * self._versions - 1
+        first = step * self._versions
+        last = (step + 1) * self._versions - 1
         at_once = self._partners.at_once  # then nobody has to wait for more than the first word
         while (channel.steps[speaking] < step).any() and rounds < len(speaking) and channel.clock() < until:
             self._tell(last if at_once else first + rounds)
@@ -257,7 +268,8 @@ class Exchange:
             self._messages, self._bytes = self._messages + 1, self._bytes + demand.nbytes
             step = min(step, self._step + 1)  # others may be ahead, by one decision
             newer = known[parties] < step
-            self._demand[parties[newer]], known[parties[newer]] = demand[newer], step
+            self._demand[parties[newer]] = demand[newer]
+            known[parties[newer]] = step
 
 
 class Negotiator:

@@ -68,7 +68,8 @@ def agreement_for(coordination: CoordinationConfig, environment: EnvironmentConf
     """Return what `make_agreement` does, from the two sections that matter."""
     if coordination.protocol == "none":
         return None
-    names, topology = environment.agent_ids, None
+    names = environment.agent_ids
+    topology = None
     if coordination.protocol == "distributed_consensus":
         topology = Topology.generate(environment.topology, names, environment.topology_options)
     constraints = Constraints.from_config(environment)
@@ -92,7 +93,8 @@ def agreement_among(
     Raises:
         ConfigurationError: the topology does not suit the protocol.
     """
-    objective, resources = OBJECTIVES[coordination.objective], constraints.fair_share.shape[1]
+    objective = OBJECTIVES[coordination.objective]
+    resources = constraints.fair_share.shape[1]
     if coordination.protocol == "centralized":
         messages = 2 * len(agents)  # there and back
         return ProtocolAgreement(objective, 2, messages, messages * resources * NUMBER)
@@ -180,7 +182,8 @@ class Partners:
         """
         if self.protocol != "gossip":
             found: list[int] = []
-            seen, through = {party}, [party]
+            seen = {party}
+            through = [party]
             while through:
                 for other in self.neighbors[through.pop()]:
                     if other not in seen:
@@ -189,5 +192,6 @@ class Partners:
             return found
         if len(alive) == 1:
             return []
-        step, circle = 2 ** (round_number % gossip_rounds(len(alive))), list(alive)
+        step = 2 ** (round_number % gossip_rounds(len(alive)))
+        circle = list(alive)
         return [circle[(circle.index(party) + step) % len(circle)]]

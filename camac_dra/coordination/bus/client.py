@@ -115,7 +115,8 @@ class Client:
         if marks != NO_MARKS or not (implied or found.implied):
             raise DuplicateAgentError(f"agent_id: must be new, got {agent_id!r}, which is registered here")
         if not implied:
-            found.automatic, found.implied = automatic, False
+            found.automatic = automatic
+            found.implied = False
         return found
 
     def registered(self, inbox: Inbox, session: int) -> bool:
@@ -223,7 +224,8 @@ class Client:
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
         """Make a value the newest of its topic, unless its version is older."""
         self.outbox.know(sender)
-        shard, slot = shard_of(sender, len(self.links)), (sender, topic)
+        shard = shard_of(sender, len(self.links))
+        slot = (sender, topic)
         link = self.links[shard]
         with link.lock:
             held = self.topics.get(slot)
@@ -239,14 +241,16 @@ class Client:
 
     def has_upload(self, shard: int) -> bool:
         """Return whether there may be something to tell a shard."""
-        link, outbox = self.links[shard], self.outbox
+        link = self.links[shard]
+        outbox = self.outbox
         return link.ready and bool(
             outbox.unsent[shard] or outbox.unknown[shard] or link.inboxes or link.topics
         )
 
     def collect(self, shard: int) -> Upload | None:
         """Return what is to be told to a shard, about 4 MiB at most, or None."""
-        link, unknown = self.links[shard], self.outbox.unknown[shard]
+        link = self.links[shard]
+        unknown = self.outbox.unknown[shard]
         with link.lock:
             if not link.ready:
                 return None

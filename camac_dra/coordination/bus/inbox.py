@@ -57,7 +57,9 @@ class Inbox:
     def __init__(
         self, agent_id: str, shard: int, automatic: bool, marks: Marks, implied: bool = False
     ) -> None:
-        self.agent_id, self.shard, self.automatic = agent_id, shard, automatic
+        self.agent_id = agent_id
+        self.shard = shard
+        self.automatic = automatic
         self.implied = implied  # opened because somebody received, not because somebody registered
         self.hosted = False  # whether its shard knows that it is here
         self.lock = threading.Lock()
@@ -83,8 +85,10 @@ class Inbox:
 
     def accept(self, segment: Segment) -> bool:
         """Take in what is new of a segment; return whether it left no gap."""
-        run, settled = segment.run, segment.settled
-        last, life = run.last, run.life
+        run = segment.run
+        settled = segment.settled
+        last = run.last
+        life = run.life
         stream = self._streams.setdefault(life, _Stream(settled, settled, settled))
         stream.accepted = max(stream.accepted, settled)  # what is more was settled without us
         if life in self._refusals:
@@ -116,7 +120,9 @@ class Inbox:
             return None
         first = self._arrived[0]
         (life, begin, length, _), index = first.run, first.index
-        letter, stream, number = (first.opened or first.letters)[index], self._streams[life], begin + index
+        letter = (first.opened or first.letters)[index]
+        stream = self._streams[life]
+        number = begin + index
         first.index = index + 1
         self.size -= 1
         self.handed += 1

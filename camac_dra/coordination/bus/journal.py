@@ -203,7 +203,8 @@ class Journal:
         if self._thread.is_alive():
             self._thread.join(SYNC_SECONDS)
         with self._disk:
-            self._failed, self._written = self._failed or OSError("it was closed"), math.inf
+            self._failed = self._failed or OSError("it was closed")
+            self._written = math.inf
             settled = self._database.execute("SELECT 1 FROM runs").fetchone() is None
             self._database.close()
             if settled:
@@ -236,7 +237,8 @@ class Journal:
                 raise
             self._failed = error
             return
-        self._written, self._failed = now, None
+        self._written = now
+        self._failed = None
         for queue, count in ((self._added, added), (self._settled, settled)):
             for _ in range(count):
                 queue.popleft()
@@ -247,7 +249,8 @@ class Journal:
         for recipient, life, start, more in (self._added[index] for index in range(added)):
             first, letters = runs.get((recipient, life), (start, []))
             if start != first + len(letters):  # there is a gap only after what is settled
-                first, letters = start, []
+                first = start
+                letters = []
             letters += more
             runs[recipient, life] = first, letters
         rows = [

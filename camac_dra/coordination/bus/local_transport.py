@@ -55,7 +55,9 @@ class LocalCarrier:
         return result
 
     def _carry(self) -> None:
-        client, shard, now = self.client, self._shard, time.monotonic()
+        client = self.client
+        shard = self._shard
+        now = time.monotonic()
         link = client.links[0]
         client.tidy(now)
         shard.alive(now, client.name, link.session)
@@ -79,7 +81,8 @@ class LocalCarrier:
 
     def register(self, number: int, agent_id: str) -> tuple[str, int]:
         """Return the shard's answer to who wants to receive for an agent, and the session."""
-        name, link = self.client.name, self.client.links[0]
+        name = self.client.name
+        link = self.client.links[0]
         status = self._after_all(lambda s: s.register(time.monotonic(), name, link.session, agent_id))
         return status, link.session
 

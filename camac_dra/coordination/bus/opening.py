@@ -118,7 +118,9 @@ class OpenBus:
         self, identity: str, settings: BusSettings, carrier: Carrier, journal: StrPath | None
     ) -> None:
         """Begin to carry, first what a dead process has left in the journal."""
-        self._identity, self._settings, self._carrier = identity, settings, carrier
+        self._identity = identity
+        self._settings = settings
+        self._carrier = carrier
         self._patience = min(settings.timeout, FOR_EVER)
         self._portable = settings.backend == "ray"  # whether messages may reach other processes
         self._journal: Journal | None = None

@@ -85,7 +85,8 @@ class Outlet:
     """
 
     def __init__(self, recipient: str, shard: int, life: str, most: int, first: int) -> None:
-        self.recipient, self.shard = recipient, shard
+        self.recipient = recipient
+        self.shard = shard
         self.lock = threading.Lock()
         self.changed = threading.Condition(self.lock)
         self.outstanding = 0  # messages
@@ -93,7 +94,8 @@ class Outlet:
         self.settled = {life: first - 1}  # by life, up to which message
         self.dropped = False
         self.used = True  # since the last look
-        self._life, self._most = life, most
+        self._life = life
+        self._most = most
         self._runs: deque[LetterRun] = deque()
         self._sent = 0  # how many of those were sent since all was sent anew
         self._packed = first - 1  # the last message in a run
@@ -132,8 +134,10 @@ class Outlet:
         letters = self._loose
         if letters:
             run = LetterRun(self._life, self._packed + 1, len(letters), pack(letters))
-            size, last = len(run.block), run.last
-            self._loose, self._loose_bytes = [], 0
+            size = len(run.block)
+            last = run.last
+            self._loose = []
+            self._loose_bytes = 0
             self.bytes += size
             self._packed = last
             self._runs.append(run)
@@ -156,7 +160,8 @@ class Outlet:
 
     def settle(self, ack: Ack) -> bool:
         """Drop what an acknowledgement covers; return whether that was news."""
-        life, mark = ack.life, ack.mark
+        life = ack.life
+        mark = ack.mark
         before = self.settled.get(life, mark)
         if mark <= before:
             return False
@@ -192,7 +197,8 @@ class Outlet:
 
     def idle(self) -> bool:
         """Return whether nobody has used it since the last look."""
-        idle, self.used = not (self.used or self.outstanding), False
+        idle = not (self.used or self.outstanding)
+        self.used = False
         return idle
 
 
@@ -220,7 +226,10 @@ class Outbox:
         self.unsent: list[deque[Outlet]] = [deque() for _ in range(num_shards)]
         self.unknown: list[deque[str]] = [deque() for _ in range(num_shards)]
         self.dead = 0
-        self._life, self._max_queue_size, self._wake, self._journal = life, max_queue_size, wake, journal
+        self._life = life
+        self._max_queue_size = max_queue_size
+        self._wake = wake
+        self._journal = journal
         self._lock = threading.Lock()  # of ``outlets``
         self._first = 1  # of a new outlet: those that were dropped had lower numbers
         self._letters: dict[tuple[str, str, int], tuple[str, Letter]] = {}  # dead ones, each once

@@ -121,7 +121,9 @@ class RayCarrier:
     def __init__(self, actors: Sequence[Any], *, owner: bool = False, started_ray: bool = False) -> None:
         """Reach these actors. Who owns them ends them with `close`, and Ray with them where it started it."""
         self.client: Client
-        self._actors, self._owner, self._started_ray = list(actors), owner, started_ray
+        self._actors = list(actors)
+        self._owner = owner
+        self._started_ray = started_ray
         self._closing = threading.Event()
         self._stopped = False
         self._events = [threading.Event() for _ in actors]
@@ -163,7 +165,8 @@ class RayCarrier:
 
     def _push(self, number: int) -> None:
         """Push one upload after the other, so that they arrive in order."""
-        event, client = self._events[number], self.client
+        event = self._events[number]
+        client = self.client
         busy = False
         while not self._closing.is_set():
             event.wait(LOOK_SECONDS)
@@ -203,7 +206,8 @@ class RayCarrier:
         return False
 
     def _poll(self, number: int) -> None:
-        actor, client = self._actors[number], self.client
+        actor = self._actors[number]
+        client = self.client
         link = client.links[number]
         patience = LOST_SECONDS
         while not self._closing.is_set() and not self._left_alone():
@@ -328,7 +332,8 @@ class RayCarrier:
         asked.
         """
         session = self.client.links[number].session
-        actor, client = self._actors[number], self.client.name
+        actor = self._actors[number]
+        client = self.client.name
         found = self._ask([number], lambda _: actor.register.remote(client, session, agent_id), LOST_SECONDS)
         return found.get(number, "wait"), session
 

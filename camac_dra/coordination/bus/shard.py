@@ -109,7 +109,8 @@ class Shard:
         session = self._sessions.get(client)
         if session is None or not (session.out or session.segments):
             return None
-        found, session.out = session.out, Download(session.number)
+        found = session.out
+        session.out = Download(session.number)
         room = CARRIED_BYTES
         while session.segments and room > 0:
             found.segments.append(session.segments.popleft())
@@ -178,7 +179,8 @@ class Shard:
         """Have a client receive for an agent, from what is not settled on."""
         recipient = self._recipient(name)
         self._recall(name)
-        recipient.host, recipient.challenged = client, None
+        recipient.host = client
+        recipient.challenged = None
         self.topics.forget_sender(name, but=client)
         if name in self._left:
             where, self._out(client).left[name] = self._left.pop(name)

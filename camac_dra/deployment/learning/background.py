@@ -65,7 +65,8 @@ class BackgroundLearner:
         """Return the result of the running update, or None if there is none within ``seconds``."""
         if self._running is None or not wait([self._running], seconds).done:
             return None
-        finished, self._running = self._running, None
+        finished = self._running
+        self._running = None
         return finished.result()
 
     def finish(self, seconds: float) -> Progress | None:

@@ -156,7 +156,8 @@ class LearningStore:
 
     def take_figures(self) -> dict[str, float]:
         """Return the TensorBoard figures of the updates since the last call."""
-        figures, self._figures = self._figures, {}
+        figures = self._figures
+        self._figures = {}
         if losses := [value for tag, value in figures.items() if tag.startswith("agent_loss/")]:
             figures["0_learning/loss"] = float(np.mean(losses))
             figures["0_learning/accepted_updates"] = float(self._state["accepted"].sum())

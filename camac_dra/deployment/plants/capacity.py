@@ -34,7 +34,8 @@ class Capacity:
 
         ``taken`` is what each agent holds or is already allowed to take. All arrays are (N, R).
         """
-        limits, taken = limits.copy(), taken.copy()
+        limits = limits.copy()
+        taken = taken.copy()
         for agent in order:
             limits[agent] = np.maximum(limits[agent], np.minimum(targets[agent], self.ceiling(agent, taken)))
             taken[agent] = np.maximum(taken[agent], limits[agent])

@@ -73,16 +73,20 @@ class CgroupPlant(MeasuredPlant):
         self._guard: Guard | None = None
         self._lock, self._closed = threading.Lock(), False  # `close` may come from another thread
         self._read_earlier_limits()
-        self._seen, self._counted = time.monotonic(), np.array([self._count(one) for one in self._groups])
+        self._seen = time.monotonic()
+        self._counted = np.array([self._count(one) for one in self._groups])
         super().__init__(config, interval)
 
     def measure(self) -> Measurement:
         """Return what groups used and would have used since the last call; a missing group used nothing."""
-        now, counted = time.monotonic(), np.array([self._count(group) for group in self._groups])
+        now = time.monotonic()
+        counted = np.array([self._count(group) for group in self._groups])
         rates = np.maximum(counted - self._counted, 0.0) / max(now - self._seen, 1e-3)  # (N, 5)
-        self._seen, self._counted = now, counted
+        self._seen = now
+        self._counted = counted
         cores, throttled, waited, stalled, hits = rates.T
-        used, demand = {"cpu": cores}, {"cpu": cores + np.fmax(throttled, waited)}
+        used = {"cpu": cores}
+        demand = {"cpu": cores + np.fmax(throttled, waited)}
         if "memory" in self._resources:
             # Cache fills any limit, so demand starts from the working set, and grows only while the limit
             # stalls the group.
@@ -135,7 +139,8 @@ class CgroupPlant(MeasuredPlant):
             [[_amount(one[file], file) for file in self._files] for one in self._before.values()]
         )
         for row, column in np.argwhere(self._most < UNLIMITED):
-            path, amount = self._groups[row] / self._files[column], self._most[row, column]
+            path = self._groups[row] / self._files[column]
+            amount = self._most[row, column]
             say_once(f"{path} already limits {self._resources[column]} to {amount:g}: grants stay below that")
 
     def _take_charge(self) -> None:
@@ -167,7 +172,8 @@ class CgroupPlant(MeasuredPlant):
     def _set(self, limits: np.ndarray, before: np.ndarray) -> None:
         """Write the limits (N, R) that differ from ``before``."""
         for row, column in np.argwhere(limits != before):
-            amount, file = limits[row, column], self._files[column]
+            amount = limits[row, column]
+            file = self._files[column]
             text = f"{round(amount * PERIOD)} {PERIOD}" if file == "cpu.max" else str(round(amount * GIB))
             _write(self._groups[row] / file, text)
 

@@ -112,7 +112,8 @@ class Client:
             raise PlantError(f"{self.url}: the token must be one line of ASCII characters")
         if token:
             headers["Authorization"] = f"Bearer {token}"
-        data, deadline = None if body is None else json.dumps(body).encode(), time.monotonic() + TIMEOUT
+        data = None if body is None else json.dumps(body).encode()
+        deadline = time.monotonic() + TIMEOUT
         for pause in (0.0, *PAUSES):
             start = time.monotonic() + pause
             if (refusal := self._refusal) is not None and (start := max(start, refusal[0])) >= deadline:
@@ -151,7 +152,8 @@ class Client:
 
     def _connection(self) -> HTTPConnection:
         """Return a connection that is not open yet."""
-        host, port = str(self._target.hostname), self._target.port or (443 if self._tls else 80)
+        host = str(self._target.hostname)
+        port = self._target.port or (443 if self._tls else 80)
         if self._proxy is None:
             return HTTPConnection(host, port, TIMEOUT)
         connection = HTTPConnection(str(self._proxy.hostname), self._proxy.port or 80, TIMEOUT)
@@ -168,9 +170,11 @@ class Client:
     def _exchange(self, connection: HTTPConnection, request: _Request) -> Answer:
         """Send one request and read its answer; the connection ends up closed or idle."""
         path = request.path
-        target, headers = self._target.path + path, {**request.headers, "Host": self._target.netloc}
+        target = self._target.path + path
+        headers = {**request.headers, "Host": self._target.netloc}
         if self._proxy is not None and self._tls is None:
-            target, headers = self.url + path, {**headers, **_login(self._proxy)}
+            target = self.url + path
+            headers = {**headers, **_login(self._proxy)}
         with contextlib.ExitStack() as on_error:
             on_error.callback(connection.close)
             with _Deadline(connection.sock or self._connect(connection), request.deadline):
@@ -197,7 +201,8 @@ class _Deadline:
     """Shuts a socket down at a deadline: its own timeout starts anew with every byte that trickles in."""
 
     def __init__(self, connected: socket.socket, deadline: float) -> None:
-        self._socket, self._passed = connected, False
+        self._socket = connected
+        self._passed = False
         self._timer = threading.Timer(deadline - time.monotonic(), self._cut)
         self._timer.daemon = True
 
@@ -225,7 +230,8 @@ def proxy_for(url: str) -> str:
 
     Loopback never has one, nor has what NO_PROXY lists: hosts, domains, or networks such as 10.0.0.0/8.
     """
-    target, proxies = urlsplit(url), getproxies()
+    target = urlsplit(url)
+    proxies = getproxies()
     host = (target.hostname or "").rstrip(".")
     if host.rpartition(".")[2] == "localhost" or proxy_bypass(target.netloc):
         return ""

@@ -34,7 +34,8 @@ class WebPlant(MeasuredPlant):
         """Take the first measurement from ``url``; decide every ``interval`` seconds."""
         self._client = Client(url)
         self._url = self._client.url
-        self._agents, self._resources = config.agent_ids, config.resource_ids
+        self._agents = config.agent_ids
+        self._resources = config.resource_ids
         self._base_price = base_price(config)
         self._started = False
         super().__init__(config, interval)
@@ -47,7 +48,8 @@ class WebPlant(MeasuredPlant):
             raise PlantError(
                 f"{self._url}/state: must have 'demand' by agent and resource, got {state!r:.80}"
             )
-        used, capacity = state.get("used"), state.get("capacity")
+        used = state.get("used")
+        capacity = state.get("capacity")
         pool = None
         if capacity is not None:
             pool = self.env.constraints.capacity.copy()  # (K, R)

@@ -81,7 +81,9 @@ class AgentHost:
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
         """Load the policy and enter the bus."""
-        environment, coordination, agents = spec.environment, spec.coordination, spec.agents
+        environment = spec.environment
+        coordination = spec.coordination
+        agents = spec.agents
         self.numbers = np.array(agents)  # (n,)
         self._policy = spec.policy
         self._learner = _learner_of(spec)
@@ -94,10 +96,13 @@ class AgentHost:
         self._objective = OBJECTIVES[coordination.objective]
         self._bids = environment.action_type == "bids"
         self._listener = Listener.of(self._policy)
-        self._environment, self._topology, self._homes = environment, topology, spec.homes
+        self._environment = environment
+        self._topology = topology
+        self._homes = spec.homes
         self._home = spec.homes[environment.agent_ids[agents[0]]]
         bus.register(self._home)
-        self._sync, self._decisions = StateSync(self._home, bus, coordination.sync_interval), 0
+        self._sync = StateSync(self._home, bus, coordination.sync_interval)
+        self._decisions = 0
         self._cut: frozenset[str] = frozenset()
         self._episode_start = 0
         voice = partial(Channel, agents, spec.homes, bus=bus, faults=spec.faults)
@@ -137,7 +142,9 @@ class AgentHost:
 
     def _decide(self, inputs: Inputs) -> Answer:
         """Observe, exchange messages, act, agree."""
-        begun, state, self._cut = time.monotonic(), inputs.state, inputs.cut
+        begun = time.monotonic()
+        state = inputs.state
+        self._cut = inputs.cut
         self._sync.update({"agents": self.numbers, "askable": state.askable})
         with contextlib.suppress(BusClosedError):  # no reason not to decide
             self._sync.tick(self._decisions)
@@ -152,7 +159,8 @@ class AgentHost:
         if not self._bids:
             queues = in_fair_shares(state.askable, self._fair_share)
             intended = self._objective.demand(intended, state.weights, queues)
-        deadline, apart = begun + inputs.seconds, {"gone": inputs.gone, "cut": inputs.cut}
+        deadline = begun + inputs.seconds
+        apart = {"gone": inputs.gone, "cut": inputs.cut}
         play = self._negotiator.agree(state.step, intended, state.capacity, deadline, **apart)
         ((requests, toll),) = play_together([play])
         return Answer(
@@ -161,7 +169,8 @@ class AgentHost:
 
     def get_status(self, agent: int) -> dict[str, Any]:
         """Return how an agent is, given its number, and what it knows; see `Deployment.get_status`."""
-        names, resources = self._environment.agent_ids, self._environment.resource_ids
+        names = self._environment.agent_ids
+        resources = self._environment.resource_ids
         neighbors = self._topology.get_neighbors(names[agent])
         homes = {self._homes[name] for name in neighbors}
         self._sync.read(home for home in homes if (home in self._cut) == (self._home in self._cut))
@@ -182,7 +191,8 @@ class AgentHost:
 
     def _act(self, inputs: Inputs, deadline: float) -> tuple[np.ndarray, Toll]:
         """Return actions (n, *action_shape), after an exchange of learned messages where there are any."""
-        state, seen = inputs.state, inputs.state.observations
+        state = inputs.state
+        seen = inputs.state.observations
         if self._listener is None:
             if self._bids and self._negotiator is not None:
                 needed = 1.0 if state.pending is None else per_served(state.askable, state.pending)

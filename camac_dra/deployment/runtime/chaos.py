@@ -47,7 +47,9 @@ class Chaos:
     def __init__(self, spec: ChaosSpec, agents: Sequence[str], processes: int, shards: int) -> None:
         """Plan for these agents, so many processes that host them, and so many bus actors."""
         self.spec = spec
-        self._agents, self._processes, self._shards = list(agents), processes, shards
+        self._agents = list(agents)
+        self._processes = processes
+        self._shards = shards
         self._rng = np.random.default_rng(spec.seed)
         self._next = {
             "kill_agents": self._wait(spec.kill_agents * processes),
@@ -68,7 +70,8 @@ class Chaos:
         return events
 
     def _happen(self, name: str, time: float) -> Event:
-        spec, rng = self.spec, self._rng
+        spec = self.spec
+        rng = self._rng
         if name == "kill_agents":
             self._next[name] = time + self._wait(spec.kill_agents * self._processes)
             return name, int(rng.integers(self._processes))

@@ -144,7 +144,8 @@ def _named_plant(path: str, environment: EnvironmentConfig, interval: float, evi
 
 def _own_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
     """Return the plant that the function at a dotted path makes."""
-    make, call = import_callable(path, "--plant"), f"--plant: {path}(environment, seed)"
+    make = import_callable(path, "--plant")
+    call = f"--plant: {path}(environment, seed)"
     try:
         plant = make(environment, seed)
     except Exception as error:  # whatever somebody else's plant raises

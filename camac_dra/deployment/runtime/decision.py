@@ -18,8 +18,14 @@ from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups
 
 # Who decided for an agent
-AGENTS, RULE, OUTDATED, ABSENT = "agents", "rule", "outdated", "absent"
-DEAD, LATE, NOT_FINITE, NO_QUORUM = "dead", "late", "not_finite", "no_quorum"
+AGENTS = "agents"
+RULE = "rule"
+OUTDATED = "outdated"
+ABSENT = "absent"
+DEAD = "dead"
+LATE = "late"
+NOT_FINITE = "not_finite"
+NO_QUORUM = "no_quorum"
 FALLBACKS = {  # why an agent asks for its fair share instead
     DEAD: "its process was dead",
     LATE: "its answer was late",
@@ -110,13 +116,15 @@ def assemble(
             given = answer.requests.reshape(len(agents), -1)
             sound = sighted[agents] & ((given >= 0.0) & (given < np.inf)).all(axis=1)
             by[agents[sound]] = OUTDATED if answer.step < state.step else AGENTS
-            decided.requests[agents[sound]], found[agents] = answer.requests[sound], answer.prices
+            decided.requests[agents[sound]] = answer.requests[sound]
+            found[agents] = answer.prices
             decided.toll += answer.toll
     by[~state.present] = ABSENT
     decided.fallbacks = Counter(who for who in by.tolist() if who not in (AGENTS, ABSENT))
     asked = int(state.present.sum())
     if ((by == AGENTS) | (by == OUTDATED)).sum() < quorum * asked:
-        decided.fallbacks[NO_QUORUM], decided.requests = asked, safe
+        decided.fallbacks[NO_QUORUM] = asked
+        decided.requests = safe
         by[(by == AGENTS) | (by == OUTDATED)] = NO_QUORUM
     decided.requests = np.minimum(decided.requests, most)
     decided.requests[~state.present] = 0.0

@@ -138,7 +138,9 @@ class Deployment:
         self._episode_start = 0
         self._report = report
         self._learning = learning
-        env, names, chaos = plant.env, plant.env.agent_ids, self.options.chaos
+        env = plant.env
+        names = plant.env.agent_ids
+        chaos = self.options.chaos
         self._rule = policy if isinstance(policy, Heuristic) else None
         processes = 0 if self._rule else _processes(env.num_agents, self.options.agents_per_actor)
         if processes:
@@ -235,7 +237,8 @@ class Deployment:
         grants = self._call(partial(self.plant.allocate, decided.requests), np.ndarray)
         over = self._exceeds(grants, state.capacity)
         latency = time.monotonic() - observed
-        entry, worth = Entry(state, decided, grants, latency), 0.0
+        entry = Entry(state, decided, grants, latency)
+        worth = 0.0
         try:
             if self.options.shadow:
                 worth = float(self.plant.env.worth(grants[None]).sum())
@@ -324,7 +327,8 @@ class Deployment:
     def summary(self) -> Summary:
         """Return the figures of everything so far."""
         seconds = time.monotonic() - self._started
-        fleet, least = self.fleet, self._shortfalls.worst()
+        fleet = self.fleet
+        least = self._shortfalls.worst()
         return self.telemetry.summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), least)
 
     def close(self) -> None:
@@ -348,7 +352,8 @@ class Deployment:
         if self._rule is not None:
             requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.askable)
             return Decided(requests, by=np.where(state.present, RULE, ABSENT))
-        names, seconds = env.agent_ids, _FOR_AGENTS * self._timeout
+        names = env.agent_ids
+        seconds = _FOR_AGENTS * self._timeout
         if not state.price_known and env.config.observation_type == "slack":
             state = replace(state, observations=hide_price(state.observations, env.num_resources))
         if self._paid is not None:
@@ -385,7 +390,8 @@ class Deployment:
 
     def _coordinated(self, state: PlantState, requests: np.ndarray) -> np.ndarray:
         """Return what a coordinator makes of the requests (N, R), or of bids (N, P, R)."""
-        constraints, capacity = self.plant.env.constraints, state.capacity[None]
+        constraints = self.plant.env.constraints
+        capacity = state.capacity[None]
         if self._prices is None:
             queues = in_fair_shares(state.askable, constraints.fair_share)[None]
             context = AgreementContext(capacity, constraints.groups, state.weights[None], queues)

@@ -77,8 +77,11 @@ class Fleet:
         Raises:
             FleetError: an actor did not start, or none did for ``start_timeout`` seconds; then none is left.
         """
-        self._bus, self._patience, self._start_timeout = bus, patience, start_timeout
-        self._placement, self._say = Placement(), say
+        self._bus = bus
+        self._patience = patience
+        self._start_timeout = start_timeout
+        self._placement = Placement()
+        self._say = say
         # Sent by value at every start: Ray may try to fetch a shared object from its copy on the lost node.
         self._specs = list(specs)
         self._learning = learning
@@ -98,7 +101,8 @@ class Fleet:
 
     def _start_all(self) -> None:
         at_once = max(_LEAST_AT_ONCE, 2 * usable_cores())
-        waiting, starting = list(range(len(self._processes))), set[int]()
+        waiting = list(range(len(self._processes)))
+        starting = set[int]()
         said = progressed = time.monotonic()
         while waiting or starting:
             while waiting and len(starting) < at_once:
@@ -141,7 +145,8 @@ class Fleet:
             self._replace(number)
         self._placement.knock(silent)
         for number, process in enumerate(self._processes):
-            waited, limit = now - process.asked, self._patience
+            waited = now - process.asked
+            limit = self._patience
             if process.lost is not None:
                 limit = _PAUSE if process.call is None else self._start_timeout
             if waited > limit and (process.call is not None or process.lost is not None):

@@ -28,7 +28,8 @@ FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905
 MOST_BYTES = 64 * 2**20  # of the file: then it becomes decisions.1.csv, and so on
 OLDER_FILES = 7
-USED_UP, ASKED_LESS = "the capacity was used up", "it asked for less, though there was room"
+USED_UP = "the capacity was used up"
+ASKED_LESS = "it asked for less, though there was room"
 ROUNDED = "the plant could not use all of its grant, as with pods that do not fit"
 NOT_IN_CHARGE = "the plant did not run it in time; the agents only watched"
 _FULL = 1.0 - 1e-6
@@ -82,7 +83,9 @@ class Shortfalls:
     """Adds up each agent's unmet demand by cause. With patience only late work counts: waiting is allowed."""
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str], groups: Groups) -> None:
-        self._agents, self._resources, self._groups = agents, resources, groups
+        self._agents = agents
+        self._resources = resources
+        self._groups = groups
         self._wants = np.zeros((len(agents), len(resources)))  # decisions with demand; or work due
         self._scarce = np.zeros_like(self._wants)  # how often there was too little
         self._missed: defaultdict[str, np.ndarray] = defaultdict(
@@ -176,7 +179,8 @@ class DecisionLog:
             [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
             for column in entry.columns().values()
         )
-        by, text = entry.decided.by.repeat(entry.grants.shape[1]).tolist(), io.StringIO()
+        by = entry.decided.by.repeat(entry.grants.shape[1]).tolist()
+        text = io.StringIO()
         csv.writer(text, lineterminator="\n").writerows(
             (now, entry.state.step, *who, *rest, f"{entry.seconds:.4f}")
             for who, *rest in zip(self._cells, *amounts, by, paid, strict=True)

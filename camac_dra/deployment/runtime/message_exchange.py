@@ -51,7 +51,8 @@ class MessageExchange:
             message_size: C.
         """
         self.episode_start = 0
-        self._channel, party = channel, channel.party
+        self._channel = channel
+        party = channel.party
         self._members = [channel.members(p) for p in range(len(channel.names))]
         index, weight = topology.neighbor_arrays(environment.max_neighbors)  # (N, M), (N, M)
         delay = edge_delays(weight, environment.message_delay)  # (N, M)
@@ -78,7 +79,8 @@ class MessageExchange:
         Nobody waits for agents in ``gone``, who are known to be dead, nor beyond a fifth of the time until
         ``deadline``. Nothing passes between the processes in ``cut`` and the others.
         """
-        channel, own = self._channel, self._members[self._channel.party]
+        channel = self._channel
+        own = self._members[self._channel.party]
         until = channel.begin(step, deadline, cut)
         new = min(step - int(self._newest[own[0]]), len(self._said))  # decisions since the last
         recent = np.concatenate([self._said[new:, own], np.repeat(said[None], new, axis=0)])  # (D, n, C)

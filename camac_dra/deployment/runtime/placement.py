@@ -80,6 +80,7 @@ def _cores(node: dict[str, Any]) -> int:
 
 
 def _usable_nodes() -> list[dict[str, Any]]:
-    own, alive = ray.get_runtime_context().get_node_id(), [node for node in ray.nodes() if node["Alive"]]
+    own = ray.get_runtime_context().get_node_id()
+    alive = [node for node in ray.nodes() if node["Alive"]]
     working = [node for node in alive if node["Resources"].get("CPU")]
     return [node for node in working if _HEAD not in node["Resources"] or node["NodeID"] == own] or alive

@@ -74,11 +74,13 @@ class PlantThread:
         """
         future: Future[Result] = Future()
         self._calls.put((call, future))
-        end, stopping = time.monotonic() + seconds, False
+        end = time.monotonic() + seconds
+        stopping = False
         while not future.done():
             now = time.monotonic()
             if not stopping and self.stop():
-                end, stopping = min(end, now + _LEAVE), True
+                end = min(end, now + _LEAVE)
+                stopping = True
             if now >= end:
                 raise TimeoutError("no answer")
             wait([future], min(_LOOK, end - now))

@@ -78,7 +78,8 @@ class Deployed:
 
     def page(self, title: str, again: str, configuration: str) -> Page:
         """Return the report page."""
-        summary, lines = self.summary, described(self.summary)
+        summary = self.summary
+        lines = described(self.summary)
         if self.learned is not None:
             lines["Learning"] = self.learned.text()
         answer = f"The agents decided {summary.decisions:,} times."
@@ -112,10 +113,12 @@ class Deployed:
     def _shared(self, name: str, place: int) -> Section:
         """Return a resource's grants and backlog by agent; in the shadow, proposed and actual grants."""
         summary = self.summary
-        words, compared = ("Who gets", "gets ●", "waits ○"), summary.waiting
+        words = ("Who gets", "gets ●", "waits ○")
+        compared = summary.waiting
         drawn = {"the agents": f"granted/{name}"}
         if summary.shadow:
-            words, compared = ("Who would get", "would get ●", "got ○"), summary.applied_to
+            words = ("Who would get", "would get ●", "got ○")
+            compared = summary.applied_to
             drawn["what happened"] = f"applied/{name}"
         heading, ours, other = words
         columns = {other: [*compared[name].values()], ours: [*summary.granted_to[name].values()]}

@@ -76,10 +76,12 @@ class Telemetry:
         self.decisions = 0
         self.latencies: deque[float] = deque(maxlen=_KEPT)
         self.fallbacks: Counter[str] = Counter()
-        self._resources, self._agents = list(resources), list(agents)
+        self._resources = list(resources)
+        self._agents = list(agents)
         # Sums over all decisions, (N, R) each.
         self._granted, self._applied, self._waiting = np.zeros((3, len(agents), len(resources)))
-        self._longest, self._late = 0.0, 0
+        self._longest = 0.0
+        self._late = 0
         self._episodes: deque[dict[str, float]] = deque(maxlen=_KEPT)
         self._sums: defaultdict[str, float] = defaultdict(float)  # of the figures of all decisions
         self._served: np.ndarray | float = 0.0  # (N,) of each step's demand, in shares
@@ -155,7 +157,8 @@ class Telemetry:
         got_least: Sequence[Shortfall] = (),
     ) -> Summary:
         """Return the figures of everything so far."""
-        sums, each = self._sums, max(self.decisions, 1)
+        sums = self._sums
+        each = max(self.decisions, 1)
         if self._shadow and self._late_work is not None:
             got_least = [replace(one, why=NOT_IN_CHARGE) for one in got_least]
         return Summary(

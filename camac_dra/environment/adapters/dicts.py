@@ -152,7 +152,8 @@ class Environment:
         self.coordination = coordination_section(config)
         self.agents: dict[str, Any] = {}
         self.topology = self.core.topology
-        self.agent_ids, self.resource_ids = self.core.agent_ids, self.core.resource_ids
+        self.agent_ids = self.core.agent_ids
+        self.resource_ids = self.core.resource_ids
         self.observation_space = self.core.single_observation_space
         self.action_space = self.core.single_action_space
         self.resources = ResourcePool(self.core.config.capacities)
@@ -172,7 +173,8 @@ class Environment:
             ConfigurationError: the seed is negative or no whole number; then nothing has changed.
         """
         self.core.reset(seed)
-        self.running, self._last = True, None
+        self.running = True
+        self._last = None
         self.episodes_begun += 1
         self.resources.allocated = dict.fromkeys(self.resource_ids, 0.0)
         return self.observations()
@@ -224,7 +226,8 @@ class Environment:
 
     def advance(self, actions: Mapping[str, Any]) -> StepResult:
         """Do what `step` does, but return the core's arrays, with B = 1: for other faces."""
-        space, levels = self.action_space, not isinstance(self.action_space, spaces.Box)
+        space = self.action_space
+        levels = not isinstance(self.action_space, spaces.Box)
         most = self.core.config.action_size - 1.0 if levels else 1.0
         rows = self._rows("action", actions, space.shape or (), most, levels)
         present = self.core.present[0]
@@ -288,7 +291,8 @@ class Environment:
         fits = (rows >= 0.0) & (rows <= most) & (not whole or rows == np.rint(rows))  # NaN does not
         if not fits.all():
             agent = self.agent_ids[int(np.argwhere(~fits)[0, 0])]
-            kind, size = "level" if whole else "number", rows[0].size
+            kind = "level" if whole else "number"
+            size = rows[0].size
             wanted = f"a {kind}" if size == 1 else f"{size} {kind}s"
             end = "up" if np.isinf(most) else f"to {most:g}"
             raise ActionError(f"the {name} of {agent!r} must be {wanted} from 0 {end}, got {given[agent]!r}")
@@ -298,7 +302,8 @@ class Environment:
         """Keep what is asked for between steps."""
         self._last = result
         if result.done[0]:
-            self.running, self.episode_measures = False, result.episodes[0]
+            self.running = False
+            self.episode_measures = result.episodes[0]
         return result
 
     def _by_agent(self, result: StepResult) -> StepTuple:

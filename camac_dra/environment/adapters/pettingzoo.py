@@ -82,7 +82,8 @@ class ParallelEnvironment(ParallelEnv):
         Raises:
             ActionError: as `Environment.step` does.
         """
-        result, names = self._env.advance(actions), self.agents
+        result = self._env.advance(actions)
+        names = self.agents
         rewards = dict(zip(names, result.rewards[0].tolist(), strict=True))
         if not self._env.running:
             self.agents = []
@@ -102,7 +103,8 @@ class ParallelEnvironment(ParallelEnv):
 
     def _infos(self) -> Infos:
         """Return who is here, and which levels it may choose, as the action space's `sample` takes them."""
-        core, space = self._env.core, self._env.action_space
+        core = self._env.core
+        space = self._env.action_space
         present = core.present[0]  # (N,)
         infos: Infos = {
             agent: {"present": bool(here)} for agent, here in zip(self.possible_agents, present, strict=True)

@@ -91,10 +91,12 @@ class RLlibEnvironment(MultiAgentEnv):
         Raises:
             ActionError: as `Environment.step` does.
         """
-        result, over = self._env.advance(action_dict), not self._env.running
+        result = self._env.advance(action_dict)
+        over = not self._env.running
         rewards = zip(self.agents, result.rewards[0].tolist(), strict=True)
         rewarded = dict(itertools.compress(rewards, result.active[0]))
-        observations, infos = self._env.observations(everybody=over), self._env.infos(result)
+        observations = self._env.observations(everybody=over)
+        infos = self._env.infos(result)
         if result.gave_way is not None:
             self.gave_way = result.gave_way[0]
         seen = {agent: infos[agent] for agent in observations}

@@ -98,7 +98,8 @@ def pool_of(config: EnvironmentConfig) -> np.ndarray:
 
 def _racks(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
     """Return membership (K, N), capacity (K, R) and names of consecutive groups of (nearly) equal size."""
-    count, agents = config.constraints.num_groups, config.num_agents
+    count = config.constraints.num_groups
+    agents = config.num_agents
     if count == 1:
         return np.ones((1, agents)), pool[None], ["pool"]
     rack = np.arange(agents) * count // agents  # (N,)

@@ -45,7 +45,8 @@ class Contest:
         self.whole = [config.resource_index(name) for name in config.whole_units]
         self._nominal = constraints.capacity[None]  # (1, K, R)
         self._nominal_inverse = _inverse(self._nominal)
-        self.contention, self.mechanism = config.contention, config.mechanism
+        self.contention = config.contention
+        self.mechanism = config.mechanism
         self._draws = not is_deterministic(self.mechanism)
         # A lottery is drawn once per step, so that what would have been can be solved under the same one.
         self._allocate = get_mechanism("first_come" if self._draws else self.mechanism)
@@ -77,7 +78,8 @@ class Contest:
         where agents may ask for ``most`` (B, N, R).
         """
         load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
-        overload, share = np.maximum(load, 1.0) - 1.0, self.share_under(load)
+        overload = np.maximum(load, 1.0) - 1.0
+        share = self.share_under(load)
         if capacity is None and self._shares:
             return Resolution(load, overload, share, requests * self.groups.least_or(share, 1.0))
         usable = np.maximum(1.0 - self.contention * overload, self.floor)

@@ -59,7 +59,8 @@ def most_waiting(
         patience: (N,) steps.
         leaving: (B, N) bool in each step, whose queues end with it; None: nobody's.
     """
-    recent, found = np.zeros((*arrivals[0].shape, int(patience.max()) + 1)), []
+    recent = np.zeros((*arrivals[0].shape, int(patience.max()) + 1))
+    found = []
     for came, gone in zip(arrivals, leaving, strict=True):
         recent = with_new(recent, came)
         found.append(young(recent, patience))
@@ -90,7 +91,8 @@ class Order:
                 must not fall with them, since each agent's work is done oldest first.
             loads: how much waits for a unit where one load passes into the next.
         """
-        newest, places = [], []
+        newest = []
+        places = []
         for key in keys:
             known = [row[:steps] for row, steps in zip(key, patience, strict=True)]
             places.append(np.unique(np.concatenate(known)))  # (L,)
@@ -147,15 +149,19 @@ class Pools:
         """
         if not self.apart:
             return self._one_by_one(first, places, units), np.zeros(units.shape, int)
-        members, group = self.members, self.group
-        fits, beyond = np.zeros(units.shape, int), np.full(units.shape, places)
+        members = self.members
+        group = self.group
+        fits = np.zeros(units.shape, int)
+        beyond = np.full(units.shape, places)
         for _ in range((places - 1).bit_length()):
             middle = (fits + beyond) // 2
             here = first(middle[:, group]) @ members <= units
-            fits, beyond = np.where(here, middle, fits), np.where(here, beyond, middle)
+            fits = np.where(here, middle, fits)
+            beyond = np.where(here, beyond, middle)
         whole = first(fits[:, group])
         part = first(fits[:, group] + 1) - whole
-        left, wanted = units - whole @ members, part @ members
+        left = units - whole @ members
+        wanted = part @ members
         share = np.clip(left / np.maximum(wanted, SMALLEST), 0.0, 1.0)
         return whole + part * share[:, group], fits + (wanted <= left)
 

@@ -159,7 +159,8 @@ def _filled(
             last = growing
             kept = np.flatnonzero(state.growing.any(axis=(0, 2)))
             if len(kept) and len(kept) < 0.75 * len(agents):
-                state, agents = state.among(kept), agents[kept]
+                state = state.among(kept)
+                agents = agents[kept]
     return levels
 
 

@@ -39,7 +39,8 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
     first = (total > capacity[..., None, :]).sum(axis=-2)  # (..., R) the first price at which all fits
     if not first.any():
         return np.zeros(first.shape)
-    above, below = _at(total, np.maximum(first - 1, 0)), _at(total, first)
+    above = _at(total, np.maximum(first - 1, 0))
+    below = _at(total, first)
     part = (above - np.where(first > 0, capacity, 0.0)) / np.maximum(above - below, SMALLEST)
     return np.where(first > 0, first - 1 + np.clip(part, 0.0, 1.0), 0.0)
 
@@ -49,7 +50,8 @@ def taken_at(demand: FloatArray, level: FloatArray) -> FloatArray:
     if demand.shape[-2] == 1:
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
-    whole, less = _at(demand, low), _at(demand, low + 1)
+    whole = _at(demand, low)
+    less = _at(demand, low + 1)
     return whole + (level - low) * (less - whole)
 
 

@@ -122,8 +122,13 @@ class _Programme:
 
     def approach(self, point: _Point, gap: float, done: NDArray[np.bool_]) -> None:
         """Go Newton steps towards ever smaller products of slack and price, until their mean is `gap`."""
-        share, rest, premium, room, price = point.share, point.rest, point.premium, point.room, point.price
-        move, live = _Point(len(self.live), self.groups), self.live
+        share = point.share
+        rest = point.rest
+        premium = point.premium
+        room = point.room
+        price = point.price
+        move = _Point(len(self.live), self.groups)
+        live = self.live
         for _ in range(_MAX_STEPS):
             cost, lack = self.cost(price), 1.0 - self.load(share) - room  # (P, N), (P, K)
             worth = self.weights / share  # (P, N)

@@ -186,7 +186,8 @@ class _Line:
 
     def __init__(self, requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> None:
         """Line up who makes `requests` (B, N, R) by `ranks` (B, N)."""
-        self.groups, self.requests = groups, requests
+        self.groups = groups
+        self.requests = requests
         copies, num_agents, resources = requests.shape
         keys = ranks if groups.single else ranks.take(groups.pair_agents, axis=1)  # (B, P)
         if groups.single:
@@ -200,7 +201,8 @@ class _Line:
         new[:, 1:] |= keys[:, 1:] != keys[:, :-1]
         begins, rank = np.flatnonzero(new), np.cumsum(new.ravel()) - 1  # of each rank, (B * P,) its number
         first = begins[rank]  # (B * P,), place where the rank begins
-        self.leads, self.ahead = starts.ravel()[first], np.maximum(first - 1, 0)
+        self.leads = starts.ravel()[first]
+        self.ahead = np.maximum(first - 1, 0)
         self.agent = (groups.pair_agents[order] + np.arange(copies)[:, None] * num_agents).ravel()
         self.place = np.argsort(self.agent, kind="stable")
         owners = self.agent[self.place]  # (B * P,)

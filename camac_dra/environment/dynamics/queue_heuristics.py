@@ -43,10 +43,12 @@ class LeastSlack(Heuristic):
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R), which fit."""
-        state, asked = env.state, np.zeros_like(env.state.pending)
+        state = env.state
+        asked = np.zeros_like(env.state.pending)
         for resource in range(env.num_resources):
             recent = state.offer.recent[:, :, resource]  # type: ignore[index]
-            pending, most = state.pending[:, :, resource, None], state.offer.most[:, :, resource, None]
+            pending = state.pending[:, :, resource, None]
+            most = state.offer.most[:, :, resource, None]
             first = np.maximum(pending - np.take_along_axis(recent, self._newest, axis=2), 0.0)
             each = np.maximum(most / np.maximum(pending, SMALLEST), 1.0)  # what is lost on the way included
             asked[:, :, resource] = self._shared(env, np.minimum(first * each, most), resource)

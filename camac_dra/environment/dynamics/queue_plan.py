@@ -69,7 +69,9 @@ class Planner:
         copies: int = 1,
     ) -> None:
         """Prepare what all plans share."""
-        self.agents, self.resources, self.copies = agents, resources, copies
+        self.agents = agents
+        self.resources = resources
+        self.copies = copies
         members = constraints.membership[:, agents]  # (K, N)
         self.groups = np.flatnonzero(members.any(axis=1))
         self._config = config
@@ -82,7 +84,8 @@ class Planner:
         self._limit, self._backlog_limit = np.tile(limits, (1, copies, 1)).reshape(2, *self._bundled)
         self._unit = np.tile(constraints.unit[resources], (self._bundled[0], 1)).reshape(self._bundled)
         group, agent = np.nonzero(members[self.groups])  # (P,)
-        copy, column = np.arange(copies)[:, None], np.arange(len(resources))
+        copy = np.arange(copies)[:, None]
+        column = np.arange(len(resources))
         pools = (copy * len(self.groups) + group).reshape(-1, 1) * len(resources) + column
         self._pair_cells = ((copy * len(agents) + agent).reshape(-1, 1) * len(resources) + column).ravel()
         queues = self._pair_cells // size
@@ -178,7 +181,8 @@ def best_plan(
         OracleError: the optimum could not be certified, or bundles (coupling ``leontief``) of changing
             proportions are demanded, whose optimum is no linear programme.
     """
-    copies, steps = len(weights), len(draws)
+    copies = len(weights)
+    steps = len(draws)
     arrivals = np.stack([draw.arrivals for draw in draws])  # (T, B, N, R)
     if config.coupling == "leontief":
         _refuse_unequal_shares(config, arrivals)
@@ -189,7 +193,9 @@ def best_plan(
     gain = None if draws[0].service_yield is None else np.array([draw.service_yield for draw in draws])
     binds = np.isfinite(capacity).any(axis=(0, 1))  # (K, R)
     parts = list(independent_parts(config, constraints, binds, steps))
-    grants, bound, pace = np.zeros_like(arrivals), np.zeros(copies), Pace(copies * len(parts))
+    grants = np.zeros_like(arrivals)
+    bound = np.zeros(copies)
+    pace = Pace(copies * len(parts))
     for b in range(copies):
         for agents, resources in parts:
             planner = Planner(config, constraints, agents, resources, steps)

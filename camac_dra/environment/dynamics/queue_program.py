@@ -51,7 +51,8 @@ class QueueProgram:
     ) -> None:
         """Prepare what all solutions share; ``pair_pools`` and ``pair_queues`` (P,) say who draws on what."""
         self._shape = (num_periods, num_queues)
-        self._pair_pools, self._pair_queues = pair_pools, pair_queues
+        self._pair_pools = pair_pools
+        self._pair_queues = pair_queues
         cells = num_periods * num_queues
         one = sparse.eye_array(cells, format="csr")
         before = sparse.eye_array(cells, k=-num_queues, format="csr")
@@ -75,7 +76,8 @@ class QueueProgram:
 
     def _conditions(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
         """Return ``(A, r)`` of all conditions ``A x <= r`` on x = (b, l)."""
-        arrivals, served = data.arrivals.ravel(), self._served
+        arrivals = data.arrivals.ravel()
+        served = self._served
         load, capacity = self._load(data)
         parts = [(-served, arrivals), (load @ served, capacity - load @ arrivals)]
         limit = data.service_limit.ravel()
@@ -104,7 +106,8 @@ class QueueProgram:
 
         Where a limit falls, more than what arrives can be lost, and that takes the place of ``a``.
         """
-        arrivals, limit = data.arrivals.ravel(), data.backlog_limit.ravel()
+        arrivals = data.arrivals.ravel()
+        limit = data.backlog_limit.ravel()
         arrivals = np.where(most > arrivals * (1.0 + _ROUNDING), most, arrivals)
         cells = np.flatnonzero((most > 0.0) & (limit > 0.0))
         row = np.arange(len(cells))
@@ -115,7 +118,8 @@ class QueueProgram:
 
     def _upper(self, data: QueueData) -> np.ndarray:
         """Return the most that can wait and be lost (2 cells,), finite: what does when nothing is served."""
-        waits, lost = np.zeros(self._shape), np.zeros(self._shape)
+        waits = np.zeros(self._shape)
+        lost = np.zeros(self._shape)
         pending = np.zeros(self._shape[1])  # (Q,)
         for t, limit in enumerate(data.backlog_limit):
             pending = pending + data.arrivals[t]
@@ -139,7 +143,8 @@ def _minimise(
         return x, 0.0
     narrow = matrix[:, free]
     touched = np.flatnonzero(np.diff(narrow.indptr))
-    narrow, bounded = narrow[touched], right[touched]
+    narrow = narrow[touched]
+    bounded = right[touched]
     refuse_late(SECONDS * len(free))
     # Presolving takes longer than it saves here.
     found = best_within(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")

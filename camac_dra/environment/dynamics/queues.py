@@ -62,7 +62,8 @@ class Queues(Dynamics):
         super().__init__(problem, constraints, num_envs)
         self._leontief = problem.coupling == "leontief"
         # Arrays of as many axes as those of a step are multiplied faster.
-        limit, share = problem.backlog_limit, constraints.fair_share[None]
+        limit = problem.backlog_limit
+        share = constraints.fair_share[None]
         self._waiting_limit = None if limit is None else limit * share  # (1, N, R)
         limited = np.isfinite(constraints.agent_limit).any()
         self._agent_limit = constraints.agent_limit[None] if limited else None  # (1, N, R)
@@ -111,7 +112,8 @@ class Queues(Dynamics):
         served = self._served(pending, grants, draw.service_yield)
         rest = pending - served  # (B, N, R)
         if self._waiting_limit is None:
-            waiting, lost = rest, np.zeros_like(rest)
+            waiting = rest
+            lost = np.zeros_like(rest)
         else:
             waiting = np.minimum(rest, self._waiting_limit)
             lost = rest - waiting

@@ -82,7 +82,8 @@ class ReplayDynamics(Queues):
         if self.settings.order == "random":
             self.starts = rng.integers(self._last_start + 1, size=self.num_envs)
         else:
-            stretches, first = self._last_start // self.episode_length + 1, episode * self.num_envs
+            stretches = self._last_start // self.episode_length + 1
+            first = episode * self.num_envs
             self.starts = (first + np.arange(self.num_envs)) % stretches * self.episode_length
         return super().begin(rng, episode)
 
@@ -104,7 +105,9 @@ class ReplayDynamics(Queues):
 
     def _recorded_demand(self) -> pd.DataFrame:
         """Return the demand with a row for each timestamp and a column for each agent and resource."""
-        config, problem, access = self.settings, self.problem, self.constraints.access
+        config = self.settings
+        problem = self.problem
+        access = self.constraints.access
         trace = Trace(config.demand, ("timestamp", "agent_id", "resource_type", "amount"))
 
         def cell_of(part: Trace) -> np.ndarray:
@@ -134,7 +137,8 @@ class ReplayDynamics(Queues):
 
     def _stretch(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
         """Return the rows from ``start`` to ``end``, which must last an episode and have no gaps."""
-        config, dates = self.settings, isinstance(demand.index, pd.DatetimeIndex)
+        config = self.settings
+        dates = isinstance(demand.index, pd.DatetimeIndex)
         try:
             if any(
                 isinstance(bound, str) != dates for bound in (config.start, config.end) if bound is not None
@@ -229,7 +233,8 @@ def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
     if day_length is not None:
         days = steps / day_length
     elif isinstance(times, pd.DatetimeIndex) and len(times) > 1:
-        begun, day = times[0] - times[0].normalize(), pd.Timedelta(days=1)
+        begun = times[0] - times[0].normalize()
+        day = pd.Timedelta(days=1)
         days = steps * ((times[1] - times[0]) / day) + begun / day
     else:
         return np.zeros((len(steps), 2))

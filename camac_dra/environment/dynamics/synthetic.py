@@ -33,7 +33,8 @@ class SyntheticDynamics(Queues):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Prepare the generator; ``constraints`` give the fair shares that the demand is scaled with."""
         super().__init__(problem, constraints, num_envs)
-        settings, length = self.settings, self.episode_length
+        settings = self.settings
+        length = self.episode_length
         self.steps_per_day = settings.day_length
         expected_burst = 1.0 + settings.burst_probability * (settings.burst_size - 1.0)
         self._scale = settings.load * constraints.fair_share / expected_burst  # (N, R)
@@ -42,7 +43,8 @@ class SyntheticDynamics(Queues):
         self._chunk_length = max(1, min(length + 1, _CHUNK_CELLS // (num_envs * self.num_agents)))
         nominal = constraints.capacity[None]  # (1, K, R)
         left = np.where(np.isfinite(nominal), 1.0 - settings.outage_fraction, 1.0)
-        self._nominal, self._reduced = nominal, nominal * left
+        self._nominal = nominal
+        self._reduced = nominal * left
         self._omega = 2.0 * math.pi / settings.day_length
         price = self.tariff(np.arange(length + 1))  # (T + 1,)
         self._prices = np.repeat(price[:, None, None], self.num_resources, axis=2)  # (T + 1, 1, R)
@@ -56,7 +58,8 @@ class SyntheticDynamics(Queues):
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Draw base demands, phases and yields of new episodes."""
-        settings, shape = self.settings, self.cells[:2]
+        settings = self.settings
+        shape = self.cells[:2]
         base = np.ones(self.cells)  # (B, N, R)
         if settings.base_concentration is not None:
             alpha = np.full(self.num_agents, settings.base_concentration)

@@ -171,7 +171,9 @@ class ForeignVectorEnvironment:
         terminated = np.zeros(active.shape, bool)  # (B, N)
         truncated = np.zeros(self.num_envs, bool)  # (B,)
         done = np.zeros(self.num_envs, bool)  # (B,)
-        final, masks, episodes = [], [], []
+        final = []
+        masks = []
+        episodes = []
         for copy in np.flatnonzero(active.any(axis=1)).tolist():
             env = self.copies[copy]
             transition = self._step_one(copy, actions[copy])

@@ -85,7 +85,8 @@ class CommonSpaces:
             return self.masks[number]
         mask = np.ones((self.masks.shape[1] // self._choices, self._choices), bool)  # (D, W)
         for row, own in zip(mask, possible, strict=False):  # it may have fewer components than others
-            row[: len(own)], row[len(own) :] = own, False
+            row[: len(own)] = own
+            row[len(own) :] = False
         return mask.ravel()
 
     def write(self, row: np.ndarray, number: int, seen: Any) -> None:
@@ -136,7 +137,8 @@ class CommonSpaces:
         self._to_flatten: list[Space] | None = None
         first = own[0]
         if isinstance(first, spaces.Box) and first.shape and all(space == first for space in own):
-            low, high = first.low.astype(np.float32), first.high.astype(np.float32)
+            low = first.low.astype(np.float32)
+            high = first.high.astype(np.float32)
             self.observation = spaces.Box(low, high, first.shape, np.float32)
             return
         self._sizes = [flatdim(space) for space in own]
@@ -145,7 +147,8 @@ class CommonSpaces:
         for number, space in enumerate(own):
             flat = spaces.flatten_space(space)
             assert isinstance(flat, spaces.Box)
-            lows[number, : self._sizes[number]], highs[number, : self._sizes[number]] = flat.low, flat.high
+            lows[number, : self._sizes[number]] = flat.low
+            highs[number, : self._sizes[number]] = flat.high
         self.observation = spaces.Box(lows.min(0), highs.max(0), dtype=np.float32)
 
     # Actions

@@ -49,7 +49,9 @@ class Mailbox:
         What takes longer than an episode is not kept.
         """
         self.loss = loss
-        self._topology, self._per_unit, self._most = topology, delay, max_neighbors
+        self._topology = topology
+        self._per_unit = delay
+        self._most = max_neighbors
         self._episode_length = episode_length
         self._rows_sent = (num_envs, len(topology.agents), width)
         self._listen()
@@ -79,8 +81,10 @@ class Mailbox:
         pairs_now, cells_now = self._pairs()
         _, old, new = np.intersect1d(pairs, pairs_now, assume_unique=True, return_indices=True)
         (agent, before), (_, now) = cells[:, old], cells_now[:, new]
-        self._rows[:, agent, now], self.heard[:, agent, now] = rows[:, agent, before], heard[:, agent, before]
-        kept, depth = self._sent, self._depth
+        self._rows[:, agent, now] = rows[:, agent, before]
+        self.heard[:, agent, now] = heard[:, agent, before]
+        kept = self._sent
+        depth = self._depth
         if depth > len(kept):
             self._first = max(self._first, self._clock - len(kept))
             times = np.arange(self._first, self._clock)
@@ -89,7 +93,8 @@ class Mailbox:
 
     def exchange(self, rows: np.ndarray, rng: np.random.Generator) -> np.ndarray:
         """Send each agent's row (B, N, F) to its neighbours; return what each last heard (B, N, M, F)."""
-        time, self._clock = self._clock, self._clock + 1
+        time = self._clock
+        self._clock = self._clock + 1
         if self.immediate:
             self._sent = rows[None]
             self._rows = rows[:, self.index] * self.known[..., None]
@@ -111,7 +116,8 @@ class Mailbox:
     def _listen(self) -> None:
         """Take from the topology who hears whom, and how late."""
         index, weight = self._topology.neighbor_arrays(self._most)  # (N, M), (N, M)
-        self.index, self.known = np.maximum(index, 0), index >= 0
+        self.index = np.maximum(index, 0)
+        self.known = index >= 0
         self._delay = edge_delays(weight, self._per_unit)  # (N, M)
         self._depth = min(int(self._delay.max(initial=0)), self._episode_length) + 1
 
@@ -168,7 +174,8 @@ class NeighbourDemand:
 
     def _list_pairs(self) -> None:
         """List who hears whom, where no mailbox does and it takes a list."""
-        topology, self._pairs = self._topology, None
+        topology = self._topology
+        self._pairs = None
         many = len(topology.agents) > _LISTED_AGENTS
         if self._mailbox is not None or (many and topology.is_complete and topology.largest_weight <= 1.0):
             return
@@ -182,7 +189,8 @@ class NeighbourDemand:
         copies, agents, _ = self._shape
         if self._mailbox is not None:
             theirs = weights[:, self._mailbox.index]  # (B, N, M)
-            own, known = weights[..., None], self._mailbox.known
+            own = weights[..., None]
+            known = self._mailbox.known
             masks = [(theirs > own) & known, (theirs == own) & known, (theirs < own) & known]
             self._masks = np.stack(masks, axis=2).astype(float)  # (B, N, 3, M)
         elif self._pairs is not None:
@@ -191,7 +199,8 @@ class NeighbourDemand:
             row = receiver * 3 + np.where(theirs > own, 0, np.where(theirs == own, 1, 2))  # (B, 2 E)
             copy = np.arange(copies)[:, None]
             # Where some are heard late, what all said a step ago stands behind what they say now.
-            said, place = agents * (1 + self._late.max(initial=0)), sender + agents * self._late
+            said = agents * (1 + self._late.max(initial=0))
+            place = sender + agents * self._late
             if copies * agents <= _FEW:  # for few a dense product takes less overhead
                 self._heard = np.zeros((copies, agents * 3, said))
                 self._heard[copy, row, place] = 1.0

@@ -52,7 +52,8 @@ def show_paid(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
     """Return observations (n, F) of agents that bid, with what serving a unit would have cost each over its
     tariff (n or 1, R): who finds prices by messages knows them, and the environment does not.
     """
-    shown, resources = observations.copy(), paid.shape[-1]
+    shown = observations.copy()
+    resources = paid.shape[-1]
     shown[:, LAST_REQUEST * resources : (LAST_REQUEST + 1) * resources] = paid
     return shown
 
@@ -131,7 +132,8 @@ class OwnRow:
         ``more`` (N, Y) scales columns after the own row that `rows` will be given; ``preferences`` (B, O) are
         shown as they are.
         """
-        r, size = self._resources, self.size
+        r = self._resources
+        size = self.size
         own = _PER_RESOURCE * r
         first = own + (0 if more is None else more.shape[1])  # of the scalars
         size += first - own
@@ -167,7 +169,8 @@ class OwnRow:
 
     def rows(self, state: EnvironmentState, more: np.ndarray | None = None) -> np.ndarray:
         """Return a new array (B, N, width) float32: everybody's row, then ``more`` (B, N, Y), then zeros."""
-        offer, groups = state.offer, self._constraints.groups
+        offer = state.offer
+        groups = self._constraints.groups
         arrivals, backlog, request, grant, load, overload, price, capacity = self._columns
         np.subtract(state.pending, state.backlog, out=arrivals, casting="same_kind")
         backlog[...] = state.backlog
@@ -216,8 +219,11 @@ class PartialObserver:
 
         Pad to at ``least`` so many features.
         """
-        self._own, self._demand, self._fair_share = own, demand, fair_share
-        self._topology, self._version = topology, topology.version
+        self._own = own
+        self._demand = demand
+        self._fair_share = fair_share
+        self._topology = topology
+        self._version = topology.version
         self._inverse = self._over_neighbours()  # (N, 3 R)
         self.used = own.size + self._inverse.shape[1]
         self.shape: tuple[int, ...] = (max(self.used, least),)
@@ -251,8 +257,10 @@ class GraphObserver:
 
     def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology) -> None:
         """Show the rows that arrive in ``mailbox`` from neighbours in ``topology``."""
-        self._own, self._mailbox = own, mailbox
-        self._topology, self._version = topology, topology.version
+        self._own = own
+        self._mailbox = mailbox
+        self._topology = topology
+        self._version = topology.version
         self._degree = int(topology.degrees.max())
         self.shape: tuple[int, ...] = (1 + mailbox.index.shape[1], own.size + 1)
 
@@ -278,7 +286,9 @@ class GraphObserver:
 
     def _mention_missing_rows(self) -> None:
         """Say once that an agent has more neighbours than it has rows for."""
-        rows, before, degrees = self.shape[0] - 1, self._degree, self._topology.degrees
+        rows = self.shape[0] - 1
+        before = self._degree
+        degrees = self._topology.degrees
         self._degree = int(degrees.max())
         if before <= rows < self._degree:
             logger.warning(
@@ -373,7 +383,9 @@ def make_observer(
     )
     if config.observation_type == "full":
         return FullObserver(own, config.num_agents, config.observation_size)
-    delay, loss, length = config.message_delay, config.message_loss, config.max_episode_length
+    delay = config.message_delay
+    loss = config.message_loss
+    length = config.max_episode_length
     if config.observation_type == "graph":
         most = config.max_neighbors or int(topology.degrees.max())
         return GraphObserver(own, Mailbox(topology, num_envs, own.size, delay, loss, most, length), topology)

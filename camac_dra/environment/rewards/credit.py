@@ -38,7 +38,9 @@ def others_gain(step: Step, played: Played, objective: Objective, values: np.nda
     what they would gain is by resource.
     """
     requests = played.intended
-    contest, state, by_resource = step.contest, step.state, values.ndim == 3
+    contest = step.contest
+    state = step.state
+    by_resource = values.ndim == 3
     simple = step.agree is None and requests.ndim == 3
     if simple and contest.groups.disjoint and contest.mechanism == "proportional" and not contest.whole:
         useful = step.dynamics.useful(state.draw, requests)
@@ -107,8 +109,11 @@ def _closed_form(
     linear in that share up to where nothing is lost any more (of who leaves, that is a share of 1 and never
     reached). Costs O(N log N) per copy and resource. ``useful`` (B, N, R) is from `Dynamics.useful`.
     """
-    now, lost, requests = played.resolution, played.outcome.lost, played.intended
-    groups, price = step.contest.groups, step.state.price
+    now = played.resolution
+    lost = played.outcome.lost
+    requests = played.intended
+    groups = step.contest.groups
+    price = step.state.price
     if not np.count_nonzero(now.overload):
         return np.zeros(requests.shape if by_resource else requests.shape[:2])  # all are granted already
     more = _more_without(step, requests, now)  # (B, N, R)
@@ -130,7 +135,8 @@ def _closed_form(
 
 def _more_without(step: Step, requests: np.ndarray, now: Resolution) -> np.ndarray:
     """Return by how much the share granted to its group grows (B, N, R) without an agent's request."""
-    contest, groups = step.contest, step.contest.groups
+    contest = step.contest
+    groups = step.contest.groups
     without = requests * groups.least_or(contest.inverse(step.state.offer.capacity), 0.0)  # (B, N, R)
     np.subtract(groups.least_or(now.load, 0.0), without, out=without)
     more = contest.share_under(without)
@@ -170,9 +176,12 @@ def _saved_by_sorting(saved: np.ndarray, kink: np.ndarray, more: np.ndarray, gro
     # One key orders rows first and kinks within a row second; queries find their place in their own row.
     key = row * 2.0 + until
     order = np.argsort(key)
-    row, rate, until = row[order], rate[order], until[order]
+    row = row[order]
+    rate = rate[order]
+    until = until[order]
     mark = np.flatnonzero(order < count)  # (count,) where rows begin
-    whole, growing = np.cumsum(rate * until), np.cumsum(rate)
+    whole = np.cumsum(rate * until)
+    growing = np.cumsum(rate)
     whole -= whole[mark][row]
     growing = growing[np.append(mark[1:], len(row)) - 1][row] - growing
     first = np.arange(0.0, 2.0 * count, 2.0).reshape(copies, groups.num_groups, resources)

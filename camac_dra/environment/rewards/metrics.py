@@ -80,7 +80,8 @@ class Totals:
 
     def add(self, state: EnvironmentState, played: Played, values: np.ndarray) -> None:
         """Add a step that was worth ``values`` (B, N)."""
-        outcome, now = played.outcome, played.resolution
+        outcome = played.outcome
+        now = played.resolution
         self.demanded += outcome.demanded
         self.served += outcome.served
         self.lost += outcome.lost
@@ -119,13 +120,15 @@ def episode_measures(totals: Totals, constraints: Constraints, steps: int) -> li
         name: (getattr(totals, name) / constraints.unit).sum(axis=(1, 2))
         for name in ("demanded", "served", "granted", "lost", "paid", "waiting")
     }
-    cost, waiting = sums.pop("paid"), sums.pop("waiting")
+    cost = sums.pop("paid")
+    waiting = sums.pop("waiting")
     demand = np.where(sums["demanded"] > 0.0, sums["demanded"], np.inf)  # (B,) shares of nothing are 0
     reached, asked = (had & (ratios >= SERVED - _ROUNDING)).sum(axis=1), had.sum(axis=1)  # (B,)
     binds = np.isfinite(totals.capacity)  # (B, K, R)
     binding = binds.sum(axis=(1, 2))  # (B,)
     used = constraints.groups.load(totals.granted) / np.maximum(totals.capacity, 1e-12)  # (B, K, R)
-    efficiency, jain = totals.efficiency.sum(axis=1), jain_index(ratios, had)
+    efficiency = totals.efficiency.sum(axis=1)
+    jain = jain_index(ratios, had)
     objective_cost = -cost / resources
     columns = {
         "reward": totals.reward,

@@ -219,7 +219,8 @@ class Rewarder:
             ConfigurationError: the path of the user's reward function does not lead to a callable.
         """
         self._reward_fn = load_reward_fn(config.reward_fn)
-        self._agent_ids, self._pool = config.agent_ids, pool_of(config)
+        self._agent_ids = config.agent_ids
+        self._pool = pool_of(config)
         self._unit = constraints.unit
         self.credit: Credit = config.credit or "marginal"
         self._preferences = preferences
@@ -278,14 +279,16 @@ class Rewarder:
         if by_resource:
             moved = played.outcome.lost if objective.defers else played.outcome.served
             shares = _shares(moved / self._unit)  # (B, N, R)
-            fairness, due = fairness[..., None] * shares, due[..., None] * shares
+            fairness = fairness[..., None] * shares
+            due = due[..., None] * shares
         objectives = np.stack([*earned, fairness], axis=2)  # (B, N, O) or (B, N, O, R)
         rewards = np.stack([*credited, due], axis=2)  # as these
         now = self._preferences.now
         assert now is not None
         weighted = np.einsum("bno...,bo->bn...", rewards, now)
         if by_resource:
-            objectives, rewards = objectives.sum(axis=3), rewards.sum(axis=3)
+            objectives = objectives.sum(axis=3)
+            rewards = rewards.sum(axis=3)
         rewards *= here[..., None]
         return weighted, {"objectives": objectives, "objective_rewards": rewards, "preferences": now}
 
@@ -294,7 +297,8 @@ class Rewarder:
 
         Where what waits counts as served already, the step only lowers it, by what it lost.
         """
-        served, demanded = totals.served, totals.demanded
+        served = totals.served
+        demanded = totals.demanded
         if defers:
             served = served + outcome.waiting
             before = (served + outcome.lost, demanded)

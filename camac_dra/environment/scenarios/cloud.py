@@ -182,13 +182,15 @@ class Cloud(Dynamics):
         chosen = in_line(rng, copies, len(known.hosts), agents)  # (B, N)
         cpu, memory, number, model = known.hosts[chosen].transpose(2, 0, 1)  # (B, N) each
         cards = PARTS * (np.arange(known.hosts[:, 2].max())[:, None] < number[:, None])  # (B, G, N)
-        tables, length = self._alike, self.episode_length + 1
+        tables = self._alike
+        length = self.episode_length + 1
         line = in_line(rng, copies, len(known.pods), length)  # (B, T + 1)
         if options.stay == "trace":  # as it was, from some pod on
             line = (line[:, :1] + np.arange(length)) % len(known.pods)
         elif options.variety:
             weights = self._usual.varied(rng, copies, options.variety)  # (B, J)
-            line, tables = drawn(rng, weights, length), self._usual.tables(weights)
+            line = drawn(rng, weights, length)
+            tables = self._usual.tables(weights)
         self._pods = known.pods[line]
         world = {"cpu": cpu, "memory": memory, "cards": cards, "model": model, **tables}
         if options.stay is None:
@@ -218,7 +220,8 @@ class Cloud(Dynamics):
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
         """Return the pod that arrives (B, 5), which hosts are up and which fail after this step (B, N)."""
-        options, happens = self.settings, {"pod": self._pods[:, time], "time": np.array(time)}
+        options = self.settings
+        happens = {"pod": self._pods[:, time], "time": np.array(time)}
         if options.card == "random":
             happens["lot"] = rng.random((len(self._pods), self._workload.hosts[:, 2].max()))  # (B, G)
         if options.failures:
@@ -270,13 +273,16 @@ class Cloud(Dynamics):
         pod, lot = draw["pod"][copy], draw.get("lot")  # (W, 5), (B, G)
         taken = _taken(world["cards"][copy, :, host], pod, None if lot is None else lot[copy])  # (W, G)
         placed = np.isin(np.arange(len(grants)), copy)  # (B,)
-        served, missed = grants * GPUS, amounts(draw["pod"]) * GPUS * ~placed[:, None] / grants.shape[1]
+        served = grants * GPUS
+        missed = amounts(draw["pod"]) * GPUS * ~placed[:, None] / grants.shape[1]
         lost = np.repeat(missed[:, None], grants.shape[1], axis=1)
-        demanded, after = served + lost, self._changed(world, copy, host, pod, taken)
+        demanded = served + lost
+        after = self._changed(world, copy, host, pod, taken)
         after["pods"] = world["pods"] + np.stack([draw["pod"][:, CPU] > 0, placed], axis=1)
         if "host" in world:
             after, killed = self._left(after, draw, copy, host, taken)
-            served, lost = served - killed, lost + killed
+            served = served - killed
+            lost = lost + killed
         return after, Outcome(demanded, served, np.zeros_like(grants), lost)
 
     def _changed(
@@ -297,15 +303,18 @@ class Cloud(Dynamics):
         """Return the world without pods that end before the next step or whose host failed, and what the
         latter had (B, N, R); first the pods that were taken now are taken down.
         """
-        time, world = int(draw["time"]), {**world, "host": world["host"].copy(), "held": world["held"].copy()}
-        world["host"][copy, time], world["held"][copy, time] = host, taken
+        time = int(draw["time"])
+        world = {**world, "host": world["host"].copy(), "held": world["held"].copy()}
+        world["host"][copy, time] = host
+        world["held"][copy, time] = taken
         hosts, ended = world["host"], world["until"] <= time + 1  # (B, T + 1)
         killed = np.zeros((*world["cpu"].shape, 3))
         gone = ended
         if "fails" in draw:
             gone = ended | np.take_along_axis(draw["fails"], np.maximum(hosts, 0), axis=1)
         copy, number = np.nonzero(gone & (hosts >= 0))
-        host, pod = hosts[copy, number], world["queue"][copy, number]
+        host = hosts[copy, number]
+        pod = world["queue"][copy, number]
         world = self._changed(world, copy, host, -pod, -world["held"][copy, number].astype(int))
         np.add.at(killed, (copy, host), amounts(pod) * GPUS * ~ended[copy, number, None])
         world["host"][copy, number] = -1

@@ -47,14 +47,16 @@ class Workload:
         rows = np.stack([cpu, memory, _whole(trace, "gpu"), model.codes], axis=1)
         found, stay = _read_pods(pods, names)
         if (found[:, MODELS] == 2 ** len(names) - 1).all():  # no pod minds the model: tables need not know it
-            rows[:, 3], found[:, MODELS] = 0, 1
+            rows[:, 3] = 0
+            found[:, MODELS] = 1
         return cls(_listed(trace, rows), found, stay)
 
 
 def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | None]:
     times = ("creation_time", "deletion_time")
     trace = Trace(path, ("cpu_milli", "memory_mib", "num_gpu", "gpu_milli"), ("gpu_spec", "count", *times))
-    number, milli = _whole(trace, "num_gpu"), _whole(trace, "gpu_milli")
+    number = _whole(trace, "num_gpu")
+    milli = _whole(trace, "gpu_milli")
     trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000, a whole card")
     trace.refuse((number > 1) & (milli < 1000), "gpu_milli", "must be 1000 where num_gpu is above 1")
     trace.refuse((number > 0) & (milli == 0), "gpu_milli", "must be above 0 where num_gpu is")
@@ -72,7 +74,9 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
     came, left = map(trace.numbers, times)
     trace.refuse(left < came, "deletion_time", "must not be before creation_time")
     order = np.argsort(came, kind="stable")  # many published lists are not sorted by time
-    rows, came, left = rows[order], came[order], left[order]
+    rows = rows[order]
+    came = came[order]
+    left = left[order]
     return rows, np.maximum(np.searchsorted(came, left) - np.arange(len(came)), 1)
 
 
@@ -141,7 +145,8 @@ def most_gpus(cards: int, pods: np.ndarray) -> float:
     arcs = [(first, k) for k, part in enumerate(parts) if part for first in range(PARTS + 1 - part)]
     arcs += [(first, -1) for first in range(PARTS)]  # left idle
     first, k = np.array(arcs).T  # (A,)
-    size, number = np.where(k < 0, 1, parts[k]), np.arange(len(arcs))
+    size = np.where(k < 0, 1, parts[k])
+    number = np.arange(len(arcs))
     balance = sparse.coo_array((np.ones(len(arcs)), (first, number)), (PARTS + 1, len(arcs))).tocsr()
     balance -= sparse.coo_array((np.ones(len(arcs)), (first + size, number)), balance.shape).tocsr()
     some = k >= 0
@@ -179,7 +184,8 @@ class Usual:
         kinds, self._kind = kinds[::-1], len(kinds) - 1 - kind
         self._levels = np.unique(kinds[:, 0])  # (L - 1,) milli-cores that some kind needs
         self._level = np.searchsorted(self._levels, kinds[:, 0]) + 1  # (C,)
-        self._part, self._number = kinds[:, 1], kinds[:, 2]
+        self._part = kinds[:, 1]
+        self._number = kinds[:, 2]
         models = workload.hosts[:, 3].max() + 1
         self._will_do = kinds[:, 3] >> np.arange(models)[:, None] & 1  # (M, C)
         self._most = int(workload.hosts[:, 2].max())  # cards
@@ -188,7 +194,8 @@ class Usual:
         """Return what is looked up, and ``need`` (B, 1), the cores that go with a GPU on average, where pods
         come as often as their ``weights`` (B, J) say.
         """
-        copies, kinds = len(weights), len(self._number)
+        copies = len(weights)
+        kinds = len(self._number)
         often = np.zeros((copies, kinds))
         for copy in range(copies):
             often[copy] = np.bincount(self._kind, weights[copy], kinds)
@@ -198,7 +205,8 @@ class Usual:
         ranked[before >= USUAL * weights.sum(axis=1, keepdims=True)] = 0.0
         np.put_along_axis(often, order, ranked / ranked.sum(axis=1, keepdims=True), axis=1)
         shape = (copies, len(self._will_do), len(self._levels) + 1)
-        single, several = np.zeros((*shape, PARTS + 1)), np.zeros((*shape, self._most + 1))
+        single = np.zeros((*shape, PARTS + 1))
+        several = np.zeros((*shape, self._most + 1))
         for kind in range(kinds):
             share = often[:, kind, None] * self._will_do[:, kind]  # (B, M)
             table = single if self._number[kind] == 1 else several
@@ -242,7 +250,8 @@ class Usual:
         part: np.ndarray,
     ) -> np.ndarray:
         """Return what would be usable if ``part`` were taken from ``number`` cards, the fullest with room."""
-        single, at = tables["single"].ravel(), rows * (PARTS + 1)
+        single = tables["single"].ravel()
+        at = rows * (PARTS + 1)
         total = single.take(at[:, None] + cards).sum(axis=1)
         total += number * (single.take(at + fullest - part) - single.take(at + fullest))
         free = counted(cards == PARTS) - number * (fullest == PARTS)

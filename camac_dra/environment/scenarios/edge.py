@@ -79,7 +79,8 @@ class LeastLoaded(_Rule):
 
     def score(self, state: EnvironmentState) -> np.ndarray:
         """Return the loads, and less than any load for who stays."""
-        load, own = last_load(state), is_own(state)
+        load = last_load(state)
+        own = is_own(state)
         stays = own & ((load <= 1.0) | (self._rng.random((*own.shape[:2], 1)) > self.MOVE))
         return np.where(stays, -1.0, self.compared(load, state.draw["possible"]))
 
@@ -196,7 +197,8 @@ class Edge(Dynamics):
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
         """All that a user needs may be asked of each server in reach."""
-        server, needed = draw["server"], draw["demand"][..., None] * draw["possible"]
+        server = draw["server"]
+        needed = draw["demand"][..., None] * draw["possible"]
         return Offer(
             most=self._by_server(server, needed),
             capacity=draw["capacity"][:, None],
@@ -210,7 +212,8 @@ class Edge(Dynamics):
         random number, which lets equal users choose differently, and whether the server is in reach.
         """
         draw = state.draw
-        load, own = last_load(state), is_own(state)
+        load = last_load(state)
+        own = is_own(state)
         part = draw["demand"][..., None] / _of_server(draw["capacity"], draw["server"])
         after = np.where(own, load, load + part)
         rows = (draw["distance"], load, own, own * load, part, after, draw["lot"], draw["possible"])
@@ -234,9 +237,11 @@ class Edge(Dynamics):
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan:
         """Return the optimum where tasks may be split among servers: a linear programme in every slot."""
-        grants, bound = np.zeros((len(draws), *self.cells)), np.zeros(len(weights))
+        grants = np.zeros((len(draws), *self.cells))
+        bound = np.zeros(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
-        loss, pace = self.problem.loss_cost, Pace(len(draws))
+        loss = self.problem.loss_cost
+        pace = Pace(len(draws))
         for now, draw in zip(grants, draws, strict=True):
             with pace.step():
                 for b, worth in enumerate(weights):
@@ -291,7 +296,9 @@ def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarra
         OracleError: the solver gave up.
     """
     user, choice = np.nonzero(city["possible"])
-    server, number, users = city["server"][user, choice], len(user), len(gain)
+    server = city["server"][user, choice]
+    number = len(user)
+    users = len(gain)
     rows = np.concatenate([user, users + server])
     limits = sparse.csr_array((np.ones(2 * number), (rows, np.tile(np.arange(number), 2))))
     most = np.concatenate([city["demand"], city["capacity"]])[: limits.shape[0]]

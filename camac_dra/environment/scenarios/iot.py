@@ -102,7 +102,8 @@ class MaxWeight(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R) that fit."""
         self.field(env)
-        most, delivery = env.state.offer.most, env.state.draw["delivery"]
+        most = env.state.offer.most
+        delivery = env.state.draw["delivery"]
         copies, _, channels = most.shape
         rows = np.arange(copies)
         waits = most.max(axis=2)  # (B, N)
@@ -110,7 +111,8 @@ class MaxWeight(Heuristic):
         requests = np.zeros_like(most)
         order = np.argsort(-(waits[..., None] * delivery).reshape(copies, -1), axis=1, kind="stable")
         for place in order.T:  # (B,)
-            node, channel = place // channels, place % channels
+            node = place // channels
+            channel = place % channels
             time = np.minimum(waits[rows, node], left[rows, channel])
             requests[rows, node, channel] = time
             waits[rows, node] -= time
@@ -150,7 +152,8 @@ class Iot(Dynamics):
         self.num_choices = 1 + len(PARTS) * channels
         reason = f"for silence and {len(PARTS)} parts of each of at most {len(CHANNELS)} channels"
         problem.must_have(reason, action_size=self.num_choices, num_resources=min(channels, len(CHANNELS)))
-        silent, limit = np.zeros((1, channels)), constraints.capacity[0, 0]
+        silent = np.zeros((1, channels))
+        limit = constraints.capacity[0, 0]
         self._menu = np.concatenate([silent, *(part * limit * np.eye(channels) for part in PARTS)])  # (L, R)
         self._mean = self.settings.load * constraints.capacity[0].sum() / self.num_agents  # packets of a node
         self._links = None if self.settings.links is None else read_links(self.settings.links)  # (J, 16)
@@ -195,7 +198,9 @@ class Iot(Dynamics):
         waits, the charge, a random number, which lets equal nodes choose differently, and that all are
         possible.
         """
-        draw, world, settings = state.draw, state.world, self.settings
+        draw = state.draw
+        world = state.world
+        settings = self.settings
         limit = self.constraints.capacity[0, 0]
         out = np.zeros((*world["queue"].shape, self.num_choices, self.num_features))
         asked = np.minimum(state.offer.most[..., :1], self._menu.sum(axis=1)) / limit  # (B, N, L)
@@ -243,7 +248,9 @@ class Iot(Dynamics):
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan:
         """Return the best schedule of a planner who knows packets and sun in advance, a linear programme."""
-        grants, bound, pace = np.zeros((len(draws), *self.cells)), np.zeros(len(weights)), Pace(len(weights))
+        grants = np.zeros((len(draws), *self.cells))
+        bound = np.zeros(len(weights))
+        pace = Pace(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
         for b, worth in enumerate(weights):
             with pace.step():
@@ -261,7 +268,9 @@ class Iot(Dynamics):
         """
         delivery, new, sun = (np.stack([draw[name] for draw in draws]) for name in ("delivery", "new", "sun"))
         (steps, nodes, channels), cells = delivery.shape, new.size
-        settings, mean, limit = self.settings, self._mean, self.constraints.capacity[0, 0]
+        settings = self.settings
+        mean = self._mean
+        limit = self.constraints.capacity[0, 0]
         now, before, none = (sparse.eye_array(cells, k=place) for place in (0, -nodes, cells))
         by_node = sparse.kron(now, np.ones((1, channels)))
         by_channel = sparse.kron(sparse.eye_array(steps), np.tile(np.eye(channels), nodes))
@@ -319,10 +328,12 @@ def read_links(path: str) -> np.ndarray:
         TraceError: the file cannot be read, or a value is out of range.
     """
     trace = Trace(path, ("src", "dst", "channel", "pdr"))
-    channel, ratio = trace.numbers("channel"), trace.numbers("pdr")
+    channel = trace.numbers("channel")
+    ratio = trace.numbers("pdr")
     trace.refuse(~np.isin(channel, CHANNELS), "channel", "must be from 11 to 26")
     trace.refuse((ratio < 0.0) | (ratio > 1.0), "pdr", "must be from 0 to 1")
-    source, target = trace.text("src"), trace.text("dst")
+    source = trace.text("src")
+    target = trace.text("dst")
     links, link = np.unique(
         source.codes.astype(np.int64) * len(target.categories) + target.codes, return_inverse=True
     )

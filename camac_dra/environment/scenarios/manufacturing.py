@@ -70,7 +70,8 @@ class DispatchingRule(Heuristic):
         self.field(env)
         floor = env.state.world
         priority = self.priority(floor)
-        low, spread = priority.min(axis=1, keepdims=True), np.ptp(priority, axis=1, keepdims=True)
+        low = priority.min(axis=1, keepdims=True)
+        spread = np.ptp(priority, axis=1, keepdims=True)
         bids = 0.1 + 0.9 * (priority - low) / np.maximum(spread, 1e-9)  # (B, N)
         here = floor["ready"] <= floor["clock"][:, None]
         return env.state.offer.most * (bids * here)[..., None]
@@ -79,35 +80,40 @@ class DispatchingRule(Heuristic):
 class ShortestTime(DispatchingRule):
     """SPT."""
 
-    name, description = "spt", "the shortest operation first"
+    name = "spt"
+    description = "the shortest operation first"
     priority = staticmethod(lambda floor: -floor["time"])
 
 
 class MostWork(DispatchingRule):
     """MWKR."""
 
-    name, description = "mwkr", "the order with the most work remaining first"
+    name = "mwkr"
+    description = "the order with the most work remaining first"
     priority = staticmethod(lambda floor: floor["left"])
 
 
 class FirstCome(DispatchingRule):
     """FIFO."""
 
-    name, description = "fifo", "the order that came to the machine first"
+    name = "fifo"
+    description = "the order that came to the machine first"
     priority = staticmethod(lambda floor: -floor["ready"])
 
 
 class EarliestDue(DispatchingRule):
     """EDD."""
 
-    name, description = "edd", "the order that is due first"
+    name = "edd"
+    description = "the order that is due first"
     priority = staticmethod(lambda floor: -floor["due"])
 
 
 class TardinessCost(DispatchingRule):
     """ATC, the apparent tardiness cost of Vepsalainen and Morton (1987); its logarithm."""
 
-    name, description = "atc", "the shortest operation first, the less so the more slack its order has"
+    name = "atc"
+    description = "the shortest operation first, the less so the more slack its order has"
 
     @staticmethod
     def priority(floor: World) -> np.ndarray:
@@ -137,7 +143,8 @@ class Manufacturing(Dynamics):
                 f"time, and num_resources must be the number of machines; got {limits}"
             )
         self.num_features += self.settings.minimise == "tardiness"
-        path, names = self.settings.orders, self.settings.instances
+        path = self.settings.orders
+        names = self.settings.instances
         if path is None and names:
             say_once("environment.dynamics.options.instances: has no effect without a file of orders")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
@@ -146,7 +153,8 @@ class Manufacturing(Dynamics):
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         """Draw times, and routes over all machines, or take the next instances of the file."""
-        settings, copies = self.settings, self.cells[0]
+        settings = self.settings
+        copies = self.cells[0]
         if self._orders is None:
             times = rng.integers(1, LONGEST + 1, self.cells).astype(float)  # (B, N, M)
             floor = self.opened(times, np.argsort(rng.random(self.cells), axis=2))
@@ -196,7 +204,8 @@ class Manufacturing(Dynamics):
 
     def offer(self, world: World, draw: None) -> Offer:
         """Let orders ask for their next machine if it is free; who is there goes before who is on its way."""
-        clock, left = world["clock"][:, None], world["left"] > 0.0
+        clock = world["clock"][:, None]
+        left = world["left"] > 0.0
         idle = entries(world["free"], world["machine"]) <= clock  # (B, N)
         here = world["ready"] <= clock
         return Offer(
@@ -233,7 +242,9 @@ class Manufacturing(Dynamics):
         if self._starts is None or self.settings.minimise == "tardiness" or "failures" in self._first:
             return None
         objective = Objective.of(weights, self.constraints, self.problem)
-        floor, grants, earned = self._first, [], np.zeros(len(weights))
+        floor = self._first
+        grants = []
+        earned = np.zeros(len(weights))
         for draw in draws:
             begins = entries(self._starts, floor["begun"]) == floor["clock"][:, None]  # (B, N)
             grants.append(self._there(floor, begins & (floor["left"] > 0.0)))
@@ -243,7 +254,8 @@ class Manufacturing(Dynamics):
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
         """Return the makespan, its gap to the optimum (or a lower bound), and the orders' mean tardiness."""
-        left, exists = world["left"], world["rate"] > 0.0
+        left = world["left"]
+        exists = world["rate"] > 0.0
         end = world["ready"].max(axis=1) + left.sum(axis=1)  # (B,)
         done = np.where(left > 0.0, end[:, None], world["ready"])
         late = np.maximum(done - world["due"], 0.0) * exists
@@ -258,7 +270,9 @@ class Manufacturing(Dynamics):
 
     def _delay(self, world: World) -> np.ndarray:
         """Return how late orders will at least be (B, N), or when all end (B, 1), from ``best`` on."""
-        clock, left, ready = world["clock"], world["left"], world["ready"]
+        clock = world["clock"]
+        left = world["left"]
+        ready = world["ready"]
         if self.settings.minimise == "makespan":
             end = np.maximum(ready.max(axis=1), clock + shop_floor.least_rest(world))
             return np.maximum(end, world["best"])[:, None]
@@ -276,11 +290,16 @@ class Manufacturing(Dynamics):
         one that have little to do before it comes. Where tardiness counts, how little slack it has left: 1 is
         none.
         """
-        clock, mean, time = world["clock"][:, None], world["mean"][:, None], world["time"]
-        floor, work, size = world["free"].shape, world["left"], world["free"].size
+        clock = world["clock"][:, None]
+        mean = world["mean"][:, None]
+        time = world["time"]
+        floor = world["free"].shape
+        work = world["left"]
+        size = world["free"].size
         cells = world["machine"] + np.arange(0, size, floor[1])[:, None]  # (B, N) of (B, M)
         until = np.maximum(world["ready"] - clock, 0.0)  # (B, N)
-        done, goes_on = until + time, work > time
+        done = until + time
+        goes_on = work > time
         first = np.full(size, np.inf)
         np.minimum.at(first, cells[left], done[left])
         queue = np.bincount(cells.ravel(), (time * here).ravel(), size).reshape(floor)  # (B, M)

@@ -37,7 +37,8 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
         TraceError: the file is malformed, or names a machine that is no resource.
         ConfigurationError: an instance is not there, or has more orders than there are agents.
     """
-    trace, machines = Trace(path, COLUMNS, [OPTIMAL]), problem.resource_ids
+    trace = Trace(path, COLUMNS, [OPTIMAL])
+    machines = problem.resource_ids
     instance, order, machine = map(trace.text, COLUMNS[:3])
     known = list(instance.unique())
     for name in names or ():
@@ -89,8 +90,11 @@ def after_beginning(floor: World, begins: np.ndarray) -> World:
     their next operations now.
     """
     copy, order = np.nonzero(begins)
-    machine, time = floor["machine"][copy, order], floor["time"][copy, order]
-    ready, free, load = floor["ready"].copy(), floor["free"].copy(), floor["load"].copy()
+    machine = floor["machine"][copy, order]
+    time = floor["time"][copy, order]
+    ready = floor["ready"].copy()
+    free = floor["free"].copy()
+    load = floor["load"].copy()
     ready[copy, order] = free[copy, machine] = floor["clock"][copy] + time
     load[copy, machine] -= time
     floor = {**floor, "begun": floor["begun"] + begins, "ready": ready, "free": free, "load": load}
@@ -101,7 +105,9 @@ def after_beginning(floor: World, begins: np.ndarray) -> World:
 
 def least_rest(floor: World) -> np.ndarray:
     """Return the least time (B,) from now on that all that has not begun takes."""
-    clock, left, load = floor["clock"][:, None], floor["left"], floor["load"]
+    clock = floor["clock"][:, None]
+    left = floor["left"]
+    load = floor["load"]
     orders = (np.maximum(floor["ready"] - clock, 0.0) + left) * (left > 0.0)  # (B, N)
     machines = (np.maximum(floor["free"] - clock, 0.0) + load) * (load > 0.0)  # (B, M)
     return np.maximum(orders.max(axis=1), machines.max(axis=1))
@@ -119,7 +125,8 @@ def entries(table: np.ndarray, place: np.ndarray) -> np.ndarray:
 
 
 def _next_operations(floor: World) -> World:
-    begun, last = floor["begun"], floor["route"].shape[2] - 1
+    begun = floor["begun"]
+    last = floor["route"].shape[2] - 1
     return {
         "machine": entries(floor["route"], begun),
         "time": entries(floor["times"], begun),
@@ -134,7 +141,9 @@ def _next_moment(floor: World) -> np.ndarray:
     Where an order was passed over that could have begun, it is when the next one leaves its machine, or, if
     none is on any, a time unit later.
     """
-    clock, left, ready = floor["clock"][:, None], floor["left"] > 0.0, floor["ready"]
+    clock = floor["clock"][:, None]
+    left = floor["left"] > 0.0
+    ready = floor["ready"]
     begin = np.maximum(ready, entries(floor["free"], floor["machine"]))  # (B, N)
     passed = (left & (begin <= clock)).any(axis=1)
     moment = np.where(left & (begin > clock), begin, np.inf).min(axis=1)

@@ -79,11 +79,13 @@ class BaseStock(Heuristic):
         """Return the levels (N,) that earn most, all candidates with the same demand."""
         simulated = type(chain)(chain.problem, chain.constraints, EPISODES)
         rng = np.random.default_rng(0)
-        start, draws = simulated.begin(rng, 0), [simulated.draw(rng, t) for t in range(chain.episode_length)]
+        start = simulated.begin(rng, 0)
+        draws = [simulated.draw(rng, t) for t in range(chain.episode_length)]
 
         def loss(levels: np.ndarray) -> np.ndarray:  # of S candidates (N, S)
             candidates = levels.shape[1]
-            world, wanted = repeated(start, candidates, EPISODES), np.repeat(levels.T, EPISODES, axis=0)
+            world = repeated(start, candidates, EPISODES)
+            wanted = np.repeat(levels.T, EPISODES, axis=0)
             for draw in draws:
                 sent = np.minimum(self.orders(chain, world, wanted), chain.available(world))
                 world, _ = chain.settle(world, np.tile(draw, candidates), sent[..., None])
@@ -118,10 +120,12 @@ class Newsvendor(BaseStock):
 
     def chosen(self, chain: SupplyChain) -> np.ndarray:
         """Return the levels (N,)."""
-        settings, holding = chain.settings, np.array(chain.settings.holding_cost)
+        settings = chain.settings
+        holding = np.array(chain.settings.holding_cost)
         missing = settings.shortage_cost + settings.lost_sales * (settings.price - settings.material_cost)
         above = missing + np.append(holding[1:], 0.0)  # and what it costs the supplier to hold a unit
-        mean, deviation = settings.demand * chain.risk_period, settings.demand_deviation
+        mean = settings.demand * chain.risk_period
+        deviation = settings.demand_deviation
         demand = stats.poisson(mean)
         if deviation is not None:
             demand = stats.norm(mean, deviation * np.sqrt(chain.risk_period))
@@ -171,7 +175,8 @@ class SupplyChain(Dynamics):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Refuse stages without figures, and a problem in which anything but the profit counts."""
         super().__init__(problem, constraints, num_envs)
-        settings, stages = self.settings, self.num_agents
+        settings = self.settings
+        stages = self.num_agents
         for name in ("stock", "lead_time", "capacity", "holding_cost"):
             if (number := len(getattr(settings, name))) != stages:
                 rule = f"must have an entry for each of the {stages} agents, got {number}"
@@ -202,7 +207,8 @@ class SupplyChain(Dynamics):
 
     def draw(self, rng: np.random.Generator, time: int) -> np.ndarray:
         """Return what customers want (B,)."""
-        mean, deviation = self.settings.demand, self.settings.demand_deviation
+        mean = self.settings.demand
+        deviation = self.settings.demand_deviation
         if deviation is None:
             return rng.poisson(mean, self.num_envs).astype(float)
         return np.maximum(rng.normal(mean, deviation, self.num_envs), 0.0)
@@ -216,7 +222,9 @@ class SupplyChain(Dynamics):
 
     def settle(self, world: World, demand: np.ndarray, grants: np.ndarray) -> tuple[World, Outcome]:
         """Send, receive, sell. The outcome is in money, as it is worth at the start of the episode."""
-        settings, sent, worth = self.settings, grants[..., 0], self._worth(world)
+        settings = self.settings
+        sent = grants[..., 0]
+        worth = self._worth(world)
         transit = world["transit"].copy()
         transit[:, self._stages, self._lead] += sent
         stock = world["stock"] + transit[..., 0]
@@ -271,8 +279,10 @@ class SupplyChain(Dynamics):
 
     def plan(self, weights: np.ndarray, draws: Sequence[np.ndarray]) -> Plan:
         """Return the optimum for who knows all demand: a linear programme for each copy."""
-        start, pace = self.begin(np.random.default_rng(), 0), Pace(self.num_envs)
-        grants, bound = np.zeros((len(draws), *self.cells)), np.zeros(self.num_envs)
+        start = self.begin(np.random.default_rng(), 0)
+        pace = Pace(self.num_envs)
+        grants = np.zeros((len(draws), *self.cells))
+        bound = np.zeros(self.num_envs)
         for copy, demand in enumerate(np.stack(draws, axis=1)):  # (T,)
             with pace.step():
                 grants[:, copy, :, 0], bound[copy] = self.best_orders(start, copy, demand)
@@ -285,7 +295,8 @@ class SupplyChain(Dynamics):
         Raises:
             OracleError: the solver gave up.
         """
-        settings, steps = self.settings, len(demand)
+        settings = self.settings
+        steps = len(demand)
         worth = settings.discount ** (world["period"][copy] + np.arange(steps))
         stock, coming = world["stock"][copy][:, None], world["transit"][copy].cumsum(axis=1)  # (N, 1), (N, M)
         # Stocks (N, T) after and before goods arrive, if nobody sold or ordered anything.
@@ -307,9 +318,13 @@ class SupplyChain(Dynamics):
         each uses the stock it comes from, and later adds to that of its stage. Customers take no more than
         they want, and the members of a group share its transport: (N + 1 + K) T rows.
         """
-        settings, steps, stages = self.settings, len(worth), self.num_agents
-        uses, gain = np.zeros((stages + 1, steps, stages + 1, steps)), np.zeros((stages + 1, steps))
-        gain[0], gain[-1] = settings.price * worth, -settings.material_cost * worth
+        settings = self.settings
+        steps = len(worth)
+        stages = self.num_agents
+        uses = np.zeros((stages + 1, steps, stages + 1, steps))
+        gain = np.zeros((stages + 1, steps))
+        gain[0] = settings.price * worth
+        gain[-1] = -settings.material_cost * worth
         for i, (lead, cost) in enumerate(zip(settings.lead_time, settings.holding_cost, strict=True)):
             uses[i, :, i] = np.tri(steps)
             uses[i, :, i + 1] = -np.tri(steps, k=-lead - (i > 0))  # suppliers send before they receive
@@ -341,5 +356,6 @@ class SupplyChain(Dynamics):
         features[..., 0] = np.log(share / (1.0 - share)) / 2.0
         times = (self.risk_period - lasts, left - lasts, left - self.risk_period)
         features[..., 1:4] = np.clip(np.stack(times, axis=2) / 5.0, -3.0, 3.0)
-        features[..., 4], features[..., 5] = self.risk_period / self.risk_period[-1], self._stages == 0
+        features[..., 4] = self.risk_period / self.risk_period[-1]
+        features[..., 5] = self._stages == 0
         return features

@@ -52,10 +52,12 @@ class MarketPlanner(Heuristic):
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return what each agent would take at each price (B, N, P, R)."""
-        state, share = env.state, env.constraints.fair_share
+        state = env.state
+        share = env.constraints.fair_share
         length = np.minimum(_PERIODS, env.episode_length - state.time - np.cumsum(_PERIODS) + _PERIODS)
         length = length[length > 0]  # (T,)
-        steps, starts = int(length.sum()), np.cumsum(length) - length
+        steps = int(length.sum())
+        starts = np.cumsum(length) - length
         over = length[:, None, None, None]
         arrivals = np.add.reduceat(self._demand.expect(env, steps) / share, starts)  # (T, B, N, R)
         each = per_served(state.offer.most, state.pending)  # (B, N, R), what is lost on the way included
@@ -63,7 +65,8 @@ class MarketPlanner(Heuristic):
         price = each * self._of_agents(env, np.add.reduceat(self._price[:steps], starts) / over)
         queue, weight = state.pending / share, state.weights[:, :, None, None]  # (B, N, R), (B, N, 1, 1)
         gain = weight - tariff[..., None] - self._waiting(env, weight, tariff + price, arrivals, length)
-        planned, left = np.zeros((len(length), *queue.shape)), queue
+        planned = np.zeros((len(length), *queue.shape))
+        left = queue
         for t in range(len(length)):
             planned[t] = self._served(left, gain[t], price[t])
             left = np.minimum(left - planned[t], self._lengths) + arrivals[min(t + 1, len(length) - 1)]
@@ -89,9 +92,11 @@ class MarketPlanner(Heuristic):
         length: np.ndarray,
     ) -> np.ndarray:
         """Return what one more unit that waits after each period is worth (T, B, N, R, L)."""
-        holding, loss = env.config.holding_cost, env.config.loss_cost
+        holding = env.config.holding_cost
+        loss = env.config.loss_cost
         worth = np.empty((*arrivals.shape, self._lengths + 2))
-        worth[-1], worth[..., -1] = -holding * weight, -loss * weight[..., 0]
+        worth[-1] = -holding * weight
+        worth[..., -1] = -loss * weight[..., 0]
         for t in range(len(worth) - 1, 0, -1):
             better = (weight - price[t][..., None] - worth[t]) / _SOFT  # to be served then, than to wait on
             best = worth[t] + _SOFT * np.logaddexp(0.0, better)

@@ -42,7 +42,8 @@ class DailyCurve:
 
     def expect(self, env: VectorEnvironment, steps: int) -> np.ndarray:
         """Take in this step's demand; return what this one and those after it may bring (H, B, N, R)."""
-        arrivals, now = env.state.draw.arrivals, env.state.time
+        arrivals = env.state.draw.arrivals
+        now = env.state.time
         ahead = np.stack([_time_of_day(env, now + step) for step in range(steps)])  # (H, B, 3)
         self._products = _KEPT * self._products + ahead[0, :, :, None] * ahead[0, :, None]
         seen = ahead[0, :, :, None] * arrivals.reshape(env.num_envs, 1, -1)
@@ -103,7 +104,8 @@ class RecedingHorizon(Heuristic):
         arrivals = np.add.reduceat(expected, self._starts)  # (T, B, N, R)
         arrivals[0] = state.pending
         price = self._mean_prices(env)  # (T, B, R)
-        leaving, waits = self._leaving(env), self._most_waiting(env, expected)
+        leaving = self._leaving(env)
+        waits = self._most_waiting(env, expected)
         requests = np.zeros_like(state.pending)
         for first, planner in self._planners:
             copies = np.arange(first, first + planner.copies)
@@ -124,7 +126,8 @@ class RecedingHorizon(Heuristic):
 
     def _make_planners(self, env: VectorEnvironment, num_periods: int) -> Iterator[tuple[int, Planner]]:
         """Yield planners that together cover all copies, agents and resources, and their first copies."""
-        config, constraints = env.config, env.constraints
+        config = env.config
+        constraints = env.constraints
         binds = np.isfinite(constraints.capacity)  # (K, R)
         for agents, resources in independent_parts(config, constraints, binds, num_periods):
             together = max(1, CALL_CELLS // (num_periods * len(agents) * len(resources)))
@@ -146,7 +149,9 @@ class RecedingHorizon(Heuristic):
         waits: np.ndarray | None,
     ) -> Outlook:
         """Return what is expected for a planner's part of the problem."""
-        draw, periods, resources = env.state.draw, len(self._lengths), len(planner.resources)
+        draw = env.state.draw
+        periods = len(self._lengths)
+        resources = len(planner.resources)
         capacity = np.broadcast_to(env.state.capacity, (env.num_envs, *env.state.capacity.shape[1:]))
         capacity = capacity[np.ix_(copies, planner.groups, planner.resources)].reshape(-1, resources)
         rows = np.ix_(copies, planner.agents, planner.resources)

@@ -70,7 +70,8 @@ class PriceRule(Heuristic):
 
     def scores(self, grid: np.ndarray, history: History) -> np.ndarray:
         """Return the objective (G,) of all settings in one pass; work left over counts at the mean price."""
-        dynamics, problem = history.dynamics, history.dynamics.problem
+        dynamics = history.dynamics
+        problem = history.dynamics.problem
         classes = AgentClasses.of(problem, dynamics.constraints, dynamics.patience, history.weights)
         service = UrgentFirst(problem, classes.constraints, classes.patience)
         signal = _signal(history.price, problem)[:, None]  # (T, 1, R)

@@ -66,7 +66,9 @@ class AIMD(Heuristic):
 
     name = "aimd"
     description = "a share of what is pending: +0.1 a step, halved on overload"
-    increase, decrease, most = 0.1, 0.5, 1.0
+    increase = 0.1
+    decrease = 0.5
+    most = 1.0
 
     def begin(self, env: VectorEnvironment) -> None:
         """Open all windows to 1."""
@@ -93,7 +95,9 @@ class TunedAIMD(AIMD):
 
     name = "aimd_tuned"
     description = "a window in fair shares, up to 3: +0.2 a step, times 0.7 on overload"
-    increase, decrease, most = 0.2, 0.7, 3.0
+    increase = 0.2
+    decrease = 0.7
+    most = 3.0
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
         """Return what the windows let through (B, N, R)."""
@@ -114,7 +118,8 @@ class CongestionPrice(Heuristic):
     description = "dual ascent: a price follows the load, and agents respond according to their value"
     # In mean weights: what the price changes per share by which the load misses the capacity, and the surplus
     # per unit for which an agent asks one fair share.
-    step, slope = 0.4, 0.16
+    step = 0.4
+    slope = 0.16
 
     def begin(self, env: VectorEnvironment) -> None:
         """Let all capacity be free of charge."""

@@ -78,7 +78,8 @@ class TracePlanner(Heuristic):
         """Start from the training's last week, and build the programme's matrix."""
         import scipy.optimize  # noqa: F401  # slow to load: not within the time of a decision
 
-        history, problem = self._history, env.config
+        history = self._history
+        problem = env.config
         patience = getattr(env.dynamics, "patience", None)
         self._day = history.day if history else steps_per_day(env.dynamics) or USUAL_DAY
         apart = problem.with_value("coupling", "additive")  # coupled resources are planned one by one
@@ -99,7 +100,8 @@ class TracePlanner(Heuristic):
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R), which fit."""
-        state, classes = env.state, self._classes
+        state = env.state
+        classes = self._classes
         slots = slot_of_day(env.dynamics, state.time, self._day)
         price, arrivals = (profile.forecast(slots, self._steps) for profile in (self._prices, self._demand))
         self._prices.add(slots, state.price[:, :1])
@@ -147,7 +149,8 @@ class TracePlanner(Heuristic):
         """
         from scipy.optimize import Bounds, LinearConstraint, milp  # half the overhead of `linprog`
 
-        objective, lengths = self._objective, self._lengths
+        objective = self._objective
+        lengths = self._lengths
         saved = objective.served + objective.lost  # by a unit that is not lost
         serving = saved - objective.price * np.add.reduceat(price, self._starts) / lengths  # (T, B, C, R)
         scale = max(float(np.abs(serving).max()), 1e-12)

@@ -46,7 +46,8 @@ class AttentionNetwork(EntityModel):
             activation=activation,
             width=width or input_dim,
         )
-        self.num_heads, self.width = num_heads, width or input_dim
+        self.num_heads = num_heads
+        self.width = width or input_dim
         if self.width % num_heads:
             raise ConfigurationError(
                 f"num_heads must divide the width {self.width}, got {num_heads}; another width can be given"

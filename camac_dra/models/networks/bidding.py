@@ -104,7 +104,8 @@ class BiddingNetwork(nn.Module):
         past = past + rate * (resources[:, :, _REMEMBERED, None] - past)
         remembered = past.flatten(2)  # (n, R, C * memories)
         rest = x[:, PARTIAL_PER_RESOURCE * self.num_resources :]
-        over, weight = rest[:, OVER, None], rest[:, WEIGHT, None]
+        over = rest[:, OVER, None]
+        weight = rest[:, WEIGHT, None]
         ends = torch.exp((over - 1.0) * x.new_tensor(_ENDS))
         own = torch.cat([rest, 1.0 / weight.clamp(min=1e-3), ends], 1)
         parts = [
@@ -147,7 +148,8 @@ class BesideOthers(nn.Module):
     def __init__(self, torso: Any) -> None:
         """``torso`` maps rows of entities (n, R, S + 1), the own one first, to features (n, H)."""
         super().__init__()
-        self.torso, self.output_size = torso, torso.output_size
+        self.torso = torso
+        self.output_size = torso.output_size
 
     def forward(self, seen: torch.Tensor) -> torch.Tensor:
         """Map what is seen of R resources (..., R, S) to features of each (..., R, H)."""

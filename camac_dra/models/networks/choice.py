@@ -40,7 +40,8 @@ class ChoiceNetwork(BaseModel):
         """Map rows of actions (..., L, input_size + 1), whose last column says which are possible, to scores
         (..., L), or to a value (..., 1).
         """
-        rows, possible = state[..., :-1], state[..., -1:] > 0.5
+        rows = state[..., :-1]
+        possible = state[..., -1:] > 0.5
         number = possible.sum(dim=-2, keepdim=True).clamp(min=1)
         usual = (rows * possible).sum(dim=-2, keepdim=True) / number  # (..., 1, F)
         scores = self.score(self.mlp(torch.cat([rows, usual.expand_as(rows)], dim=-1)))  # (..., L, 1)

@@ -123,10 +123,13 @@ class GraphNeuralNetwork(EntityModel):
         ``observations`` are (rows, F) or, as ``graph`` observations are, (rows, E, F + 1).
         """
         entities, mask = split_entities(observations, self.input_size)
-        own, others, seen = entities[:, 0], entities[:, 1:], mask[:, 1:]
+        own = entities[:, 0]
+        others = entities[:, 1:]
+        seen = mask[:, 1:]
         *first, last = cast(Sequence[Any], self.layers)
         for layer in first:  # nobody but the observer hears anybody
             nobody = others[:, :, None][:, :, :0], seen[:, :, None][:, :, :0]
-            own, others = self._activated(layer(own, others, seen)), self._activated(layer(others, *nobody))
+            own = self._activated(layer(own, others, seen))
+            others = self._activated(layer(others, *nobody))
         own = self._activated(last(own, others, seen))
         return own if self.output is None else self.output(own)

@@ -44,7 +44,8 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
         columns: texts of numbers, (D,) each.
         separator: what stands between the cells of the file.
     """
-    votes, unclear = Counter[str](), False
+    votes = Counter[str]()
+    unclear = False
     for texts in columns[:: 1 + len(columns) // _COLUMNS]:
         low, high = 0, Counter[str]()  # texts below 1000, and above if their only sign parts thousands
         for text in some(texts).to_pylist():

@@ -33,7 +33,8 @@ def share(texts: pa.Array, form: str) -> float:
 
 def parts(texts: pa.Array, form: str) -> pd.DataFrame:
     """Return the named parts of a form in each text (D,), empty where it does not fit."""
-    found, names = pc.extract_regex(texts, form), re.findall(r"\?P<(\w+)>", form)
+    found = pc.extract_regex(texts, form)
+    names = re.findall(r"\?P<(\w+)>", form)
     return pd.DataFrame({name: pc.fill_null(pc.struct_field(found, name), "").to_pandas() for name in names})
 
 

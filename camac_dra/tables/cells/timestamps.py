@@ -166,7 +166,8 @@ def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
     days, unclear = _days(list(different), within=bool(clock.any()), day_first=day_first)
     zone, zones = pd.factorize(found["zone"] + found["ahead"])
     ahead = np.array([_ahead(text) for text in zones])[zone]  # (D,)
-    seconds, says = days[place] + clock, np.isfinite(ahead)
+    seconds = days[place] + clock
+    says = np.isfinite(ahead)
     if not says.any():
         return Moments(seconds, unclear=unclear)
     offset = float(ahead[says.argmax()])
@@ -175,7 +176,8 @@ def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
     """Return a date that begins with the day and one that begins with the month, unless either is a slip."""
-    high, low = r"(1[3-9]|2\d|3[01])", r"(0?[1-9]|1[0-2])"
+    high = r"(1[3-9]|2\d|3[01])"
+    low = r"(0?[1-9]|1[0-2])"
     days, months = (
         texts.filter(pc.match_substring_regex(texts, rf"^{first}[-/.]{second}[-/.]\d\d"))
         for first, second in ((high, low), (low, high))
@@ -201,7 +203,8 @@ def _ahead(offset: str) -> float:
 
 def _clock(found: pd.DataFrame) -> np.ndarray:
     """Return the seconds of hours, minutes, seconds and halves of the day."""
-    hours, half = floats(found["h"]), found["half"].str.lower()
+    hours = floats(found["h"])
+    half = found["half"].str.lower()
     hours = np.where(half == "", hours, hours % 12 + 12 * (half == "p"))
     minutes = floats(found["m"])
     return hours * HOUR + np.where(minutes < 60, minutes, np.nan) * 60 + np.nan_to_num(floats(found["s"]))
@@ -232,7 +235,8 @@ def _days(texts: Sequence[str], *, within: bool, day_first: bool | None) -> tupl
     if day_first is not None:
         return _seconds(written, day_first=day_first), ""
     either = [(day, text) for day, text in zip(written, texts, strict=True) if day is not None and day.sign]
-    first, second = [day.month for day, _ in either], [day.day for day, _ in either]
+    first = [day.month for day, _ in either]
+    second = [day.day for day, _ in either]
     dotted = any(day.sign == "." for day, _ in either)  # then the day comes first, unless it cannot
     if not either or dotted or max(first) > 12 or max(second) > 12 or first == second:
         days, months = (sum(one > 12 for one in place) for place in (first, second))
@@ -284,7 +288,8 @@ def _read_day(text: str) -> _Day | None:
         return _Day(monday.year, monday.month, monday.day)
     if found := re.search(r"Q([1-4])", text):
         return _Day(int(re.findall(r"\d{4}", text)[0]), 3 * int(found[1]) - 2, 1)
-    numbers, months = re.findall(r"\d+", text), [month_of(word) for word in re.findall(r"[^\W\d_]{3,}", text)]
+    numbers = re.findall(r"\d+", text)
+    months = [month_of(word) for word in re.findall(r"[^\W\d_]{3,}", text)]
     if len(numbers) not in (1, 2) or not months or months[-1] is None:
         return None
     if len(numbers) == 1:

@@ -39,7 +39,8 @@ class Askers:
     """The columns of a sample that may name agents or resources, and how well each fits."""
 
     def __init__(self, sample: Sample, told: Told) -> None:
-        self.sample, self._told = sample, told
+        self.sample = sample
+        self._told = told
         self._names = [column for column in sample.columns if column.kind is Kind.NAME][:COMPARED]
         self._names += [
             one for one in sample.columns[:COMPARED] if _may_be_code(one) and one.name not in told.amounts
@@ -69,7 +70,8 @@ class Askers:
 
     def _among_others(self, column: Column) -> float:
         """Return the points that agents get or lose for how they relate to the time and other columns."""
-        key, number = self.key or [], column.kind is Kind.NUMBER
+        key = self.key or []
+        number = column.kind is Kind.NUMBER
         if column.distinct < 2:
             return 0.0
         if column in key or (not number and any(_alike(one, column) for one in key)):
@@ -86,7 +88,8 @@ class Askers:
         """Whether names only describe the moment, like the weather, a number's size, or a job's nodes."""
         if column.kind is Kind.NAME and self.sample.has_durations and share(column.texts, _SPANS) > _LISTS:
             return True
-        sample, sticky = self.sample, self.sample.is_sticky(column)
+        sample = self.sample
+        sticky = self.sample.is_sticky(column)
         if (sticky and self.key == []) or ((sticky or column.distinct > 2) and sample.is_calendar(column)):
             return True
         numbers = [one for one in sample.columns[:COMPARED] if one.kind is Kind.NUMBER]
@@ -95,7 +98,8 @@ class Askers:
 
     def _as_what(self, column: Column, who: Column | None) -> float:
         """Return how well a column names resources, beside the agents."""
-        name, key = column.name, self.key or []
+        name = column.name
+        key = self.key or []
         if column.kind is not Kind.NAME or column.distinct > min(_KINDS, 0.5 * len(column.codes)):
             return _NEVER
         if np.count_nonzero(_rows_of_each(column) > 1) < 2:  # any others are typing errors
@@ -118,7 +122,10 @@ class Askers:
 
 def _as_who(column: Column) -> float:
     """Return how well a column names agents, by its heading and by the number and spread of its names."""
-    rows, many, name, agents = len(column.codes), column.distinct, column.name, names_agents(column)
+    rows = len(column.codes)
+    many = column.distinct
+    name = column.name
+    agents = names_agents(column)
     if column.kind is Kind.NAME and column.says("place") and share(column.texts, _OUTCOMES) >= 0.5:
         return _NEVER  # the state of a job, not of a country
     if many < 2:
@@ -144,7 +151,8 @@ def _as_who(column: Column) -> float:
 
 def _by_heading(column: Column) -> float:
     """Return how well a heading fits agents: best "team" or "store", then places, then products."""
-    name, agents = column.name, names_agents(column)
+    name = column.name
+    agents = names_agents(column)
     points = (
         1.0 + 0.9 * agents + 0.6 * is_about(name, "who") + 0.2 * column.says("who") - 0.05 * len(words(name))
     )

@@ -45,7 +45,8 @@ _NEAR = 0.1  # relative difference between the means of a column and its adjuste
 _TINY = 0.05  # of the median agent, below which a count is probably of something else
 _RESOURCES = 6  # more columns than these are rarely all resources
 _TOGETHER = 0.8  # correlation of a quantity with what is paid for it, at varying prices
-_AGAIN, _PAID = Rank(LIKELY, "says the same again"), Rank(LIKELY, "price times quantity")
+_AGAIN = Rank(LIKELY, "says the same again")
+_PAID = Rank(LIKELY, "price times quantity")
 _GRANTED = Rank(LIKELY, "granted, not requested")
 
 
@@ -87,7 +88,8 @@ class Amounts:
 
     def several(self) -> tuple[list[Column], list[Column]]:
         """Return the columns of amounts, and others that might be meant instead."""
-        chosen, top = self._best(), self.top
+        chosen = self._best()
+        top = self.top
         others = self._with(UNKNOWN) if self.wide and top > UNKNOWN.points else []
         context = sum(rank.why in (CONTEXT.why, CALENDAR.why) for rank in self.ranks.values())
         if others and len(others) >= 2 * (len(chosen) + context):  # probably the names of agents
@@ -175,7 +177,8 @@ class Amounts:
         able = [one for one in self._from(CONTEXT.points) if self.ranks[one].why != DURATION.why][:COMPARED]
         if len(able) < 3:
             return
-        amounts, points = np.array([one.rows() for one in able]), [self.ranks[one].points for one in able]
+        amounts = np.array([one.rows() for one in able])
+        points = [self.ranks[one].points for one in able]
         for quantity, price, paid in products_among(amounts):
             if points[quantity] >= UNKNOWN.points and max(points[price], points[paid]) < QUANTITY.points:
                 self.ranks[able[quantity]], self.ranks[able[price]] = QUANTITY, Rank(0.4, "a price")
@@ -198,8 +201,10 @@ class Amounts:
         sums = sums_among(amounts[:, complete] if complete.mean() > 0.2 else amounts)
         grand = any(all({*own} >= {*other} for other in sums.values()) for own in sums.values())
         for place, own in sums.items():
-            total, parts = able[place], [able[part] for part in own if self.ranks[able[part]].points]
-            rank, again = self.ranks[total], [one for one in parts if is_multiple(one.rows(), total.rows())]
+            total = able[place]
+            parts = [able[part] for part in own if self.ranks[able[part]].points]
+            rank = self.ranks[total]
+            again = [one for one in parts if is_multiple(one.rows(), total.rows())]
             self.ranks |= dict.fromkeys(again if len(again) < len(parts) - 1 else (), TOTAL)
             parts = [one for one in parts if self.ranks[one] != TOTAL]
             if rank == CAPACITY or any(self.ranks[one] == SPARE for one in parts):
@@ -226,10 +231,8 @@ class Amounts:
         parts = [
             one for one in parts if not any(is_multiple(one.rows(), total.rows()) for total in totals[:3])
         ]
-        together, said = (
-            sum(np.nan_to_num(one.rows()) for one in parts),
-            [quantities(one.name) for one in parts],
-        )
+        together = sum(np.nan_to_num(one.rows()) for one in parts)
+        said = [quantities(one.name) for one in parts]
         for total in totals:
             alike = not any(said) or quantities(total.name) <= frozenset().union(*said)
             if len(parts) > 1 and alike and (together <= 1.001 * total.rows()).mean() > _COVERED:
@@ -258,7 +261,8 @@ class Amounts:
         """
         if self._confirmed or sum(by_heading(one) == UNKNOWN for one in agents) < max(1, len(agents) / 2):
             return list(agents)
-        sizes, known = [np.nanmean(one.rows()) for one in agents], {*agents}
+        sizes = [np.nanmean(one.rows()) for one in agents]
+        known = {*agents}
         many = len(agents) >= max(_MANY, 0.8 * len(self.ranks))
         shared = set.intersection(*({*words(one.name)} for one in agents)) if len(agents) > 2 else set()
 
@@ -277,7 +281,8 @@ class Amounts:
         """Return columns without those that repeat another, or hold what was granted of another's request."""
         if len(chosen) > COMPARED:
             return list(chosen)
-        names, left = [one.name for one in chosen], list[Column]()
+        names = [one.name for one in chosen]
+        left = list[Column]()
         for column in sorted(chosen, key=lambda one: (-self.ranks[one].points, -one.filled, len(one.name))):
             # Agents may be alike by chance.
             related = [
@@ -337,7 +342,8 @@ def _plainness(column: Column) -> tuple[bool, bool, int]:
 
 def _related(one: Column, other: Column) -> bool:
     """Whether a heading is another with more words, or names an amount that is used up beside a rate."""
-    own, others = {*words(one.name)}, {*words(other.name)}
+    own = {*words(one.name)}
+    others = {*words(other.name)}
     kinds = (one.says("consumed") and other.says("gauge")) or (one.says("gauge") and other.says("consumed"))
     return kinds or (bool(others) and own > others)
 
@@ -358,7 +364,8 @@ def _variants(columns: Sequence[Column]) -> list[Column]:
     """
     added = dict[str, list[Column]]()
     for one, other in permutations(columns if len(columns) <= COMPARED else (), 2):
-        short, long = one.name.casefold(), other.name.casefold()
+        short = one.name.casefold()
+        long = other.name.casefold()
         longer = short in long and {*words(one.name)} < {*words(other.name)}
         if longer and np.isclose(np.nanmean(other.rows()), np.nanmean(one.rows()), rtol=_NEAR):
             added.setdefault(long.replace(short, "", 1), []).append(other)

@@ -104,10 +104,12 @@ def are_ranges(numbers: Column, names: Column) -> bool:
     """Whether names such as small and large only say in which range the number of a row is."""
     if numbers.distinct < 2 * names.distinct:
         return False
-    values, codes = numbers.rows(), names.codes
+    values = numbers.rows()
+    codes = names.codes
     known = np.isfinite(values) & (codes >= 0)
     order = np.lexsort((codes[known], values[known]))
-    ordered, gaps = codes[known][order], np.diff(values[known][order])
+    ordered = codes[known][order]
+    gaps = np.diff(values[known][order])
     between = np.diff(ordered) != 0
     if not between.any() or 1 + between.sum() != len(np.unique(ordered)):
         return False
@@ -131,7 +133,8 @@ class Sample:
         """Return a sample in which each time has all of its rows."""
         rows = np.argsort(times, kind="stable")[: np.isfinite(times).sum()]
         if len(rows) > LOOKED_AT:
-            ordered, size = times[rows], LOOKED_AT // _WINDOWS
+            ordered = times[rows]
+            size = LOOKED_AT // _WINDOWS
             begins = np.linspace(0, len(rows) - size, _WINDOWS).astype(int)
             first = np.searchsorted(ordered, ordered[begins])
             last = np.searchsorted(ordered, ordered[begins + size - 1], "right")
@@ -176,7 +179,8 @@ class Sample:
 
         The list is empty if each time has one row anyway.
         """
-        times, enough = pairs(self.instants), _ALL * self._different
+        times = pairs(self.instants)
+        enough = _ALL * self._different
         for size in (1, 2, 3) if times < 0.999 * self._different else ():
             for key in combinations(candidates[:_KEYS], size):
                 series = combined(*(column.codes for column in key))
@@ -188,7 +192,8 @@ class Sample:
 
     def _tells_apart(self, series: np.ndarray, enough: float) -> bool:
         """Whether rows of one time are of different series (J,), far more often than by chance."""
-        at_once, different = np.bincount(self.instants), pairs(self.instants, series)
+        at_once = np.bincount(self.instants)
+        different = pairs(self.instants, series)
         by_chance = (at_once * (at_once - 1) / 2).sum() * ((np.bincount(series) / len(series)) ** 2).sum()
         return different >= enough and by_chance > 4 * (self._different - different + 1)
 

@@ -45,7 +45,9 @@ DURATION = Rank(0.4, WORKED.why)
 CALENDAR = Rank(0.1, "about the date")
 CODE = Rank(0.1, "a code")
 ROW_NUMBER = Rank(0.05, "numbers the rows")
-TOTAL, ZERO, NEGATIVE = Rank(0.0, "a total of the others"), Rank(0.0, "always 0"), Rank(0.0, "often negative")
+TOTAL = Rank(0.0, "a total of the others")
+ZERO = Rank(0.0, "always 0")
+NEGATIVE = Rank(0.0, "often negative")
 
 
 def rank_of(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank:
@@ -69,7 +71,8 @@ def rank_of(column: Column, sample: Sample, who: Column | None, *, readings: boo
 
 def by_heading(column: Column) -> Rank:
     """Return the rank that the heading of a column suggests; the first topic that fits decides."""
-    says, own = column.says, {*words(column.name)}
+    says = column.says
+    own = {*words(column.name)}
     quantity = says("quantity") or is_count(column.name)
     if is_code(column.name) and own & {"id", "no", "code"}:  # a payment ID is no money
         return CODE
@@ -93,7 +96,8 @@ def by_heading(column: Column) -> Rank:
 
 def _without_quantity(column: Column) -> Rank | None:
     """Return the rank of a heading about time or a status, if its cells agree."""
-    low, high = np.nanmin(column.values), np.nanmax(column.values)
+    low = np.nanmin(column.values)
+    high = np.nanmax(column.values)
     if is_calendar(column.name) and (
         low >= 1900 or high <= 60 or (low <= 1 and column.distinct > 0.9 * high)
     ):
@@ -107,7 +111,8 @@ def _without_quantity(column: Column) -> Rank | None:
 
 def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank | None:
     """Return the rank of a column whose cells cannot be demand; None if they can."""
-    values, alone = column.rows(), len(sample.columns) == 1
+    values = column.rows()
+    alone = len(sample.columns) == 1
     if (values < 0).sum() > _NEGATIVE * np.isfinite(values).sum():
         return NEGATIVE
     if not (values > 0).any() and not alone:
@@ -153,7 +158,8 @@ def _are_durations(values: np.ndarray, lasts: np.ndarray | None) -> bool:
     if lasts is None:
         return False
     known = np.isfinite(lasts) & (lasts > 0) & (values > 0)
-    own, lasts = values[known], lasts[known]
+    own = values[known]
+    lasts = lasts[known]
     return len(np.unique(own)) > _FEW and any(
         (np.abs(own * unit - lasts) <= 1.0 + 0.01 * lasts).mean() > 0.9 for unit in (1.0, 60.0, HOUR, DAY)
     )

@@ -260,7 +260,8 @@ def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) 
             name for name in told.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
         ]
     best, other = amounts.one() if roles.what else amounts.several()
-    names, others = [one.name for one in best], [one.name for one in other]
+    names = [one.name for one in best]
+    others = [one.name for one in other]
     if vary(sample.lasts) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
         roles.close["amount"] = ROWS, names[0]  # measured afterwards, so not what a job asked for
         return []

@@ -141,7 +141,8 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
     usual, share = usual_gap(seen)
     phase = pd.Series(((seen - seen[0]) % usual).round(3)).mode()[0]
     places = (seen - seen[0] - phase) / usual
-    on, span = np.abs(places - places.round()) < _ROUNDING, np.ptp(seen)
+    on = np.abs(places - places.round()) < _ROUNDING
+    span = np.ptp(seen)
     even = rows[on].sum() / len(times) >= _EVEN
     if even and (len(seen) >= _SPARSE * span / usual or (readings and share > _MOSTLY)):
         start = seen[on].min()
@@ -150,14 +151,14 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
     if readings and len(gaps := gaps_within(times, series)):
         usual = min(float(np.median(gaps)), span / (2 * FEWEST)) * unit
         least = max(0.8 * usual, 60.0 * (span * unit >= 60.0 * FEWEST))
-        form, seconds = (
-            Form.LEVELS,
-            min((one for one in _READ_EVERY if one >= least), default=round(usual / DAY) * DAY),
-        )
+        form = Form.LEVELS
+        seconds = min((one for one in _READ_EVERY if one >= least), default=round(usual / DAY) * DAY)
     else:
-        least, finest = min(_MANY, max(FEWEST, len(times))), DAY if dates and not (seen % DAY).any() else 1.0
+        least = min(_MANY, max(FEWEST, len(times)))
+        finest = DAY if dates and not (seen % DAY).any() else 1.0
         able = [one for one in USUAL if one >= finest]
         enough = [one for one in able if span * unit / one >= (least if one > 60 else FEWEST)]
-        form, seconds = Form.EVENTS, [*enough, able[-1]][0]
+        form = Form.EVENTS
+        seconds = [*enough, able[-1]][0]
     step = seconds / unit
     return Grid(form, np.floor(seen[0] / step) * step, step, dates, seconds)

@@ -54,7 +54,9 @@ def sums_among(amounts: np.ndarray) -> dict[int, list[int]]:
     if not 2 < len(amounts) <= _COMPARED:
         return {}
     some = np.linspace(0, amounts.shape[1] - 1, min(amounts.shape[1], _SAMPLE)).astype(int)
-    amounts, found, parts = np.nan_to_num(amounts[:, some]), dict[int, list[int]](), list[int]()
+    amounts = np.nan_to_num(amounts[:, some])
+    found = dict[int, list[int]]()
+    parts = list[int]()
     for one in np.argsort(amounts.sum(axis=1), kind="stable").tolist():  # a sum comes after its parts
         shares = np.linalg.lstsq(amounts[parts].T, amounts[one], rcond=None)[0] if parts else []
         own = [part for part, share in zip(parts, shares, strict=True) if share > 0.5]
@@ -91,7 +93,8 @@ def _side_by_side(amounts: np.ndarray, one: int) -> list[int]:
 
 def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
     """Return the rows of amounts (A, J) that are a whole quantity, a price, and the product of both."""
-    amounts, found = amounts[:_MULTIPLIED, :_SAMPLE], []
+    amounts = amounts[:_MULTIPLIED, :_SAMPLE]
+    found = []
     varied = [one for one, row in enumerate(amounts) if len(np.unique(row[row > 0])) > 2]
     for pair in combinations(varied, 2):
         quantity, price = sorted(pair, key=lambda one: np.nanmax(amounts[one]))
@@ -105,7 +108,8 @@ def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
 
 def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
     """Return the rows of amounts (A, J) that are a part, a whole, and their ratio, perhaps in percent."""
-    amounts, found = amounts[:_MULTIPLIED, :: 1 + amounts.shape[1] // _SAMPLE], []
+    amounts = amounts[:_MULTIPLIED, :: 1 + amounts.shape[1] // _SAMPLE]
+    found = []
     for part, whole in permutations(range(len(amounts)), 2):
         some = amounts[:, (amounts[part] > 0) & (amounts[whole] > 0)]
         ratio = some[part] / some[whole]
@@ -123,7 +127,8 @@ def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
 def is_multiple(one: np.ndarray, other: np.ndarray) -> bool:
     """Whether amounts (J,) are the same as others, perhaps in another unit."""
     both = np.isfinite(one) & np.isfinite(other)
-    one, other = one[both], other[both]
+    one = one[both]
+    other = other[both]
     if len(one) <= _FEW or not np.ptp(one) or not other.any():
         return False
     small, large = sorted((one, other), key=np.sum)

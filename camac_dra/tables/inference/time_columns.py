@@ -137,7 +137,8 @@ def _of_column(column: Column, *, sure: bool, plain: bool) -> When | None:
 def number_as_date(column: Column) -> When | None:
     """Return the dates that numbers stand for: 20240301, seconds since 1970, or days of a spreadsheet."""
     values = column.values
-    low, high = np.nanmin(values[values != 0], initial=np.inf), np.nanmax(values, initial=0.0)
+    low = np.nanmin(values[values != 0], initial=np.inf)
+    high = np.nanmax(values, initial=0.0)
     if column.whole and (form := _DIGITS.get(len(f"{high:.0f}"))) and f"{low:.0f}"[:2] in ("19", "20"):
         written = pd.Series(values).map("{:.0f}".format)
         if pd.to_datetime(written[:100], format=form, errors="coerce").notna().all():
@@ -171,7 +172,8 @@ def _in_parts(columns: Sequence[Column]) -> list[When]:
     if "year" not in found or not used:
         return []
     parts = {"month": 1.0, "day": 1.0} | {part: found[part][1] for part in ("year", *used)}
-    weeks, quarters = parts.pop("week", None), parts.pop("quarter", None)
+    weeks = parts.pop("week", None)
+    quarters = parts.pop("quarter", None)
     parts |= {} if quarters is None else {"month": 3 * quarters - 2}
     times = _seconds(pd.to_datetime(pd.DataFrame(parts), errors="coerce"))
     if weeks is not None:  # ISO weeks: the first has January 4, and 1970 began on a Thursday
@@ -187,7 +189,8 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
         months = np.array([month_of(text) or np.nan for text in column.names()])
         if np.isnan(months).sum() > 1:  # one may be a total; more are months of another language
             return None
-        numbers, named = column.rows(months), True
+        numbers = column.rows(months)
+        named = True
     elif column.kind is Kind.NAME and named and column.distinct <= last:  # Q1, W07
         digits = pd.Series(column.names()).str.extract(r"^\D*(\d+)$")[0]
         numbers = column.rows(pd.to_numeric(digits).to_numpy(float))
@@ -222,11 +225,14 @@ def _with_clocks(
             continue
         if (clock := _time_of_day(column, day, sure=sure)) is None:
             continue
-        names, note = [*day.names, column.name], ""
+        names = [*day.names, column.name]
+        note = ""
         if np.nanmax(clock) >= DAY and np.nanmin(clock) > 0:  # hours 1 to 24 are named after their end
-            clock, note = clock - np.nanmin(clock), "hour 24 ends at midnight"
+            clock = clock - np.nanmin(clock)
+            note = "hour 24 ends at midnight"
         if column.whole and minutes and minutes[0] is not column:
-            names, clock = [*names, minutes[0].name], clock + 60.0 * minutes[0].rows()
+            names = [*names, minutes[0].name]
+            clock = clock + 60.0 * minutes[0].rows()
         yield replace(day, names=names, times=day.times + clock, points=day.points - 0.05, note=note)
 
 
@@ -234,7 +240,8 @@ def _time_of_day(column: Column, day: When, *, sure: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) in a column of clocks, hours or periods; None for others."""
     if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _KNOWN:
         return None
-    values, other = column.rows(), any(map(column.says, ("run", "quantity", "unit of time")))
+    values = column.rows()
+    other = any(map(column.says, ("run", "quantity", "unit of time")))
     if np.nanmin(values) < 0 or (other and not sure):
         return None
     if column.whole:
@@ -249,13 +256,15 @@ def _time_of_day(column: Column, day: When, *, sure: bool) -> np.ndarray | None:
 
 def _numbered_time(column: Column, day: When, *, sure: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) of hours, of periods of a day, or of numbers such as 1530."""
-    values, named = column.rows(), sure or column.says("hour")
+    values = column.rows()
+    named = sure or column.says("hour")
     high = np.nanquantile(values, 0.995, method="lower")  # some days have 25 hours
     if high > _PERIODS[-1]:
         fits = named and high <= 2400 and np.nanmax(values % 100) < 60
         return values // 100 * HOUR + values % 100 * 60 if fits else None
     periods = next(one for one in _PERIODS if high <= one)
-    clock, complete = np.where(values <= periods, values * DAY / periods, np.nan), column.distinct >= periods
+    clock = np.where(values <= periods, values * DAY / periods, np.nan)
+    complete = column.distinct >= periods
     short = column.says("length") and np.nanmedian(values) < 6
     if sure or (named and (complete or (periods == 24 and not short))):
         return clock
@@ -280,7 +289,8 @@ def _gaps(end: When, start: When) -> np.ndarray:
 def _is_month_of(one: When, other: When) -> bool:
     """Whether a time is only the first day of the month of a finer one."""
     both = np.isfinite(one.times + other.times)
-    coarse, fine = one.times[both][:_SAMPLE], other.times[both][:_SAMPLE]
+    coarse = one.times[both][:_SAMPLE]
+    fine = other.times[both][:_SAMPLE]
     if not (one.dates and other.dates and (fine - coarse >= DAY).any()):
         return False
     months = fine.astype(int).astype("datetime64[s]").astype("datetime64[M]")
@@ -293,7 +303,8 @@ def _is_later(other: When, one: When) -> bool:
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
         return False
     gaps = _gaps(other, one)
-    gaps, span = gaps[np.isfinite(gaps)], np.nanmax(other.times) - np.nanmin(other.times)
+    gaps = gaps[np.isfinite(gaps)]
+    span = np.nanmax(other.times) - np.nanmin(other.times)
     # With one date for both, a time just before the other would seem to come almost a day after it.
     wrapped = len(one.names) > 1 and other.names[0] == one.names[0] and not other.says("end")
     if (
@@ -333,7 +344,8 @@ def _with_end(start: When, later: Sequence[When], told: Sequence[str]) -> When:
 
 def _completed(end: When, other: When) -> When:
     """Return an end with gaps filled from another: finished and failed jobs may have a column each."""
-    own, others = np.isfinite(end.times), np.isfinite(other.times)
+    own = np.isfinite(end.times)
+    others = np.isfinite(other.times)
     either = other.says("end") or (own & others).sum() <= _MISTAKEN * min(own.sum(), others.sum())
     if not (either and (own & ~others).any() and (others & ~own).any()):
         return end

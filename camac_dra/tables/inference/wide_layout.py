@@ -39,7 +39,8 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     across = np.isfinite(values) & [column.kind is Kind.NUMBER for column in table.columns]
     if across.sum() < _FEWEST:
         return table
-    rows, many = len(table.lines), int(across.sum())
+    rows = len(table.lines)
+    many = int(across.sum())
     times = [column for column, is_time in zip(table.columns, across, strict=True) if is_time]
     beside = [  # what stands beside the times describes the row, unless it is an amount itself
         replace(column, codes=np.repeat(column.codes, many), kind=_kind_beside(column))
@@ -67,7 +68,8 @@ def _stacked(columns: Sequence[Column]) -> Column:
     unit = Counter(one.unit for one in columns).most_common(1)[0][0]
     texts = pa.concat_arrays([one.texts for one in columns]).dictionary_encode()
     places = np.split(texts.indices.to_numpy(), np.cumsum([one.distinct for one in columns])[:-1])
-    values, codes = np.empty(len(texts.dictionary)), np.empty((len(columns[0].codes), len(columns)), np.int32)
+    values = np.empty(len(texts.dictionary))
+    codes = np.empty((len(columns[0].codes), len(columns)), np.int32)
     for number, (one, place) in enumerate(zip(columns, places, strict=True)):
         values[place] = one.values * (one.unit or 1.0) / (unit or 1.0)
         codes[:, number] = np.append(place, -1)[one.codes]

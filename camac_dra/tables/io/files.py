@@ -100,7 +100,8 @@ def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
     if text.count(b'"') % 2 == 0:
         return text
     last = text.replace(b'""', b"  ").rfind(b'"')
-    line, begin = text.count(b"\n", 0, last) + 1, text.rfind(b"\n", 0, last) + 1
+    line = text.count(b"\n", 0, last) + 1
+    begin = text.rfind(b"\n", 0, last) + 1
     if text[last - 1 : last] not in b"\n,;\t|" or text.count(b'"', begin, last) % 2:  # 5" disk, or "a,"
         return text
     notes.append(f"A quotation mark in line {line} is never closed: it is ignored.")
@@ -109,7 +110,8 @@ def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
 
 def _evened(text: bytes, layout: Layout) -> bytes:
     """Return lines with empty cells added or removed at their end, so that each has one for each heading."""
-    sign, width = layout.separator.encode(), len(layout.names)
+    sign = layout.separator.encode()
+    width = len(layout.names)
 
     def even(line: bytes) -> bytes:
         bare = line.rstrip(sign)
@@ -121,7 +123,9 @@ def _evened(text: bytes, layout: Layout) -> bytes:
 
 def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened: bool = False) -> Cells:
     """Return the cells of a text with separators."""
-    begin, width, odd = 0, len(layout.names), list[None]()
+    begin = 0
+    width = len(layout.names)
+    odd = list[None]()
     for _ in range(layout.line - 1):
         begin = text.index(b"\n", begin) + 1
 

@@ -233,7 +233,8 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
         if record[1].partition(b"[]")[0] in arrays:  # the array as a whole, beside its subjobs
             continue
         job = dict(pair.partition("=")[::2] for pair in record[2].decode().split())
-        start, end = job.get("start", ""), job.get("end", "")
+        start = job.get("start", "")
+        end = job.get("end", "")
         ran = start.isdecimal() and end.isdecimal() and start != "0"
         slots = job.get("total_execution_slots") or job.get("Resource_List.ncpus")
         jobs.append(
@@ -256,7 +257,9 @@ def from_nem12(name: str, text: bytes) -> pa.Table | None:
     """
     if not re.match(rb"(100,NEM12.*\n)?200,([^,\n]*,){7}\d+[,\n]", text):
         return None
-    parts, meter, minutes = list[pd.DataFrame](), "", 30
+    parts = list[pd.DataFrame]()
+    meter = ""
+    minutes = 30
     for number, line in enumerate(text.decode("utf-8", "replace").splitlines(), 1):
         cells = line.split(",")
         try:
@@ -285,7 +288,9 @@ def with_tabs(text: str) -> str:
         return "\n".join("\t".join(line[a:b].strip() for a, b in spans) for line in [lines[0], *lines[2:]])
     times = {number for number, line in enumerate(lines) if is_moment(line.strip())}
     apart = r"\s{2,}" if sum("  " in line.strip() for line in lines) > len(lines) / 2 else r"\s+"
-    rows, time, head = list[str](), "", None
+    rows = list[str]()
+    time = ""
+    head = None
     for number, line in enumerate(lines):
         if number in times:
             time = line.strip()

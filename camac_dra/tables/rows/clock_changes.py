@@ -95,7 +95,10 @@ def _changes(local: pd.DatetimeIndex, hour: int, rows: np.ndarray) -> tuple[np.n
     doubled = (most == 2) & (2 * (rows == 2).sum(axis=(1, 2)) >= (rows > 0).sum(axis=(1, 2)))  # (T,)
     nights = local.normalize()
     near = np.flatnonzero(nights.isin(nights[odd]))  # steps of the nights that may be meant
-    local, nights, most, doubled = local[near], nights[near], most[near], doubled[near]
+    local = local[near]
+    nights = nights[near]
+    most = most[near]
+    doubled = doubled[near]
     for zone in _zones_with_summers(int(local[0].year)) if len(local) else ():
         changed = np.asarray(local.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").isna())
         if not changed.any():
@@ -106,5 +109,6 @@ def _changes(local: pd.DatetimeIndex, hour: int, rows: np.ndarray) -> tuple[np.n
         again &= ~nights.isin(nights[again & ~doubled])  # all of the hour, or none
         never &= ~nights.isin(nights[never & (most > 0)])
         if (again | never).sum() > len(twice) + len(missing):
-            twice, missing = near[again], near[never]
+            twice = near[again]
+            missing = near[never]
     return twice, missing

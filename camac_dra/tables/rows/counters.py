@@ -21,14 +21,17 @@ def is_counter(values: np.ndarray, times: np.ndarray, series: np.ndarray, *, lik
 
     A counter rises again and again, and falls only when it is reset to near 0 or slightly corrected.
     """
-    values, times, series = values[:LOOKED_AT], times[:LOOKED_AT], series[:LOOKED_AT]
+    values = values[:LOOKED_AT]
+    times = times[:LOOKED_AT]
+    series = series[:LOOKED_AT]
     if pairs(pd.factorize(times)[0], series) < 0.8 * len(times):  # a meter shows one value at a time
         return False
     _, before, after = _neighbours(values, times, series)
     steps = after - before
     if len(steps) < _FEW_READINGS - 1 or (steps > 0).mean() <= (0.0 if likely else _GROWING):
         return False
-    rises, fell = steps[steps > 0], steps < 0
+    rises = steps[steps > 0]
+    fell = steps < 0
     if len(steps) < _READINGS - 1 and not (likely and before.min() > _FAR_ABOVE * steps.clip(0).mean()):
         return False
     corrected = fell & (after > np.maximum(rises.max(), _NEAR_0 * before))
@@ -57,7 +60,8 @@ def _neighbours(values: np.ndarray, times: np.ndarray, series: np.ndarray) -> tu
     order = np.lexsort((values, times, series))
     order = order[np.isfinite(values[order])]
     shown = pd.Series(np.where(values[order] == 0, np.nan, values[order])).groupby(series[order])
-    last, following = shown.ffill().to_numpy(), shown.bfill().to_numpy()
+    last = shown.ffill().to_numpy()
+    following = shown.bfill().to_numpy()
     usual = np.diff(values[order])
     jump = _FAR_ABOVE * np.median(usual[usual > 0]) if (usual > 0).any() else 0.0
     order = order[~((values[order] == 0) & (following > jump) & ~(following < last))]

@@ -43,16 +43,19 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
 
 def _is_there(known: np.ndarray) -> np.ndarray:
     """Return the steps (T,) in which a pod or a meter exists, given those with a reading (T,)."""
-    before, after = ~np.logical_or.accumulate(known), ~np.logical_or.accumulate(known[::-1])[::-1]
+    before = ~np.logical_or.accumulate(known)
+    after = ~np.logical_or.accumulate(known[::-1])[::-1]
     return ~(before & (before.sum() > _AT_AN_END) | after & (after.sum() > _AT_AN_END))
 
 
 def _interpolate(values: np.ndarray, known: np.ndarray, missing: np.ndarray, per_day: int) -> None:
     """Set missing values (T,) from known ones at the same time of day, or else from the nearest steps."""
-    steps, period = np.arange(len(values)), max(1, per_day)
+    steps = np.arange(len(values))
+    period = max(1, per_day)
     values[missing] = np.interp(steps[missing], steps[known], values[known])
     for phase in np.unique(steps[missing] % period):
         own = steps[phase::period]
         if known[own].any():
-            wanted, given = own[missing[own]], own[known[own]]
+            wanted = own[missing[own]]
+            given = own[known[own]]
             values[wanted] = np.interp(wanted, given, values[given])

@@ -80,7 +80,8 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     Raises:
         TraceError: many rows are of no use, or it is unclear what a cell means.
     """
-    when, good = roles.when, np.isfinite(roles.when.times)
+    when = roles.when
+    good = np.isfinite(roles.when.times)
     times = table.column(when.names[0])
     table.refuse_unclear(times)
     for name in (times.name, *when.end):
@@ -210,7 +211,8 @@ def _far_away(times: np.ndarray) -> np.ndarray:
     """Return which of times (J,) are so far from nearly all others that they are mistakes, such as 2042."""
     if len(times) < FEWEST:
         return np.zeros(len(times), bool)
-    ordered, few = np.sort(times), max(1, int(_MISTAKEN * len(times)))
+    ordered = np.sort(times)
+    few = max(1, int(_MISTAKEN * len(times)))
     far = _FAR * max(1.0, _SURE / len(times)) * (ordered[-1 - few] - ordered[few])
     before = np.flatnonzero(np.diff(ordered[: few + 1]) > far)
     after = np.flatnonzero(np.diff(ordered[-1 - few :]) > far)
@@ -223,7 +225,8 @@ def _sum_up(when: When, good: np.ndarray) -> np.ndarray:
     """Return which rows (J,) last for most of the time of a table in which all others last equally long."""
     if when.lasts is None or not good.any():
         return np.zeros(len(good), bool)
-    usual, span = np.median(np.nan_to_num(when.lasts[good], posinf=0.0)), np.ptp(when.times[good])
+    usual = np.median(np.nan_to_num(when.lasts[good], posinf=0.0))
+    span = np.ptp(when.times[good])
     alike = np.abs(when.lasts[good] - usual) <= _ALIKE * usual
     return (
         (when.lasts > span / 2)
@@ -255,7 +258,8 @@ def largest(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, f
     most = quotas.max()
     if (quotas.min() < most).any():
         table.notes.append(f"{column.name!r} varies within a team: its largest value is the quota.")
-    names, found = roles.who.names(), dict[str, dict[str, float]]()
+    names = roles.who.names()
+    found = dict[str, dict[str, float]]()
     for one, kind, has in most.reset_index().itertuples(index=False):
         found.setdefault(names[one], {})[kinds[kind]] = float(has)
     return found

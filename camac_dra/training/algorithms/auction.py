@@ -90,7 +90,8 @@ class Auction(PPO):
         """Return what winners pay (T, B, N): what winning was worth to the best of those who lost to them."""
         worth = np.zeros(fragment.rewards.shape, np.float32)
         for name, policy in self.policies.items():
-            who, scaler = self.team.members(name), policy.return_scaler
+            who = self.team.members(name)
+            scaler = policy.return_scaler
             x = as_tensor(fragment.observations[:-1, :, who], policy.device)
             bids = policy.head.distribution(policy(x.flatten(0, 2))).mode()[:, 0]
             gain = scaler.to_returns(bids) - scaler.to_returns(torch.zeros_like(bids))
@@ -104,7 +105,8 @@ class Auction(PPO):
 
     def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return the rows of those who won, and of as many who lost, see `_duels`, and some of anybody."""
-        batch, who = super().batch_of(name, fragments), self.team.members(name)
+        batch = super().batch_of(name, fragments)
+        who = self.team.members(name)
         if len(batch["actions"]) < 2:
             return batch
         won = [self._duels(fragment)[:, :, who][fragment.active[:, :, who]] for fragment in fragments]
@@ -127,7 +129,8 @@ class Auction(PPO):
         contests, first = np.unique(contest[losers], return_index=True)
         winners = winners[np.isin(contest[winners], contests)]
         out = np.zeros(won.size, np.float32)
-        out[winners], out[losers[first[np.searchsorted(contests, contest[winners])]]] = 0.5, -0.5
+        out[winners] = 0.5
+        out[losers[first[np.searchsorted(contests, contest[winners])]]] = -0.5
         return out.reshape(fragment.rewards.shape)
 
     def _contests(self, fragment: Fragment) -> tuple[np.ndarray, np.ndarray]:

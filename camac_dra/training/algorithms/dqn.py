@@ -54,7 +54,8 @@ class QNetworks(Actor):
     ) -> None:
         """Take over both networks, of which ``target`` gets the weights of ``online`` from time to time."""
         super().__init__(head, (online.input_size,), online.torso, online.advantage, observation_scaler)
-        self.valued, self.target = online, target.requires_grad_(False)
+        self.valued = online
+        self.target = target.requires_grad_(False)
         self.return_scaler = return_scaler
 
     def acting_weights(self) -> dict[str, torch.Tensor]:
@@ -95,7 +96,8 @@ class DQN(ReplayLearner):
 
     def make_policy(self, generator: torch.Generator) -> QNetworks:
         """Return the networks of one policy."""
-        model, training = self.config.model, self.config.training
+        model = self.config.model
+        training = self.config.training
         head = EpsilonGreedyHead.of(self.team.action_space, bool(training.factored_credit))
         size = math.prod(self.team.observation_shape)
         online = QNetwork(
@@ -125,7 +127,9 @@ class DQN(ReplayLearner):
 
     def _epsilon_after(self, env_steps: int) -> float:
         training = self.config.training
-        start, end, decay = training.epsilon_start, training.epsilon_end, training.epsilon_decay
+        start = training.epsilon_start
+        end = training.epsilon_end
+        decay = training.epsilon_decay
         if decay is not None:
             steps = env_steps / (self.sampled(self.config)[0] * max(1, training.num_workers))
             return max(end, start * decay**steps)
@@ -148,7 +152,8 @@ class DQN(ReplayLearner):
     @torch.no_grad()
     def targets(self, name: str, batch: Batch) -> torch.Tensor:
         """Return what the chosen actions' Q-values should be, (rows,) or (rows, D), in real units."""
-        networks, masks = self.policies[name], batch.get("next_masks")
+        networks = self.policies[name]
+        masks = batch.get("next_masks")
         x = networks.scaled(batch["next_states"])
         choosing = networks.by_component(networks.valued(x), masks) if self.config.model.double else None
         best = networks.credited(best_values(networks.by_component(networks.target(x), masks), choosing))

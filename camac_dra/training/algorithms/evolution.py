@@ -26,7 +26,8 @@ from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
 # Where nothing else is said: most episodes that a member plays in an iteration, and fewest iterations.
-_EPISODES, _ITERATIONS = 8, 50
+_EPISODES = 8
+_ITERATIONS = 50
 
 
 class Population(Actor):
@@ -53,7 +54,8 @@ class Population(Actor):
         """Return the head's inputs (O, rows), in training those of the members."""
         if not self.training:
             return super().forward(observations)
-        members, start = dict[str, torch.Tensor](), 0
+        members = dict[str, torch.Tensor]()
+        start = 0
         for name, value in self.named_parameters():
             noise = self.noise[:, start : start + value.numel()].unflatten(1, value.shape)
             members[name], start = value + torch.cat([noise, -noise]), start + value.numel()
@@ -98,7 +100,8 @@ class Evolution(Learner):
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
         """Return the copies, the same number for every member, and a whole episode."""
-        members, copies = config.training.population or 2, config.training.num_envs
+        members = config.training.population or 2
+        copies = config.training.num_envs
         if copies is None:
             copies = members * min(_EPISODES, config.training.num_episodes // (members * _ITERATIONS))
         return members * max(1, -(-copies // members)), config.environment.max_episode_length

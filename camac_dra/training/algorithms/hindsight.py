@@ -57,7 +57,8 @@ class Hindsight:
 @torch.no_grad()
 def look_back(network: SlackNetwork, history: History) -> Hindsight:
     """Replay a network's bids against the recorded prices. Past a gap or the end, its estimates count."""
-    columns, prices = history.columns, history.prices
+    columns = history.columns
+    prices = history.prices
     scale = network.price_scale[:, None, None]
     late_cost = columns[..., Column.LATE_COST].contiguous()
     holding_cost = columns[..., Column.HOLDING_COST].contiguous()

@@ -110,7 +110,8 @@ class Learner(ABC):
                 "training.num_gpus: a GPU is needed, but torch sees none; use 0 instead of "
                 f"{config.training.num_gpus:g} to learn on the CPU"
             )
-        self.config, self.team = config, team
+        self.config = config
+        self.team = team
         self.device = "cuda" if wants_gpu else "cpu"
         seeds = np.random.SeedSequence([config.training.seed, 2**31 + 1]).generate_state(len(team.policies))
         made = policies or {
@@ -191,7 +192,8 @@ class Learner(ABC):
     def set_schedules(self, env_steps: int) -> None:
         """Bring what changes while training goes on to where it is after so many steps."""
         self.env_steps = env_steps
-        kind, start = self.config.training.learning_rate_schedule, self.config.model.learning_rate
+        kind = self.config.training.learning_rate_schedule
+        start = self.config.model.learning_rate
         end = FINAL_SHARE * start if kind == "exponential" else 0.0
         rate = LearningScheduler(kind, start, end, duration=total_env_steps(self.config)).value(env_steps)
         for optimizer in self.optimizers.values():
@@ -270,7 +272,8 @@ class Learner(ABC):
 
     def scale_returns(self, name: str, returns: torch.Tensor, layers: Iterable[Sequence[nn.Linear]]) -> None:
         """Have the units of a policy's values follow such returns, see `ReturnScaler.set_moments`."""
-        new, most = RunningMoments.of(returns.reshape(-1, 1)), RETURN_MEMORY * returns.numel()
+        new = RunningMoments.of(returns.reshape(-1, 1))
+        most = RETURN_MEMORY * returns.numel()
         self._return_moments[name] = self._return_moments[name].merge(new, max_count=most)
         self.policies[name].return_scaler.set_moments(self._return_moments[name], layers)
 

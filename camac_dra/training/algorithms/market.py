@@ -173,7 +173,8 @@ class Market(Learner):
         network: BiddingNetwork = self.policies[name].torso
         x = as_tensor(fragment.observations[:-1, :, self.team.members(name)])  # (T, B, n, F)
         memory = x.new_zeros(x.shape[1] * x.shape[2], network.memory_size)
-        looks, gains = [], []
+        looks = []
+        gains = []
         for now in x.flatten(1, 2):
             looked, memory = network.look(now, memory)
             looks.append(looked)
@@ -184,9 +185,11 @@ class Market(Learner):
         """Return what came of one more unit that waited after each step, at each length of the queue, where
         agents gained that much by being served, both (T, B, N, R, L + 1), in mean weights.
         """
-        came, ahead = np.empty_like(gain), np.zeros_like(gain[0])
+        came = np.empty_like(gain)
+        ahead = np.zeros_like(gain[0])
         for t in reversed(range(len(gain))):
-            state, paid = fragment.seen[t], self._paid(fragment, t)
+            state = fragment.seen[t]
+            paid = self._paid(fragment, t)
             came[t] = self._tried(state, paid, None, ahead)
             ahead = self._tried(state, paid, gain[t], ahead)
         return came
@@ -205,13 +208,15 @@ class Market(Learner):
         The queue has that length before the step, and agents are served as they would have bid; without
         ``gain`` it has that length at the end of the step. ``ahead`` is what comes of it in the steps after.
         """
-        problem, copies = self.config.environment, len(state.weights)
+        problem = self.config.environment
+        copies = len(state.weights)
         unit = float(next(iter(self.policies.values())).learned.queue_unit)
         size = unit * self._constraints.fair_share  # (N, R)
         more = np.maximum(np.arange(LENGTHS + 1.0), _MORE)
         lengths = np.concatenate([more - _MORE, more])  # (2 L + 2,)
         waiting = lengths[:, None, None, None] * np.broadcast_to(size, (copies, *size.shape))  # (.., B, N, R)
-        shape, number = waiting.shape, len(lengths)
+        shape = waiting.shape
+        number = len(lengths)
         world = {**repeated(state.world, number, copies), "waiting": waiting.reshape(-1, *size.shape)}
         draw = repeated(state.draw, number, copies)
         grants = np.zeros_like(world["waiting"])

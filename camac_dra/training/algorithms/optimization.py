@@ -109,11 +109,16 @@ class LearningScheduler:
     def __init__(self, kind: str, start: float, end: float = 0.0, *, duration: float = 1.0) -> None:
         kinds = ("constant", "linear", "exponential", "cosine")
         check_one_of("kind of a schedule", kind, kinds, ConfigurationError)
-        self.kind, self.start, self.end, self.duration = kind, start, end, duration
+        self.kind = kind
+        self.start = start
+        self.end = end
+        self.duration = duration
 
     def value(self, done: float) -> float:
         """Return the value after so many steps."""
-        start, end, share = self.start, self.end, min(max(done / self.duration, 0.0), 1.0)
+        start = self.start
+        end = self.end
+        share = min(max(done / self.duration, 0.0), 1.0)
         if self.kind == "constant":
             return start
         if self.kind == "linear":

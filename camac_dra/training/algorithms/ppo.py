@@ -52,7 +52,9 @@ class ActorCritic(Actor):
     ) -> None:
         super().__init__(actor.head, actor.input_shape, actor.torso, actor.output, actor.observation_scaler)
         self.log_std = actor.log_std
-        self.value, self.return_scaler, self.sees_everybody = value, return_scaler, sees_everybody
+        self.value = value
+        self.return_scaler = return_scaler
+        self.sees_everybody = sees_everybody
         self.reads_features = self.memory_size > 0 and not sees_everybody
 
     def evaluate(self, batch: Batch) -> tuple[ActionDistribution, torch.Tensor]:
@@ -63,11 +65,14 @@ class ActorCritic(Actor):
         (S, T, ...), with what was remembered before them, ``memory`` (S, M), and where episodes begin,
         ``starts`` (S, T); results are of the steps that count, ``active`` (S, T).
         """
-        x, masks, joint = batch["observations"], batch.get("masks"), batch.get("joint")
+        x = batch["observations"]
+        masks = batch.get("masks")
+        joint = batch.get("joint")
         if "memory" in batch:
             memories = self.torso.sequence(x.transpose(0, 1), batch["memory"], batch["starts"].t())
             active = batch["active"]
-            features, x = memories.transpose(0, 1)[active], x[active]
+            features = memories.transpose(0, 1)[active]
+            x = x[active]
             masks, joint = (None if c is None else c[active] for c in (masks, joint))
         else:
             features = self.torso(x)
@@ -102,7 +107,8 @@ class PPO(Learner):
 
     def make_policy(self, generator: torch.Generator) -> ActorCritic:
         """Return policy and critic."""
-        training, actor = self.config.training, make_actor(self.config, self.team, generator)
+        training = self.config.training
+        actor = make_actor(self.config, self.team, generator)
         if training.factored_credit:
             actor.head = factored_head(self.team.action_space)
         values = math.prod(actor.head.action_shape) if actor.head.by_component else 1
@@ -135,12 +141,15 @@ class PPO(Learner):
         Targets are in the critic's own units, which follow the returns (PopArt).
         """
         policy: ActorCritic = self.policies[name]
-        who, model, training = self.team.members(name), self.config.model, self.config.training
+        who = self.team.members(name)
+        model = self.config.model
+        training = self.config.training
         self.initialize_return_scale(name, fragments)
         scaler = self._team_scaler() if policy.sees_everybody else None
         parts = [columns_of(f, policy, who, model.gamma, training.gae_lambda, scaler) for f in fragments]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
-        advantages, returns = counted(batch, "advantages"), counted(batch, "targets")
+        advantages = counted(batch, "advantages")
+        returns = counted(batch, "targets")
         if len(advantages) < 2:
             return batch
         mean = advantages.mean(0)  # () or (C,)
@@ -198,7 +207,8 @@ class PPO(Learner):
     def set_schedules(self, env_steps: int) -> None:
         """Bring learning rate and entropy bonus to where they are after so many steps."""
         super().set_schedules(env_steps)
-        start, end = self.config.training.entropy_coeff, self.config.training.entropy_coeff_end
+        start = self.config.training.entropy_coeff
+        end = self.config.training.entropy_coeff_end
         bonus = LearningScheduler("linear", start, end, duration=total_env_steps(self.config))
         self.entropy_coeff = bonus.value(env_steps)
 
@@ -235,7 +245,8 @@ def columns_of(
     x, joint = _seen(policy, fragment.observations, who, team_scaler)  # (T + 1, B, n, ...)
     finals, final_joint = _seen(policy, fragment.final_observations[None], who, team_scaler)  # (1, D, n, ...)
     after, ended = _remembered(policy, fragment, x, finals, who) if policy.reads_features else (x, finals)
-    values, final_values = _returns(policy, after, joint), _returns(policy, ended, final_joint)[0]
+    values = _returns(policy, after, joint)
+    final_values = _returns(policy, ended, final_joint)[0]
     advantages = generalized_advantages(
         fragment.rewards[:, :, who],
         values,
@@ -295,7 +306,8 @@ def _seen(
         x = team_scaler(given.reshape(*given.shape[:3], *policy.input_shape))
     if not policy.sees_everybody:
         return x, None
-    joint, x = own_rows(x, policy.input_shape).flatten(2), x[:, :, who]
+    joint = own_rows(x, policy.input_shape).flatten(2)
+    x = x[:, :, who]
     return x, joint[:, :, None].expand(-1, -1, x.shape[2], -1)
 
 
@@ -354,16 +366,19 @@ def generalized_advantages(
     rows have no meaning.
     """
     if rewards.ndim == 4:
-        terminated, active = terminated[..., None], active[..., None]
+        terminated = terminated[..., None]
+        active = active[..., None]
     first = np.cumsum([0, *done.sum(1)])  # (T + 1,) episodes that ended before each step
     advantages = np.zeros(rewards.shape, np.float32)
     value, advantage = values[-1].copy(), np.zeros_like(values[-1])  # (B, N) of each successor
     for t in range(len(rewards) - 1, -1, -1):
-        value[done[t]], advantage[done[t]] = final_values[first[t] : first[t + 1]], 0.0
+        value[done[t]] = final_values[first[t] : first[t + 1]]
+        advantage[done[t]] = 0.0
         goes_on = ~terminated[t]
         own = rewards[t] + gamma * goes_on * (value + gae_lambda * advantage) - values[t]
         advantages[t] = own
-        value, advantage = np.where(active[t], values[t], value), np.where(active[t], own, advantage)
+        value = np.where(active[t], values[t], value)
+        advantage = np.where(active[t], own, advantage)
     return advantages
 
 

@@ -27,8 +27,10 @@ from camac_dra.utils.schema import Config
 
 # A short training learns from each row more often, up to so many times, until it makes so many updates. It is
 # also cut into so many iterations, so that its agents soon do what they learned, of so many steps at least.
-FEWEST_UPDATES, MOST_EPOCHS = 400, 8
-FEWEST_ITERATIONS, SHORTEST_FRAGMENT = 80, 10
+FEWEST_UPDATES = 400
+MOST_EPOCHS = 8
+FEWEST_ITERATIONS = 80
+SHORTEST_FRAGMENT = 10
 SOFT_STEP = 0.01  # of a target network that moves at every update
 
 
@@ -140,7 +142,8 @@ class ReplayLearner(Learner):
     def after_step(self) -> None:
         """Let the target networks follow when it is time."""
         self.updates += 1
-        frequency, rate = self.config.model.target_update_freq, self.config.model.target_update_rate
+        frequency = self.config.model.target_update_freq
+        rate = self.config.model.target_update_rate
         if self.updates % frequency == 0:
             self.update_targets(rate or (SOFT_STEP if frequency == 1 else 1.0))
 
@@ -209,7 +212,9 @@ def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: floa
     after, successors = _followers(fragment, who)
     rows = np.flatnonzero(fragment.active[:, :, who])
     earned = fragment.rewards[:, :, who].reshape(-1, *fragment.rewards.shape[3:])  # (rows,) or (rows, C)
-    last, rewards, discounts = rows, earned[rows].astype(np.float64), np.full(len(rows), gamma)
+    last = rows
+    rewards = earned[rows].astype(np.float64)
+    discounts = np.full(len(rows), gamma)
     for _ in range(n - 1):
         follows = successors[last] >= 0
         last = np.where(follows, successors[last], last)
@@ -246,11 +251,15 @@ def _followers(fragment: Fragment, who: slice | np.ndarray) -> tuple[np.ndarray,
     numbers = np.arange((steps + 1) * copies * agents).reshape(steps + 1, copies, agents)
     finals = numbers.size + np.arange(int(fragment.done.sum()) * agents).reshape(-1, agents)  # (D, m)
     first = np.cumsum([0, *fragment.done.sum(1)])  # (T + 1,) episodes that ended before each step
-    after, successors = np.empty(active.shape, int), np.empty(active.shape, int)
-    seen, decided = numbers[-1].copy(), np.full((copies, agents), -1)
+    after = np.empty(active.shape, int)
+    successors = np.empty(active.shape, int)
+    seen = numbers[-1].copy()
+    decided = np.full((copies, agents), -1)
     for t in range(steps - 1, -1, -1):
         ended = fragment.done[t]
-        seen[ended], decided[ended] = finals[first[t] : first[t + 1]], -1
+        seen[ended] = finals[first[t] : first[t + 1]]
+        decided[ended] = -1
         after[t], successors[t] = seen, np.where(terminated[t], -1, decided)
-        seen, decided = np.where(active[t], numbers[t], seen), np.where(active[t], numbers[t], decided)
+        seen = np.where(active[t], numbers[t], seen)
+        decided = np.where(active[t], numbers[t], decided)
     return after.reshape(-1), successors.reshape(-1)

@@ -98,7 +98,8 @@ def shift_clock(columns: torch.Tensor, angles: torch.Tensor) -> torch.Tensor:
     """Return columns (rows, C) whose time of day is later by angles (rows,); a day is 2 pi."""
     shifted = columns.clone()
     for harmonic, first in enumerate((Column.CLOCK, Column.CLOCK + 2), 1):
-        sine, cosine = columns[:, first], columns[:, first + 1]
+        sine = columns[:, first]
+        cosine = columns[:, first + 1]
         turn = harmonic * angles
         shifted[:, first] = sine * turn.cos() + cosine * turn.sin()
         shifted[:, first + 1] = cosine * turn.cos() - sine * turn.sin()

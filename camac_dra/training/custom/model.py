@@ -52,7 +52,8 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
         said = environment_section(given["environment"])
         _refuse_another(problem, said, said.model_fields_set - {"agreement"})
     # Describe the model itself, so that `load_policy` can make it again of a checkpoint.
-    made_of, layers = model.get_config(), ("hidden_sizes", "activation", "dueling")
+    made_of = model.get_config()
+    layers = ("hidden_sizes", "activation", "dueling")
     described: dict[str, Any] = {"type": known, **{name: made_of[name] for name in layers if name in made_of}}
     if known is None:
         sizes = ("input_size", "input_dim", "output_size")
@@ -125,7 +126,8 @@ def _learning_rate(model: BaseModel, asked: Mapping[str, Any]) -> dict[str, floa
 
 def _mention_other_layers(model: BaseModel, asked: Mapping[str, Any]) -> None:
     """Say which layers somebody asked for that the model does not have."""
-    made_of, usual = model.get_config(), ModelConfig()
+    made_of = model.get_config()
+    usual = ModelConfig()
     for name, value in plain(asked).items():
         if value not in (made_of[name], usual.default_at(name)):
             say_once(
@@ -136,7 +138,8 @@ def _mention_other_layers(model: BaseModel, asked: Mapping[str, Any]) -> None:
 
 def _refuse_another(problem: EnvironmentConfig, other: EnvironmentConfig, names: Iterable[str]) -> None:
     """Raise `ConfigurationError` where another problem is not that of the environment, in these settings."""
-    here, theirs = problem.model_dump(include=set(names)), other.model_dump(include=set(names))
+    here = problem.model_dump(include=set(names))
+    theirs = other.model_dump(include=set(names))
     if differing := [
         f"{name} {here[name]!r}, got {theirs[name]!r}" for name in here if here[name] != theirs[name]
     ]:

@@ -173,12 +173,16 @@ def judge(
         ConfigurationError: so many episodes need more memory or time than there is.
     """
     refuse_excess(config, to_judge)
-    held_out, training = config.held_out(), config.training
-    problem, episodes, seed = held_out.environment, training.evaluation_episodes, training.evaluation_seed
+    held_out = config.held_out()
+    training = config.training
+    problem = held_out.environment
+    episodes = training.evaluation_episodes
+    seed = training.evaluation_seed
     if problem.factory is not None:
         assert isinstance(policy, JointPolicy)  # simple rules know the allocation problem only
         return judge_foreign(policy, problem, episodes, seed)
-    results, left_out = [evaluate(policy, held_out, episodes, seed)], {}
+    results = [evaluate(policy, held_out, episodes, seed)]
+    left_out = {}
     if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
         learning = LearningPolicy(policy)
     seconds = training.evaluation_time_limit
@@ -343,7 +347,8 @@ def _about_the_optimum(reference: Reference) -> str:
 
 
 def _conclusion(comparison: Comparison) -> list[str]:
-    row, rival = next(iter(comparison.rows.values())), best_rule(comparison)
+    row = next(iter(comparison.rows.values()))
+    rival = best_rule(comparison)
     if not is_trained(row) or rival is row:
         return []
     # Lines that a terminal would break would be two commands when they are copied.
@@ -427,5 +432,6 @@ def is_trained(row: Row) -> bool:
 
 def as_good(row: Row, rival: Row) -> bool:
     """Return whether the two are so near to each other that the difference says nothing."""
-    mine, theirs = row.share_of_oracle, rival.share_of_oracle
+    mine = row.share_of_oracle
+    theirs = rival.share_of_oracle
     return mine is not None and theirs is not None and abs(mine - theirs) < _AS_GOOD

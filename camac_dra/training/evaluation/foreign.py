@@ -133,7 +133,8 @@ def _play(
 
     ``step`` decides and advances all copies, and ``begin`` is called when episodes start.
     """
-    returns, steps = [], []
+    returns = []
+    steps = []
     with closing(env):
         for _ in range(math.ceil(num_episodes / env.num_envs)):
             env.reset()
@@ -200,7 +201,8 @@ def foreign_measures(config: Config, policy: JointPolicy, seed: int) -> dict[str
     """Return the means of `Played` over ``evaluation_episodes`` episodes; ``return_per_agent`` is the
     ``score``.
     """
-    factory, episodes = ForeignFactory.of(config.environment), config.training.evaluation_episodes
+    factory = ForeignFactory.of(config.environment)
+    episodes = config.training.evaluation_episodes
     means = play_policy(policy, factory, episodes, seed).means()
     return {**means, "score": means["return_per_agent"]}
 

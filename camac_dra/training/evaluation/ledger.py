@@ -62,7 +62,8 @@ class Bookkeeper:
         """Return the accounts of the steps so far."""
         columns = map(np.stack, zip(*self._steps, strict=True))
         price, values, backlog_worth, grants, served, lost, backlog = columns
-        dynamics, mean_price = self._dynamics, price.mean(axis=0)
+        dynamics = self._dynamics
+        mean_price = price.mean(axis=0)
         per_unit = 1.0 / dynamics.constraints.unit  # (R,)
         booked = backlog_worth - (mean_price * backlog) @ per_unit / len(per_unit)  # (T, E)
         unserved = lost + np.diff(backlog, axis=0, prepend=0.0)
@@ -87,7 +88,9 @@ def optimum_ledger(episodes: Episodes) -> Ledger:
         OutOfTimeError: it takes longer than the time limit in force.
         OracleError: it cannot be computed.
     """
-    dynamics, weights, world = episodes.dynamics, episodes.weights, episodes.world
+    dynamics = episodes.dynamics
+    weights = episodes.weights
+    world = episodes.world
     assert isinstance(dynamics, Queues)  # as all with a price trace
     mean_price = np.mean([draw.price for draw in episodes.draws], axis=0)  # (E, R)
     plan = dynamics.plan(weights, episodes.draws, mean_price)

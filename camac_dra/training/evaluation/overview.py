@@ -39,7 +39,8 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
     The iteration went from ``before`` to ``after`` of the ``total`` environment steps. The answer does not
     depend on the clock, so a resumed run has the same points.
     """
-    training, interval = config.training, config.training.evaluation_interval
+    training = config.training
+    interval = config.training.evaluation_interval
     if config.environment.factory is not None or after >= total:
         return False
     if _PREVIEWS * validation_episodes(config) > _MAX_SHARE * training.num_episodes:

@@ -79,7 +79,8 @@ def play_once(policy: RequestPolicy, config: EnvironmentConfig | Config, seed: i
     steps: list[tuple[np.ndarray, ...]] = []
 
     def keep(before: EnvironmentState, result: StepResult, after: EnvironmentState) -> None:
-        info, capacity = result.info, np.where(np.isfinite(before.capacity[0]), before.capacity[0], 0.0)
+        info = result.info
+        capacity = np.where(np.isfinite(before.capacity[0]), before.capacity[0], 0.0)
         steps.append(
             (
                 info["grants"][0],
@@ -115,10 +116,13 @@ def page_of(
         again: commands that make all this anew.
         caveats: about the policy, shown before the comparison's own cautions.
     """
-    commands, settings = {"Make this page again:": again}, as_yaml(config, changed_only=True)
+    commands = {"Make this page again:": again}
+    settings = as_yaml(config, changed_only=True)
     if isinstance(verdict, ForeignVerdict):
         return Page([_foreign(verdict, title, [*_learning(scores)])], (), commands, settings)
-    problem, row, rival = config.environment.held_out(), verdict.rows[policy.name], best_rule(verdict)
+    problem = config.environment.held_out()
+    row = verdict.rows[policy.name]
+    rival = best_rule(verdict)
     if (savings := verdict.savings) is not None:
         finding = _saved(verdict, savings, problem, title, scores)
         finding = replace(finding, cautions=[*caveats, *finding.cautions])
@@ -178,7 +182,8 @@ def _episode(
 
 def _subject(problem: EnvironmentConfig) -> str:
     """Return who shares what."""
-    names, alone = problem.resource_ids, problem.num_agents == 1
+    names = problem.resource_ids
+    alone = problem.num_agents == 1
     what = f"{len(names)} resources"
     if len(names) <= 3:
         what = " and ".join(filter(None, [", ".join(names[:-1]), names[-1]]))
@@ -261,9 +266,11 @@ def _learning(scores: Sequence[tuple[int, float]]) -> Iterator[Section]:
     gained = np.maximum.accumulate(earned) - earned[0]
     enough = int(np.argmax(gained >= _LEARNED * gained[-1]))
     if gained[-1] <= 0.0:
-        heading, words = "Training brought nothing", "The agents were best at its beginning."
+        heading = "Training brought nothing"
+        words = "The agents were best at its beginning."
     elif enough == len(scores) - 1:
-        heading, words = "They were still learning", "Longer training (training.num_episodes) may bring more."
+        heading = "They were still learning"
+        words = "Longer training (training.num_episodes) may bring more."
     else:
         heading = f"{episodes[enough]:,.0f} practice runs were enough"
         words = f"They brought nearly all of what was gained in {episodes[-1]:,.0f}."
@@ -275,7 +282,8 @@ def _foreign(verdict: ForeignVerdict, title: str, sections: Sequence[Section]) -
     """Return what is found in somebody else's environment."""
     trained, *others = verdict.rows
     best = max(others, key=lambda row: row.per_agent.mean())
-    mine, theirs = trained.per_agent.mean(), best.per_agent.mean()
+    mine = trained.per_agent.mean()
+    theirs = best.per_agent.mean()
     headings, rows = verdict.cells()
     intervals = enumerate(map(mean_interval, verdict.rows))
     dots = [dot(one.estimate, (one.low, one.high), ours=place == 0) for place, one in intervals]
@@ -298,7 +306,8 @@ def _scarcest(played: Played) -> list[int]:
 
 def _shared(before: Played, after: Played, problem: EnvironmentConfig, resource: int) -> Section:
     """Return who gets a resource and who waits for it, in one episode under two policies."""
-    name, both = problem.resource_ids[resource], {"○": before, "●": after}
+    name = problem.resource_ids[resource]
+    both = {"○": before, "●": after}
     got = {f"gets {sign}": played.granted[..., resource] for sign, played in both.items()}  # (T, N) each
     waits = {f"waits {sign}": played.waiting[..., resource] for sign, played in both.items()}
     theirs, ours = (float(one.sum(axis=1).mean()) for one in waits.values())
@@ -334,7 +343,9 @@ def _shared(before: Played, after: Played, problem: EnvironmentConfig, resource:
 
 def _table(problem: EnvironmentConfig, *both: Played) -> str:
     """Return the episode as a CSV: a row for each policy, step, agent and resource."""
-    parts, agents, resources = [], [*map(as_cell, problem.agent_ids)], [*map(as_cell, problem.resource_ids)]
+    parts = []
+    agents = [*map(as_cell, problem.agent_ids)]
+    resources = [*map(as_cell, problem.resource_ids)]
     for played in both:
         cells = pd.MultiIndex.from_product(
             [[played.name], range(len(played.granted)), agents, resources],

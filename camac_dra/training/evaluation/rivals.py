@@ -30,8 +30,11 @@ def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
     ``config`` is the whole configuration. The optimum gets at most half of ``evaluation_time_limit``, and the
     heuristics the rest, in their order. On a price trace, running at once is played first, named or not.
     """
-    held_out, training = config.held_out(), config.training
-    problem, episodes, seed = held_out.environment, training.evaluation_episodes, training.evaluation_seed
+    held_out = config.held_out()
+    training = config.training
+    problem = held_out.environment
+    episodes = training.evaluation_episodes
+    seed = training.evaluation_seed
     results: list[EvaluationResult] = []
     left_out: dict[str, str] = {}
     at_once = None

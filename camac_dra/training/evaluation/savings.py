@@ -81,7 +81,8 @@ class Savings:
         cls, results: Sequence[EvaluationResult], at_once: EvaluationResult, reference: Reference
     ) -> Savings:
         """Return the savings of ``results``, the first of which is the evaluated policy."""
-        baseline, optimum = at_once.ledger, reference.ledger
+        baseline = at_once.ledger
+        optimum = reference.ledger
         assert baseline is not None  # on a price trace
         period, steps = _period(baseline)
         starts = np.arange(0, len(baseline.cost), steps)
@@ -136,7 +137,8 @@ class Savings:
 
     def to_dict(self) -> dict[str, Any]:
         """Return the ``savings`` part of ``comparison.json``."""
-        unit, rival = self.at_once.ledger.unit, self.best_rival
+        unit = self.at_once.ledger.unit
+        rival = self.best_rival
         return {
             "unit": unit.name,
             "quantity": unit.subject,
@@ -150,7 +152,8 @@ class Savings:
 
 def _period(ledger: Ledger) -> tuple[str, int]:
     """Return the name and the steps of the periods into which an episode is divided."""
-    steps, day = len(ledger.cost), ledger.steps_per_day
+    steps = len(ledger.cost)
+    day = ledger.steps_per_day
     if day is not None and steps >= _MIN_WEEKS * 7 * day and 7 * day >= 1.0:
         return "week", round(7 * day)
     if day is not None and steps >= _MIN_DAYS * day and day >= 1.0:

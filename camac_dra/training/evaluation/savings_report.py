@@ -34,7 +34,8 @@ _SAME_PRICE = 0.005  # relative difference of mean prices that is not worth a he
 
 def headline(savings: Savings) -> list[str]:
     """Return the subject's result and that of the best rule or planner, the better one first."""
-    row, rival = savings.subject, savings.best_rival
+    row = savings.subject
+    rival = savings.best_rival
     if savings.nothing_to_save:
         return ["There is nothing to save here.", "Running everything at once is optimal."]
     subject = {LEARNING: "Learning agents", TRAINED: "Trained agents"}.get(row.name, row.name)
@@ -57,7 +58,8 @@ def lead(savings: Savings) -> str:
 
 def facts(savings: Savings) -> Iterator[tuple[str, str]]:
     """Yield the subject's main figures and their meaning."""
-    row, unit = savings.subject, savings.subject.ledger.unit
+    row = savings.subject
+    unit = savings.subject.ledger.unit
     if not math.isnan(row.share):
         yield percent(row.share), "of the saving that perfect foresight achieves"
     usual = f"{brief(savings.at_once.cost)} {unit.name}".strip()
@@ -72,7 +74,8 @@ def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str
 
 def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
     """Return the figures behind the pictures as CSV, by file name."""
-    periods, steps = {}, {}
+    periods = {}
+    steps = {}
     resources = [*map(as_cell, problem.resource_ids)]
     for name, row in savings.rows.items():
         figures = {"share": row.share_by_period, "cost": row.cost_by_period, "less": row.less_by_period}
@@ -89,9 +92,11 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
 
 def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
     """Return the use of the most costly resource on the middle days of the first episode."""
-    row, usual = savings.subject, savings.at_once
+    row = savings.subject
+    usual = savings.at_once
     resource = int((usual.ledger.price * usual.ledger.use).sum(axis=0).argmax())
-    price, day = usual.ledger.price[:, resource], usual.ledger.steps_per_day
+    price = usual.ledger.price[:, resource]
+    day = usual.ledger.steps_per_day
     daily = day is not None and 2.0 <= day <= len(price)
     unit, label = (round(day or 1), "day") if daily else (1, "step")
     length = min(_DAYS_SHOWN * unit if daily else _STEPS_SHOWN, len(price))
@@ -121,7 +126,9 @@ def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
 
 def _by_period(savings: Savings) -> Iterator[Section]:
     """Yield the saving in each period of the subject, the best rival and the frozen agents."""
-    row, rival, period = savings.subject, savings.best_rival, savings.period
+    row = savings.subject
+    rival = savings.best_rival
+    period = savings.period
     count = len(row.cost_by_period)
     if count < 2 or savings.nothing_to_save:
         return
@@ -149,7 +156,8 @@ def _by_period(savings: Savings) -> Iterator[Section]:
 def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
     """Return the table of all policies."""
     headings, rows = cells(savings)
-    subject, policies = savings.subject, savings.rows.values()
+    subject = savings.subject
+    policies = savings.rows.values()
     others = [row for row in policies if row.name not in (subject.name, OPTIMUM)]
     better = sum(row.gain > subject.gain + savings.tolerance for row in others)
     heading = f"{better} of {len(others)} alternatives {'does' if better == 1 else 'do'} better"

@@ -80,11 +80,14 @@ def span(savings: Savings) -> str:
     """Return the length of the held-out time, such as ``12 held-out weeks``."""
     ledger = savings.at_once.ledger
     steps, episodes = ledger.cost.shape
-    count, unit = steps, "step"
+    count = steps
+    unit = "step"
     if savings.period != "period" and steps % savings.period_steps == 0:
-        count, unit = steps // savings.period_steps, savings.period
+        count = steps // savings.period_steps
+        unit = savings.period
     elif ledger.steps_per_day and steps % ledger.steps_per_day == 0:
-        count, unit = round(steps / ledger.steps_per_day), "day"
+        count = round(steps / ledger.steps_per_day)
+        unit = "day"
     unit += "s" * (count != 1)
     if episodes == 1:
         return f"{count:,} held-out {unit}"
@@ -122,7 +125,8 @@ def cost_change(row: Saving) -> str:
 
 def conclusion(savings: Savings) -> str:
     """Return how the subject compares with the best of all rules and planners."""
-    row, rival = savings.subject, savings.best_rival
+    row = savings.subject
+    rival = savings.best_rival
     subject = noun(row).replace("the ", "The ", 1)
     ending = "" if is_agents(row) else "s"
     on_time = f"{percent(row.ledger.on_time, 2)} of the work on time"
@@ -149,7 +153,9 @@ def conclusion(savings: Savings) -> str:
 
 def cautions(savings: Savings, run: str) -> list[str]:
     """Return the findings that speak against the agents, with the command for a rule that is as good."""
-    row, rival, found = savings.subject, savings.best_rival, []
+    row = savings.subject
+    rival = savings.best_rival
+    found = []
     if savings.at_once.ledger.on_time - row.ledger.on_time >= _MORE_LATE:
         usual = percent(savings.at_once.ledger.on_time, 2)
         found.append(f"More work is late than when everything runs at once, which has {usual} on time.")

@@ -79,9 +79,13 @@ class EpisodeManager:
 
         Its draws come from ``generator``; ``watch`` says what else of the environment is kept before a step.
         """
-        head, remembers = policy.actors[0].head, policy.actors[0].memory_size > 0
+        head = policy.actors[0].head
+        remembers = policy.actors[0].memory_size > 0
         memory = policy.remembered(self.env.num_envs).cpu().numpy().copy() if remembers else None
-        observations, masks, decided, seen = [self._seen()], [self._possible()], [], []
+        observations = [self._seen()]
+        masks = [self._possible()]
+        decided = []
+        seen = []
         results: list[StepResult] = []
         returns = [self.earned[:0]]
         forgotten: list[np.ndarray] = []
@@ -176,14 +180,18 @@ class EnvRunner:
         if worker_index:
             torch.set_num_threads(config.training.torch_threads)
             keep_freed_memory()
-        self.policy, self.worker_index = JointPolicy(actors, team), worker_index
-        self._team, self._learner, self._seed = team, learner, config.training.seed
+        self.policy = JointPolicy(actors, team)
+        self.worker_index = worker_index
+        self._team = team
+        self._learner = learner
+        self._seed = config.training.seed
         self._generator = torch.Generator()
         self._updates = -1  # that the weights have seen, -1: none came yet
         copies, self._steps = learner.sampled(config)
         self._draw_seeds(0)
         self.env = factory(copies, self.env_seed)
-        self._episodes, self._cut = EpisodeManager(self.env), False
+        self._episodes = EpisodeManager(self.env)
+        self._cut = False
         self._episodes.begin(self.env_seed)
 
     def _draw_seeds(self, env_steps: int) -> None:
@@ -224,7 +232,8 @@ class EnvRunner:
             self.policy.reset()
         fragment = self._episodes.play(self.policy, self._steps, self._generator, self._learner.watch)
         self._cut = len(fragment.done) < self._steps  # since time was up
-        fragment.worker_index, fragment.weights_number = self.worker_index, self._updates
+        fragment.worker_index = self.worker_index
+        fragment.weights_number = self._updates
         fragment.seconds = time.monotonic() - began
         return fragment
 

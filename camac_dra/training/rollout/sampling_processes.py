@@ -135,7 +135,8 @@ class SamplingProcesses:
 
     def take_over(self, weights: dict[str, Any], counters: Counters) -> None:
         """Have the next fragments sampled with these weights, see `EnvRunner.take_over`."""
-        self._acting, self._updates = ray.put((weights, counters)), counters.iterations
+        self._acting = ray.put((weights, counters))
+        self._updates = counters.iterations
 
     def sample(self) -> list[Fragment]:
         """Wait for a fragment of every process; return them by worker index.
@@ -208,7 +209,8 @@ class SamplingProcesses:
 
 def _free_cores(count: int) -> int:
     """Return how many cores are free for so many processes. A trial has its own, which are reserved."""
-    deadline, free = time.monotonic() + ROOM_TIMEOUT, count
+    deadline = time.monotonic() + ROOM_TIMEOUT
+    free = count
     while get_current_placement_group() is None:
         free = math.floor(ray.available_resources().get("CPU", 0.0))
         if free >= count or time.monotonic() > deadline:

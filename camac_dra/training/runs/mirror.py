@@ -101,7 +101,8 @@ class _Lease:
     """The right to write a run."""
 
     def __init__(self, store: Store, shown: str) -> None:
-        self._store, self._shown = store, shown
+        self._store = store
+        self._shown = shown
         self._owner = f"process {os.getpid()} on {socket.gethostname()}\n{secrets.token_hex(8)}\n".encode()
         self._changing = threading.Lock()
         self._released = False
@@ -149,7 +150,9 @@ class _Mirror:
     """Keeps a store up to date with a folder, once the folder has what the store had."""
 
     def __init__(self, store: Store, folder: Path, lease: _Lease) -> None:
-        self._store, self._folder, self._lease = store, folder, lease
+        self._store = store
+        self._folder = folder
+        self._lease = lease
         self._pushing = threading.Lock()
         self._finished = False
         names = list(filter(_counts, store.names()))

@@ -42,7 +42,8 @@ class CheckpointStore:
     """A folder of checkpoints, of which the ``keep`` latest and the best are kept."""
 
     def __init__(self, folder: StrPath, keep: int) -> None:
-        self.folder, self.keep = Path(folder), keep
+        self.folder = Path(folder)
+        self.keep = keep
 
     def save(self, checkpoint: Checkpoint) -> Path:
         """Write a checkpoint, remove those no longer needed, and return its folder.
@@ -75,7 +76,8 @@ class CheckpointStore:
 
     def prune(self) -> None:
         """Remove all but the latest ``keep`` and the best, and what crashes left half-written."""
-        paths, best = checkpoints_in(self.folder), self.best()
+        paths = checkpoints_in(self.folder)
+        best = self.best()
         kept = {*paths[-self.keep :], *([] if best is None else [best.path])}
         leftovers = [path for path in self.folder.glob(f".*{PARTIAL}") if path.is_dir()]
         for path in [*leftovers, *(path for path in paths if path not in kept)]:
@@ -99,8 +101,13 @@ class CheckpointStore:
             ) from error
 
 
-CONFIG, PROVENANCE, METRICS, LOCK = "config.yaml", "provenance.json", "metrics.json", ".lock"
-COMPARISON, COMPARISON_TEXT, REPORT = "comparison.json", "comparison.txt", "report.html"
+CONFIG = "config.yaml"
+PROVENANCE = "provenance.json"
+METRICS = "metrics.json"
+LOCK = ".lock"
+COMPARISON = "comparison.json"
+COMPARISON_TEXT = "comparison.txt"
+REPORT = "report.html"
 MOST_NAMES = 1000
 
 
@@ -209,7 +216,8 @@ def _remove_empty(folders: Sequence[Path]) -> None:
 
 def run_of(path: StrPath) -> Path | None:
     """Return the folder of the run that is there, or whose checkpoint this is; None where there is none."""
-    given, store = Path(path), Path(path).resolve().parent
+    given = Path(path)
+    store = Path(path).resolve().parent
     folders = [given, store.parent] if store.name == FOLDER else [given]
     return next((one for one in folders if (one / CONFIG).is_file() and (one / FOLDER).is_dir()), None)
 

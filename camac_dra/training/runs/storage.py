@@ -63,10 +63,12 @@ def stored(config: Config, storage: str) -> Iterator[Stored]:
     identity = json.dumps(replaced(kept_settings(config, MACHINES), data), sort_keys=True)
     digest = hashlib.sha256(identity.encode()).hexdigest()
     name = check_name(config.training.name or f"run_{digest[:10]}")
-    url, parent = None, Path(lasting(storage))
+    url = None
+    parent = Path(lasting(storage))
     if is_url(storage):
         refuse_password(storage, "--storage")
-        url, parent = url_below(storage, name), working_copy(storage, config.training.output_dir)
+        url = url_below(storage, name)
+        parent = working_copy(storage, config.training.output_dir)
         # While the store's latest checkpoint is being replaced, another must be there.
         config = config.with_value("training.keep_checkpoints", max(2, config.training.keep_checkpoints))
     config = config.with_value("training.output_dir", str(parent)).with_value("training.name", name)
@@ -105,7 +107,8 @@ def _changes(config: Config, home: Path, moved: Mapping[str, str]) -> dict[str, 
     """Return the settings that differ from those of the run in ``home``; refuse any that cannot change."""
     path = home / CONFIG
     saved = build_config(replaced(settings_in(path.read_text("utf-8"), str(path)), moved) if moved else path)
-    before, now = kept_settings(saved, PLACE), kept_settings(config, PLACE)
+    before = kept_settings(saved, PLACE)
+    now = kept_settings(config, PLACE)
     changes = {}
     for setting in CHANGEABLE:
         section, _, name = setting.partition(".")

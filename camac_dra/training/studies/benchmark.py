@@ -52,7 +52,9 @@ from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipping import data_files
 
-RUNS, TUNE, RESULT = "runs", "tune", "result.json"
+RUNS = "runs"
+TUNE = "tune"
+RESULT = "result.json"
 OWN = "own"  # the algorithm that a scenario's configuration names
 RULES = "rules"  # what needs no training
 MOST_SEEDS = 1000
@@ -131,10 +133,12 @@ def grid(
     for algorithm in algorithms:
         build_config({"model": {} if algorithm == OWN else {"type": algorithm}})  # is there such a one?
     _refuse_names([Path(scenario).stem for scenario in scenarios])
-    runs, unfit = [], []
+    runs = []
+    unfit = []
     for scenario in scenarios:
         place = {"training.output_dir": str((folder / RUNS).resolve())}
-        own, name = build_config(scenario, {**overrides, **place}, size), Path(scenario).stem
+        own = build_config(scenario, {**overrides, **place}, size)
+        name = Path(scenario).stem
         prove(own, gpu_elsewhere=on_cluster)
         fitting = []
         for algorithm in algorithms:
@@ -266,7 +270,8 @@ def _judge_rules(config: Config, home: Path) -> dict[str, Any]:
         others = [name for name in heuristics_for(config) if name != random.name]
         found = judge(random, config, others).to_dict()
     else:
-        episodes, seed = config.training.evaluation_episodes, config.training.evaluation_seed
+        episodes = config.training.evaluation_episodes
+        seed = config.training.evaluation_seed
         rows = [
             {"name": rule.name, "measures": rule.means()}
             for rule in play_baselines(config.environment, episodes, seed)
@@ -280,10 +285,13 @@ def _train(config: Config) -> dict[str, Any]:
     """Train, or train on, and play the held-out episodes with the best policy."""
     with Experiment.begin_or_resume(config) as experiment:
         experiment.loop.on_evaluation = lambda evaluation: tune.report(dict(evaluation))
-        status, history = experiment.train(), experiment.loop.history
+        status = experiment.train()
+        history = experiment.loop.history
         counters = experiment.algorithm.counters
-        policy, training = load_policy(experiment.best_checkpoint(), trust=config), config.training
-        episodes, seed = training.evaluation_episodes, training.evaluation_seed
+        policy = load_policy(experiment.best_checkpoint(), trust=config)
+        training = config.training
+        episodes = training.evaluation_episodes
+        seed = training.evaluation_seed
         if config.environment.factory is None:
             measures = evaluate(policy, config.held_out(), episodes, seed).means()
         else:
@@ -307,7 +315,9 @@ class Progress(Callback):
 
     def __init__(self, total: int, say: Say) -> None:
         """``say`` is told of each of ``total`` runs."""
-        self._total, self._say, self._over = total, say, 0
+        self._total = total
+        self._say = say
+        self._over = 0
 
     def __getstate__(self) -> dict[str, Any]:
         """Return nothing: Tune keeps a copy to restore from, which is not done here."""

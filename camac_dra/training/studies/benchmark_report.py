@@ -89,7 +89,8 @@ class Findings:
         if not trained:
             raise OutputError("no run of the benchmark got to its end beside the rules of its scenario")
         curves = [row for run, _ in over if run.algorithm != RULES for row in _curve(run)]
-        together, rng = _together(trained), np.random.default_rng(0)
+        together = _together(trained)
+        rng = np.random.default_rng(0)
         return cls(
             table,
             curves,
@@ -143,7 +144,8 @@ class Findings:
     def _page(self, title: str, again: str) -> Page:
         scenarios = _by("scenario", self.scores)
         reached = [f"{row['algorithm']} reaches {100 * row['score']:.0f} %." for row in self.scores[-1:]]
-        answer, lead = reached, ""
+        answer = reached
+        lead = ""
         if self.improvement:
             best = self.improvement[0]
             chance, low, high = (f"{100 * best[name]:.0f}" for name in ("probability", "low", "high"))
@@ -156,7 +158,8 @@ class Findings:
             )
         cautions = []
         for scenario, own in scenarios.items():
-            rule, trained = self._best_rule(scenario), max(100 * row["score"] for row in own)
+            rule = self._best_rule(scenario)
+            trained = max(100 * row["score"] for row in own)
             if rule is not None and not self._has_optimum(scenario):
                 top = "rule" if rule["score"] > 0.0 else "training"
                 cautions.append(f"{scenario}: no optimum is known, 100 % is the best {top}.")
@@ -188,7 +191,8 @@ class Findings:
 
     def _scenario(self, scenario: str, rows: Rows) -> Section:
         """Return the scores in a scenario, and how they were reached."""
-        rows, rule = sorted(rows, key=lambda row: -row["score"]), self._best_rule(scenario)
+        rows = sorted(rows, key=lambda row: -row["score"])
+        rule = self._best_rule(scenario)
         names = [row["algorithm"] for row in rows]
         if scenario == ALL:
             lines = _lines(self.profiles, names, "threshold", "share")
@@ -243,7 +247,8 @@ Scale = tuple[float, float]  # what random actions earn, and the optimum or the 
 
 def _scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
     by_rule = {row["name"]: earned(row["measures"]) for row in rules["rows"]}
-    random, best = by_rule["random"], max(by_rule.values())
+    random = by_rule["random"]
+    best = max(by_rule.values())
     if rules["optimum"] is not None:
         return random, rules["optimum"]
     return random, best if best > random else max([best, *reached])
@@ -338,7 +343,8 @@ def _improvement(together: Mapping[str, np.ndarray], rng: np.random.Generator) -
 
 def _bands(curves: Rows) -> Rows:
     """Return interquartile means over seeds, at points that all runs of an algorithm reached."""
-    rows, rng = [], np.random.default_rng(0)
+    rows = []
+    rng = np.random.default_rng(0)
     for algorithm, own in _by("algorithm", curves).items():
         runs = [
             [[row["episodes"] for row in run], [earned(row) for row in run]]

@@ -39,9 +39,13 @@ from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, 
 from camac_dra.utils.file_handler import FileHandler, atomic_write_text
 from camac_dra.utils.schema import Config
 
-TRIALS, TUNE, RESULTS, BEST = "trials", "tune", "results.csv", "best.yaml"
+TRIALS = "trials"
+TUNE = "tune"
+RESULTS = "results.csv"
+BEST = "best.yaml"
 SEARCH = "search.json"
-SCORE, TIME = "score", "env_steps"
+SCORE = "score"
+TIME = "env_steps"
 REDUCTION = 3  # ASHA lets one of so many go on at every rung (Li et al. 2020)
 FIRST_RUNG = 8  # share of the training, one of so many, after which the first ones are stopped
 
@@ -62,7 +66,10 @@ class Search:
 
     def __init__(self, config: Config, space: Space, folder: Path, samples: int) -> None:
         """Search ``space``, of `read_space`, around ``config``, with so many samples (times grid points)."""
-        self._config, self._space, self._folder, self._samples = config, space, folder, samples
+        self._config = config
+        self._space = space
+        self._folder = folder
+        self._samples = samples
 
     @property
     def processes(self) -> int:
@@ -118,7 +125,8 @@ class Search:
         return before
 
     def _tuner(self, *, resume: bool) -> Tuner:
-        folder, space = self._folder.resolve(), domains(self._space)
+        folder = self._folder.resolve()
+        space = domains(self._space)
         work = partial(run_trial, config=as_yaml(self._config), folder=str(folder / TRIALS))
         work.__name__ = "trial"  # type: ignore[attr-defined]  # Tune names it so
         trainable = tune.with_resources(work, resources_of(self._config))

@@ -48,7 +48,8 @@ class _HostedStore(Store):
     """A `Store` whose work a `StoreHost` does."""
 
     def __init__(self, host: Any, place: str) -> None:
-        self._host, self._place = host, place
+        self._host = host
+        self._place = place
 
     def _call(self, method: str, *arguments: object) -> Any:
         try:

@@ -38,7 +38,9 @@ def check_nodes() -> None:
         ConfigurationError: a node lacks a package.
     """
     versions = _versions_function()
-    here, probe, silent = versions() | {"camac-dra": __version__}, ray.remote(versions), silent_nodes()
+    here = versions() | {"camac-dra": __version__}
+    probe = ray.remote(versions)
+    silent = silent_nodes()
     nodes = {node["NodeID"]: node_name(node) for node in ray.nodes() if node["Alive"]}
     asked = {key: probe.options(**pinned(key)).remote() for key in nodes.keys() - silent}
     ray.wait(list(asked.values()), num_returns=len(asked), timeout=PROBE_SECONDS)
@@ -122,7 +124,8 @@ def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, inst
 
 def _lack(bundles: Sequence[dict[str, float]], instead: str) -> tuple[str, str, bool]:
     """Return what the cluster lacks, the option that does without, and whether it lacks it even when idle."""
-    free, total = ray.available_resources(), ray.cluster_resources()
+    free = ray.available_resources()
+    total = ray.cluster_resources()
     asked = {name: sum(bundle.get(name, 0.0) for bundle in bundles) for name in ("GPU", "CPU")}
     name = "GPU" if asked["GPU"] > free.get("GPU", 0.0) or not asked["CPU"] else "CPU"
     unit = {"GPU": "GPU", "CPU": "core"}[name] + "s" * (asked[name] > 1)
@@ -145,12 +148,15 @@ def room_to_train(training: TrainingConfig) -> None:
 
     The project's own algorithms start with ``min_workers`` processes; RLlib's need all of theirs.
     """
-    core, gpu = {"CPU": 1.0}, {"GPU": training.num_gpus}
+    core = {"CPU": 1.0}
+    gpu = {"GPU": training.num_gpus}
     if training.trainer == "rllib":
         learners = [gpu if training.num_gpus else core] * training.num_learners
-        workers, instead = training.num_workers, "at most {} in --num_workers and --num_learners together"
+        workers = training.num_workers
+        instead = "at most {} in --num_workers and --num_learners together"
     else:
-        learners, workers = [], min(training.num_workers, training.min_workers or 1)
+        learners = []
+        workers = min(training.num_workers, training.min_workers or 1)
         instead = "--num_workers {0}" + " --min_workers {0}" * (workers > 1)
     learners = learners or [gpu] * (training.num_gpus > 0)
     wait_for_room([*learners, *[core] * workers], training.wait_limit, instead)

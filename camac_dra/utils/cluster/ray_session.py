@@ -33,7 +33,8 @@ if TYPE_CHECKING:
 
 CONNECT_SECONDS = 5.0
 # Ray's head speaks gRPC, so it answers the preface with a frame of this type (RFC 9113, section 3.4).
-HTTP2_PREFACE, HTTP2_SETTINGS = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\x04"
+HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+HTTP2_SETTINGS = b"\x04"
 NOISY = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._common.deprecation")
 
 
@@ -132,7 +133,8 @@ def resources_of(config: Config) -> PlacementGroupFactory:
     """
     from ray.tune import PlacementGroupFactory
 
-    training, core = config.training, {"CPU": 1.0}
+    training = config.training
+    core = {"CPU": 1.0}
     learning = {**core, "GPU": training.num_gpus}
     bundles = [core, *[learning] * training.num_learners] if training.num_learners else [learning]
     bundles += [core] * training.num_workers

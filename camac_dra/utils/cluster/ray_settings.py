@@ -27,7 +27,8 @@ SURROUNDINGS = {
 }
 JOB = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
 TRIES = 4  # to connect, one a second: a cluster that does not take the token says nothing else
-TOKEN, TOKEN_PATH = "RAY_AUTH_TOKEN", "RAY_AUTH_TOKEN_PATH"
+TOKEN = "RAY_AUTH_TOKEN"
+TOKEN_PATH = "RAY_AUTH_TOKEN_PATH"
 TOKEN_FILE = Path(".ray") / "auth_token"  # in the home folder, where Ray looks for it
 QUIET: dict[str, Any] = {
     "configure_logging": False,
@@ -78,7 +79,8 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
         authentication_token_setup.maybe_enable_token_auth_if_token_available()
     here = address.rpartition(":")[0] in ("127.0.0.1", "localhost")
     with packed(files) as modules, _on_loopback() if here else nullcontext():
-        ours, job = {"py_modules": modules, "excludes": ["__pycache__"]}, _job_environment() or {}
+        ours = {"py_modules": modules, "excludes": ["__pycache__"]}
+        job = _job_environment() or {}
         # Ray refuses a field that both a job and its driver set.
         ray.init(address=address, runtime_env={k: v for k, v in ours.items() if k not in job}, **QUIET)
 

@@ -129,7 +129,8 @@ def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
             f"{path}: a configuration file must end in .yaml, .yml or .json, or be a name that `scenarios` "
             f"lists, got {path.name!r}.{did_you_mean(str(path), SHIPPED)}"
         )
-    text, places = _read_text(path), dict[str, str]()
+    text = _read_text(path)
+    places = dict[str, str]()
     if not text.strip():
         data = None
     elif path.suffix.lower() == ".json":

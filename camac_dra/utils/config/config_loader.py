@@ -128,7 +128,8 @@ def _merge_into(merged: dict[str, Any], override: Mapping[str, Any]) -> None:
 
 def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
     """Return the settings that a source holds, unchecked, and where they stand; a ``Config`` as it is."""
-    data, origin = source, Origin()
+    data = source
+    origin = Origin()
     if isinstance(source, str | os.PathLike):
         data, origin = read_config_file(SHIPPED.get(os.fspath(source), Path(source)))
     elif source is None:
@@ -190,7 +191,8 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
 
 def _put(data: dict[str, Any], path: str, value: Any) -> None:
     *parents, last = path.split(".")
-    place, walked = data, ""
+    place = data
+    walked = ""
     for name in parents:
         walked = f"{walked}.{name}".lstrip(".")
         if place.get(name) is None:

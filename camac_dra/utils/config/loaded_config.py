@@ -79,7 +79,8 @@ class LoadedConfig(_Followed):
     def __init__(self, content: Mapping[str, Any], chosen: Mapping[str, Any]) -> None:
         """Hold ``content``, in which somebody chose the values ``chosen``, by dotted path."""
         super().__init__({name: _followed(self, section) for name, section in content.items()})
-        self._chosen, self._seen = dict(chosen), _by_path(self)
+        self._chosen = dict(chosen)
+        self._seen = _by_path(self)
         self._observed: tuple[EnvironmentConfig | None, int] = (None, 0)  # how many numbers agents see there
 
     @classmethod
@@ -96,7 +97,8 @@ class LoadedConfig(_Followed):
         for name in Config.model_fields:
             if isinstance(section := self.get(name), dict) and not isinstance(section, _Part):
                 dict.__setitem__(self, name, _Part(self, section))
-        before, now = self._seen, _by_path(self)
+        before = self._seen
+        now = _by_path(self)
         changed = {path: now[path] for path in now if path not in before or now[path] != before[path]}
         gone = before.keys() - now.keys()
         if not changed and not gone:
@@ -105,7 +107,8 @@ class LoadedConfig(_Followed):
             if name in changed and other not in changed:
                 gone.add(other)
         kept = {path: value for path, value in self._chosen.items() if path not in gone}
-        self._chosen, self._seen = kept | changed, now
+        self._chosen = kept | changed
+        self._seen = now
         with suppress(ConfigurationError):
             config, ignored = self._settled()
             for path in self._show(config, ignored):

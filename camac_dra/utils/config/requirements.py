@@ -26,7 +26,8 @@ PROCESS = 200 * 2**20  # bytes of a process with torch and Ray that it shares wi
 CELL, AGENT, ROW = 800, 600, 100  # bytes of a resource of an agent, of its name and links, of a sampled step
 STEP, LEARN, MULTIPLY = 4e-4, 4e-6, 3e-11  # seconds, the last for a multiplication
 # Agents' steps, and numbers they see, in an iteration of a process, where sizes are ours to choose.
-MOST_ROWS, MOST_NUMBERS = 200_000, 2**27
+MOST_ROWS = 200_000
+MOST_NUMBERS = 2**27
 MAX_EVALUATION_ENVS = 32  # copies of somebody else's environment that an evaluation plays at a time
 MAX_OWN_INPUTS = 4096  # inputs that are assumed for the first dense layer of a user's network
 WEIGHT = 60  # bytes: a weight, its gradient and Adam's moments, and their copies to undo, to act and to save
@@ -107,7 +108,8 @@ def to_play(config: Config, copies: int = 1) -> Needs:
     problem = config.environment
     if problem.factory is not None:
         return Needs(0.0)
-    sizes, resources = allocation_sizes(problem), problem.num_resources
+    sizes = allocation_sizes(problem)
+    resources = problem.num_resources
     agents = sizes.agents
     cells = copies * agents * (resources * CELL + 8 * (sizes.observation + problem.message_delay * sizes.own))
     memory = cells + agents * (AGENT + problem.constraints.num_groups * 24)
@@ -133,7 +135,8 @@ def to_train(
         sizes: returns the copies and steps in which the algorithm samples; None: `sampled`.
         on_cluster: whether sampling processes may run on other machines, and so do not count.
     """
-    problem, training = sizes_of(config.environment), config.training
+    problem = sizes_of(config.environment)
+    training = config.training
     copies, steps = (sizes or sampled)(config)
     playing = _to_step(config, copies)
     rows = copies * steps * problem.agents * max(1, training.num_workers)
@@ -161,7 +164,8 @@ def sampled(config: Config) -> tuple[int, int]:
 
     They depend on the settings alone, so that a run learns the same, and resumes, on any machine.
     """
-    copies, length = config.training.num_envs, config.training.fragment_length
+    copies = config.training.num_envs
+    length = config.training.fragment_length
     sizes = allocation_sizes(config.environment)
     steps = min(MOST_ROWS, MOST_NUMBERS // sizes.observation) // sizes.agents
     copies = copies or min(32, max(1, steps // (length or 50)))

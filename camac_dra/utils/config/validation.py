@@ -59,7 +59,8 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
     if not isinstance(data, Mapping):
         raise invalid({"": f"must be a mapping of sections, got {shown(data)}"}, origin)
     settings, retired = migrated(plain(data))
-    problems, ignored = retired.refused, retired.ignored
+    problems = retired.refused
+    ignored = retired.ignored
     try:
         config = Config.model_validate(settings, context=ignored)
     except ValidationError as error:
@@ -129,7 +130,8 @@ def problems_of(error: ValidationError, kind: type[Section]) -> dict[str, str]:
 
 
 def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
-    cause, value = detail.get("ctx", {}).get("error"), detail["input"]
+    cause = detail.get("ctx", {}).get("error")
+    value = detail["input"]
     names, node = _locate(detail["loc"], tree_of(kind))
     path = ".".join(names)
     if isinstance(cause, ContradictionError):

@@ -63,7 +63,8 @@ def panels(contents: Sequence[Panel]) -> Figure:
     if not contents:
         raise ConfigurationError("plot: must be of lists of numbers, got none")
     shown = contents[:MOST_PANELS]
-    rows, columns = -(-len(shown) // SIDE_BY_SIDE), min(len(shown), SIDE_BY_SIDE)
+    rows = -(-len(shown) // SIDE_BY_SIDE)
+    columns = min(len(shown), SIDE_BY_SIDE)
     size = ALONE if len(shown) == 1 else (PANEL[0] * columns, PANEL[1] * rows)
     figure = Figure(figsize=size, layout="constrained")
     for place, panel in enumerate(shown, 1):
@@ -94,7 +95,8 @@ def _draw(axes: Axes, panel: Panel) -> None:
     for name, values in panel.lines.items():
         over = np.arange(len(values)) if panel.over is None else panel.over
         there = np.isfinite(values)
-        x, y = over[there], values[there]
+        x = over[there]
+        y = values[there]
         marker = "." if len(y) <= MOST_POINTS else None
         if len(panel.lines) > 1 or len(y) < NOISY:
             axes.plot(x, y, linewidth=1.2, marker=marker, label=short(name))
@@ -127,7 +129,8 @@ def draw_network(axes: Axes, topology: Any) -> None:
     Edges of different weights have different colors, and where they are few, their weights are written beside
     them. Of very many edges, some are drawn.
     """
-    size, place = len(topology.agents), _places(topology)
+    size = len(topology.agents)
+    place = _places(topology)
     room = np.prod(axes.figure.bbox.size) / axes.figure.dpi**2  # square inches
     edges, weights = _some_edges(topology)
     _draw_edges(axes, place[edges], weights)

@@ -72,8 +72,10 @@ class MetricsExporter:
         lowest and highest number.
         """
         curves = {curve.title: curve for curve in _curves(metrics)}
-        summary, columns = self.generate_summary_statistics(metrics), ("last", "mean", "min", "max")
-        series, numbers = series_of(metrics), _numbers(metrics)
+        summary = self.generate_summary_statistics(metrics)
+        columns = ("last", "mean", "min", "max")
+        series = series_of(metrics)
+        numbers = _numbers(metrics)
         rows = [[name, *(brief(summary[f"{name}/{column}"]) for column in columns)] for name in series]
         rows += [[name, brief(value), "", "", ""] for name, value in numbers.items()]
         drawn = [
@@ -215,7 +217,8 @@ def series_of(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
 
 def _curves(metrics: Mapping[str, Any]) -> list[Panel]:
     """Return a panel for each list of numbers that is more than a count."""
-    series, curves = series_of(metrics), []
+    series = series_of(metrics)
+    curves = []
     for name, values in series.items():
         section, slash, own = name.rpartition("/")
         over = series.get(f"{section}{slash}{ITERATION}", ())
@@ -255,7 +258,8 @@ def _checked(name: str, values: Any) -> np.ndarray:
 
 
 def _save(figure: Figure, path: StrPath) -> None:
-    kind, known = Path(path).suffix.removeprefix("."), figure.canvas.get_supported_filetypes()
+    kind = Path(path).suffix.removeprefix(".")
+    known = figure.canvas.get_supported_filetypes()
     if kind not in known:
         raise ConfigurationError(f"{path}: must end in .{', .'.join(known)}, got {kind!r}")
     atomic_write_bytes(path, image_bytes(figure, kind))

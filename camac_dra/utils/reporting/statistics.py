@@ -72,7 +72,8 @@ def probability_of_improvement(first: ArrayLike, second: ArrayLike, rng: np.rand
     Raises:
         StatisticsError: there are no scores, one is not finite, or the tasks are not as many.
     """
-    ours, theirs = _by_task(first), _by_task(second)
+    ours = _by_task(first)
+    theirs = _by_task(second)
     if len(ours) != len(theirs):
         raise StatisticsError(f"scores: must be of the same tasks, got {len(ours)} and {len(theirs)}")
 

@@ -116,7 +116,8 @@ class Config(Section):
 
         A setting at its default is not taken for one that was given: files may spell out all of them.
         """
-        ignored, ours = dict[str, str](), self.environment.factory is None
+        ignored = dict[str, str]()
+        ours = self.environment.factory is None
         self._name_type_for_rllib()
         self._choose_bidding()
         if self.model.type == "evolution" and self.training.population is None:
@@ -195,7 +196,8 @@ class Config(Section):
 
         One level for all serves short queues in dear hours because of a long one, or lets the long one spill.
         """
-        environment, training = self.environment, self.training
+        environment = self.environment
+        training = self.training
         sums = all(getattr(environment, name) == value for name, value in SUM_OVER_RESOURCES.items())
         chooses_plans = self.value_at("environment.dynamics.sessions.plan.choices") is not None
         if self.model.type != "dqn" or training.trainer != "own" or training.factored_credit is False:
@@ -220,8 +222,10 @@ class Config(Section):
         """Drop what the environment's section says of it by itself, where there is a protocol, or none on
         purpose; return why, where it said something else.
         """
-        path, coordination = "environment.agreement", self.coordination
-        given, agrees = self.environment.agreement, coordination.protocol != "none"
+        path = "environment.agreement"
+        coordination = self.coordination
+        given = self.environment.agreement
+        agrees = coordination.protocol != "none"
         if given is None or "protocol" not in coordination.model_fields_set:
             return {}
         governor = "coordination.objective" if agrees else "coordination.protocol"
@@ -239,7 +243,8 @@ class Config(Section):
 
     def _beyond_rllib(self) -> Iterator[tuple[str, str]]:
         """RLlib's algorithms learn networks; DQN and SAC replay what RLlib's own episodes hold."""
-        model, algorithm = self.model, self.training.algorithm
+        model = self.model
+        algorithm = self.training.algorithm
         replays = RLLIB_TYPES.get(algorithm)
         if model.type in ALGORITHMS and model.type != (replays or "actor_critic"):
             rule = f"must be {replays or 'actor_critic'} or a network with training.algorithm {algorithm!r}"
@@ -254,7 +259,9 @@ class Config(Section):
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Sections must fit each other."""
-        environment, model, training = self.environment, self.model, self.training
+        environment = self.environment
+        model = self.model
+        training = self.training
         if environment.factory is not None and model.type in (*ENTITY_MODELS, "market", "auction"):
             why = "sees others row by row" if model.type in ENTITY_MODELS else "trades resources"
             yield (
@@ -276,7 +283,8 @@ class Config(Section):
             for path, rule in getattr(self, name).contradictions():
                 yield f"{name}.{path}", rule
         for name, other in TWO_NAMES:
-            value, theirs = self.value_at(name), self.value_at(other)
+            value = self.value_at(name)
+            theirs = self.value_at(other)
             if value not in (None, theirs):
                 yield name, f"{shown(value)} contradicts {other} {shown(theirs)}: set one, or both alike"
 

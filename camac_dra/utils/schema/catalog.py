@@ -141,7 +141,9 @@ def _rule_of_list(node: Node) -> str:
 
 
 def _bounds(node: Node) -> str:
-    low, above, high = node.get("minimum"), node.get("exclusiveMinimum"), node.get("maximum")
+    low = node.get("minimum")
+    above = node.get("exclusiveMinimum")
+    high = node.get("maximum")
     if high is not None:
         return f" above {above} and at most {high}" if above is not None else f" from {low} to {high}"
     if low is not None:

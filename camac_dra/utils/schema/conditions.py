@@ -69,7 +69,9 @@ class If(Enum):
     PROTOCOL = "coordination.protocol", "is not", "none"
 
     def __init__(self, path: str, verb: str, *values: Any) -> None:
-        self.path, self._verb, self._values = path, verb, values
+        self.path = path
+        self._verb = verb
+        self._values = values
 
     def holds(self, value: Any) -> bool:
         """Return whether the value found at ``path`` meets the condition."""

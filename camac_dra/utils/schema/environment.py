@@ -244,8 +244,10 @@ class EnvironmentConfig(ForeignProblem):
 
     def _unknown_names(self) -> Iterator[tuple[str, str]]:
         """Constraints and edges must name agents and resources that there are."""
-        constraints, groups = self.constraints, list(enumerate(self.constraints.groups or ()))
-        access, agent_limits = constraints.access or {}, constraints.agent_limits
+        constraints = self.constraints
+        groups = list(enumerate(self.constraints.groups or ()))
+        access = constraints.access or {}
+        agent_limits = constraints.agent_limits
         agents = {f"constraints.access.{name}": named for name, named in access.items()}
         agents |= {f"constraints.groups.{i}.agents": group.agents for i, group in groups}
         edges = enumerate(self.topology_options.edges)
@@ -264,7 +266,8 @@ class EnvironmentConfig(ForeignProblem):
         whole = ((f"whole_units.{place}", name) for place, name in enumerate(self.whole_units))
         for path, name in (*constrained, *whole):
             if self.resource_index(name) < 0:
-                known, hint = ", ".join(self.resource_ids), did_you_mean(name, self.resource_ids)
+                known = ", ".join(self.resource_ids)
+                hint = did_you_mean(name, self.resource_ids)
                 yield path, f"must be a resource, one of {known}, got {name!r}.{hint}"
 
     def _waiting(self) -> Iterator[tuple[str, str]]:

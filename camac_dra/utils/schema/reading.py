@@ -55,9 +55,11 @@ def read_value(path: str, text: str) -> Any:
 
 
 def _node_at(path: str) -> Node | None:
-    node, rest = tree_of(Config), path.split(".")
+    node = tree_of(Config)
+    rest = path.split(".")
     if f"{path}.".startswith("environment.dynamics.options."):
-        node, rest = _options_of_fields(), rest[3:]
+        node = _options_of_fields()
+        rest = rest[3:]
     for name in rest:
         if (below := step_into(node, name)) is None:
             return None

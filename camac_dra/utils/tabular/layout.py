@@ -14,7 +14,8 @@ from itertools import islice, pairwise
 
 SEPARATORS = ",;\t|"
 _LINES = 200  # that show the layout
-_CLOCK, _DATE = re.compile(r"\d+:\d\d.*"), re.compile(r"\d+([-/.])\d+\1\d+.*|\d{4}-\d\d")
+_CLOCK = re.compile(r"\d+:\d\d.*")
+_DATE = re.compile(r"\d+([-/.])\d+\1\d+.*|\d{4}-\d\d")
 _NUMBER = re.compile(r"[^\w]*\d[\d\W]*([eE][+-]?\d+)?[ A-Za-zµ%]{0,4}")
 _LONG = 90  # characters of a description rather than a heading
 _COUNTED = 4  # numbers of headings that count up, such as hours 1 to 24
@@ -142,7 +143,8 @@ def _fitted(names: list[str], width: int, *, last_is_empty: bool) -> list[str]:
 
 def _with_groups(groups: list[str], names: list[str]) -> list[str]:
     """Return names with those of their group, which stand once above the first of each."""
-    found, group = [], ""
+    found = []
+    group = ""
     for above, name in zip(groups, names, strict=True):
         group = above or group
         found.append(f"{group} {name}".strip())

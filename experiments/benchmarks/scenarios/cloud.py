@@ -36,7 +36,8 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "cloud.yaml"
-HOSTS, PODS = "openb_node_list_gpu_node.csv", "openb_pod_list_{}.csv"
+HOSTS = "openb_node_list_gpu_node.csv"
+PODS = "openb_pod_list_{}.csv"
 # Mean of ten seeds where pods have asked for all GPUs, in %: experiments/analysis/expected_results of the
 # published simulator.
 PUBLISHED = {
@@ -59,7 +60,8 @@ def allocated(policy: RequestPolicy, problem: EnvironmentConfig) -> float:
 
 def published_cluster(folder: Path, trace: str, checkpoints: list[Path]) -> dict[str, list[float]]:
     """Play one trace with the trained policies and the rules that have a published figure; print them."""
-    problem, published = published_size(folder, trace), PUBLISHED[trace]
+    problem = published_size(folder, trace)
+    published = PUBLISHED[trace]
     rows = {JointPolicy.name: [allocated(load_policy_for(one, problem), problem) for one in checkpoints]}
     rows |= {name: [allocated(heuristics_of(problem)[name](), problem)] for name in published}
     print(f"\n{trace}: GPUs allocated, in %")

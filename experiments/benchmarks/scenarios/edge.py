@@ -73,11 +73,14 @@ def draw_city(axis: Axes, problem: EnvironmentConfig, name: str, policy: Request
     done = needed = 0.0
     for _ in range(SECOND):
         requests = policy.requests(env)
-        field, capacity = env.dynamics, env.state.draw["capacity"][0]
+        field = env.dynamics
+        capacity = env.state.draw["capacity"][0]
         assert isinstance(field, Edge)
-        users, sites = field.users[0].copy(), field.sites[0]
+        users = field.users[0].copy()
+        sites = field.sites[0]
         info = env.step_requests(requests).info
-        done, needed = done + info["served"].sum(), needed + info["served"].sum() + info["lost"].sum()
+        done = done + info["served"].sum()
+        needed = needed + info["served"].sum() + info["lost"].sum()
     lines = np.stack([users, sites[requests[0].argmax(axis=1)]], axis=1)  # (N, 2, 2)
     axis.add_collection(LineCollection(list(lines), colors="0.7", linewidths=0.5))
     load = requests[0].sum(axis=0) / capacity

@@ -87,7 +87,8 @@ def show(gaps: dict[str, np.ndarray]) -> list[dict[str, Any]]:
         above = paired_difference_interval(found.mean(axis=0), gaps[best][0], rng)
         row = {size: 100 * float(found[:, which].mean()) for size, which in SIZES.items()}
         row |= {"all": 100 * float(found.mean()), "above": 100 * above.estimate}
-        low, high = 100 * above.low, 100 * above.high
+        low = 100 * above.low
+        high = 100 * above.high
         label = name if len(found) == 1 else f"{name} ({len(found)} seeds)"
         print(f"{label:<20}" + "".join(f"{row[size]:>9.1f}" for size in SIZES), end="")
         print(f"{row['all']:>7.1f}{row['above']:>14.1f}{f'[{low:.1f}, {high:.1f}]':>18}")
@@ -115,9 +116,11 @@ def draw(path: Path, checkpoint: Path) -> None:
         policy.begin(env)
         episodes: list[dict[str, float]] = []
         while not episodes:
-            floor, result = env.state.world, env.step_requests(policy.requests(env))
+            floor = env.state.world
+            result = env.step_requests(policy.requests(env))
             order, machine = np.nonzero(result.info["served"][0])
-            begin, colors = np.full(len(order), floor["clock"][0]), [f"C{j}" for j in order]
+            begin = np.full(len(order), floor["clock"][0])
+            colors = [f"C{j}" for j in order]
             axes.barh(
                 machine, floor["time"][0, order], left=begin, color=colors, edgecolor="white", linewidth=0.4
             )
@@ -132,7 +135,8 @@ def draw(path: Path, checkpoint: Path) -> None:
 class Replay(Heuristic):
     """Asks for what was planned (T, B, N, R)."""
 
-    name, description = "plan", "the optimal schedule"
+    name = "plan"
+    description = "the optimal schedule"
 
     def __init__(self, plan: np.ndarray) -> None:
         self._plan = plan

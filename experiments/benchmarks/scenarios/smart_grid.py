@@ -52,7 +52,9 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import EnvironmentConfig
 
 CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "smart_grid.yaml"
-BASELINE, RIVAL, BOUND = "least_laxity", "rolling_plan", "clairvoyant_plan"
+BASELINE = "least_laxity"
+RIVAL = "rolling_plan"
+BOUND = "clairvoyant_plan"
 HEURISTICS = (
     "first_come",
     "equal_share",
@@ -180,12 +182,11 @@ def summarise(name: str, runs: Sequence[Days], known: dict[str, Days]) -> Row:
     worth = known[BOUND].worth
     figures = np.empty((RESAMPLES + 1, 4))
     for sample in range(RESAMPLES + 1):
-        chosen, days = np.arange(len(mine)), np.arange(mine.shape[2])
+        chosen = np.arange(len(mine))
+        days = np.arange(mine.shape[2])
         if sample:  # the first one is what was seen
-            chosen, days = (
-                rng.integers(len(chosen), size=len(chosen)),
-                rng.integers(len(days), size=len(days)),
-            )
+            chosen = rng.integers(len(chosen), size=len(chosen))
+            days = rng.integers(len(days), size=len(days))
         kwh, kg = mine[chosen][:, :, days].sum(axis=(0, 2)) / len(chosen)
         energy = {key: days_of[0, days].sum() for key, days_of in others.items()}
         rate = {key: days_of[1, days].sum() / energy[key] for key, days_of in others.items()}
@@ -204,7 +205,9 @@ def summarise(name: str, runs: Sequence[Days], known: dict[str, Days]) -> Row:
 
 def targets(trained: Row, short: float) -> list[tuple[str, str, bool]]:
     """Return each target, what was reached, and whether it is met; ``short`` is least laxity's."""
-    energy, saving, above = trained.energy, trained.saving, trained.above_rival
+    energy = trained.energy
+    saving = trained.saving
+    above = trained.above_rival
     return [
         (
             f"the transformer binds in at least {LEAST_SHORT:.0%} of the active slots under least laxity",
@@ -237,7 +240,9 @@ def show(rows: Sequence[Row]) -> None:
     )
     for row in rows:
         name = row.name if row.runs == 1 else f"{row.name} ({row.runs} seeds)"
-        saving, share, above = row.saving, row.of_optimum, row.above_rival
+        saving = row.saving
+        share = row.of_optimum
+        above = row.above_rival
         interval = f"[{100 * saving.low:.2f}, {100 * saving.high:.2f}]"
         shares = f"[{100 * share.low:.1f}, {100 * share.high:.1f}]"
         difference = f"{1000 * above.value:+.2f} [{1000 * above.low:+.2f}, {1000 * above.high:+.2f}]"
@@ -307,7 +312,8 @@ def main() -> int:
     options.config = options.config or str(CONFIG)
     quiet_ray()
     overrides = {"training.time_limit": 60.0 * options.minutes, **settings}
-    policies, took = [], []
+    policies = []
+    took = []
     with tempfile.TemporaryDirectory() as folder:
         for seed in range(options.seeds):
             own = {"training.seed": seed, "training.output_dir": folder, "training.name": f"seed{seed}"}
@@ -321,7 +327,8 @@ def main() -> int:
         name = size or "small"
         print(f"\n{name}")
         problem = build_config(options.config, settings, size).environment
-        most, small = QUICK_DAYS if options.quick else None, size is None
+        most = QUICK_DAYS if options.quick else None
+        small = size is None
         sizes[name] = judge(policies, problem, most, small, options.picture if small else None)
     if options.json is not None:
         options.json.write_text(json.dumps({"runs": took, "sizes": sizes}, indent=2) + "\n")

@@ -41,7 +41,8 @@ CONFIG = Path(__file__).resolve().parents[3] / "rllib_configs" / "supply_chain.y
 HEURISTICS = ("what_was_sold", "newsvendor", "base_stock", "run_out", "rolling_plan")
 RIVAL, LEAST_SHARE = "base_stock", 0.85  # what training has to beat, and to reach of the optimum
 PUBLISHED = (98, 213, 415)  # levels of base stock for or-gym's problem
-EPISODES, QUICK_EPISODES = 256, 8
+EPISODES = 256
+QUICK_EPISODES = 8
 PROBLEMS = {"lost sales (InvManagement-v1)": None, "backlog (InvManagement-v0)": "backlog"}
 
 
@@ -49,7 +50,8 @@ def main() -> int:
     """Train, compare, print, write."""
     options, settings = options_of(__doc__, {"picture": "draw what policies keep in stock"})
     quiet_ray()
-    policies, took = [], []
+    policies = []
+    took = []
     with tempfile.TemporaryDirectory() as folder:
         for seed in range(options.seeds):
             own = {"training.seed": seed, "training.output_dir": folder, "training.name": f"seed{seed}"}
@@ -61,7 +63,8 @@ def main() -> int:
     figures: dict[str, Any] = {"runs": took}
     for title, size in PROBLEMS.items():
         config = build_config(str(CONFIG), settings, size)
-        problem, known = config.environment.held_out(), heuristics_of(config.environment)
+        problem = config.environment.held_out()
+        known = heuristics_of(config.environment)
         published = BaseStock(PUBLISHED)
         published.name = "published_levels"
         players: list[RequestPolicy] = [*policies, *(known[name]() for name in HEURISTICS), published]
@@ -88,12 +91,14 @@ def show(title: str, found: Comparison) -> None:
         share, low, high = (
             100 * value for value in (row.interval.estimate, row.interval.low, row.interval.high)
         )
-        interval, measures = f"{share:.1f} % [{low:.1f}, {high:.1f}]", row.measures
+        interval = f"{share:.1f} % [{low:.1f}, {high:.1f}]"
+        measures = row.measures
         print(
             f"{label:<22}{measures['profit']:>8.0f}{interval:>24}{100 * measures['fill_rate']:>9.0f} %"
             f"{measures['bullwhip']:>10.1f}"
         )
-    trained, rival = found.rows[JointPolicy.name].interval, found.rows[RIVAL].interval
+    trained = found.rows[JointPolicy.name].interval
+    rival = found.rows[RIVAL].interval
     assert trained is not None
     assert rival is not None
     for text, met in (

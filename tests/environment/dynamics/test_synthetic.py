@@ -36,7 +36,8 @@ def arrivals(events: SyntheticDynamics, seed: int = 0) -> np.ndarray:
 
 def lengths_of_runs(happens: np.ndarray) -> list[int]:
     """Return how many steps each run of true values (T,) lasts, those cut off at the end left out."""
-    lengths, current = [], 0
+    lengths = []
+    current = 0
     for now in happens.tolist():
         if now:
             current += 1
@@ -100,7 +101,8 @@ def test_base_demands_add_up_and_differ_by_resource() -> None:
 
 
 def test_bases_are_drawn_anew_for_every_episode() -> None:
-    events, rng = dynamics(**CONSTANT | {"base_concentration": 3.0}), np.random.default_rng(0)
+    events = dynamics(**CONSTANT | {"base_concentration": 3.0})
+    rng = np.random.default_rng(0)
     first = []
     for _ in range(2):
         events.begin(rng, 0)

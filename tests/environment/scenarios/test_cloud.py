@@ -49,7 +49,8 @@ def usual_kinds(pods: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
     kinds: dict[tuple[int, ...], int] = {}
     for cpu, _, number, part, models in pods.tolist():
         kinds[cpu, part, number, models] = kinds.get((cpu, part, number, models), 0) + 1
-    known, so_far = [], 0
+    known = []
+    so_far = 0
     for kind, count in sorted(kinds.items(), key=lambda item: (item[1], item[0]), reverse=True):
         if so_far < 0.95 * len(pods):
             known.append((kind, count))
@@ -69,7 +70,8 @@ def fragments(cpu: int, cards: list[int], model: int, usual: list[tuple[tuple[in
 
 def test_fragments_are_those_of_the_paper() -> None:
     workload = Workload.read("builtin:cloud/hosts.csv", "builtin:cloud/pods.csv")
-    kinds, usual = Usual(workload), usual_kinds(workload.pods)
+    kinds = Usual(workload)
+    usual = usual_kinds(workload.pods)
     tables = kinds.tables(np.ones((1, len(workload.pods))))
     rng = np.random.default_rng(0)
     cards = rng.choice([0, 20, 35, 50, 80, 100], size=(1, 8, 200))  # (B, G, N)
@@ -91,12 +93,15 @@ def test_every_pod_goes_where_the_published_rules_put_it() -> None:
     usual = usual_kinds(Workload.read("builtin:cloud/hosts.csv", "builtin:cloud/pods.csv").pods)
     placed = 0
     for _ in range(env.episode_length - 1):
-        world, pods = env.state.world, env.state.draw["pod"].tolist()
+        world = env.state.world
+        pods = env.state.draw["pod"].tolist()
         grants = env.step_requests(policy.requests(env)).info["grants"]
         for b, (cpu, memory, number, part, models) in enumerate(pods):
-            best, winner = -1, None
+            best = -1
+            winner = None
             for host in range(12):
-                cards, left = world["cards"][b, :, host].tolist(), int(world["cpu"][b, host]) - cpu
+                cards = world["cards"][b, :, host].tolist()
+                left = int(world["cpu"][b, host]) - cpu
                 model = int(world["model"][b, host])
                 able = sorted((card, place) for place, card in enumerate(cards) if card >= part)
                 if left < 0 or world["memory"][b, host] < memory or len(able) < number:
@@ -109,7 +114,8 @@ def test_every_pod_goes_where_the_published_rules_put_it() -> None:
                 grown = fragments(left, after, model, usual) - fragments(left + cpu, cards, model, usual)
                 score = math.floor(100 / (1 + math.exp(grown / 100)) + 1e-9)
                 if score > best:
-                    best, winner = score, host
+                    best = score
+                    winner = host
             got = np.flatnonzero(grants[b].any(axis=1))
             assert got.tolist() == ([] if winner is None else [winner])
             placed += winner is not None
@@ -191,11 +197,9 @@ def test_what_is_asked_for_is_served_or_lost_and_what_hosts_gave_comes_back(opti
         before = env.state
         result = env.step(rng.integers(0, 10, (3, 12)))
         outcome = env.dynamics.settle(before.world, before.draw, result.info["grants"])[1]
-        demanded, served, lost = (
-            demanded + outcome.demanded.sum(),
-            served + outcome.served.sum(),
-            lost + outcome.lost.sum(),
-        )
+        demanded = demanded + outcome.demanded.sum()
+        served = served + outcome.served.sum()
+        lost = lost + outcome.lost.sum()
         assert (result.info["grants"][..., 0] > 0).sum(axis=1).max() <= 1
         world = env.state.world
         for name, most in whole.items():

@@ -34,7 +34,8 @@ def test_a_slot_is_what_one_gets_by_hand() -> None:
     rng = np.random.default_rng(0)
     overloaded = 0
     for _ in range(6):
-        draw, actions = env.state.draw, rng.integers(0, 2, (3, 6))
+        draw = env.state.draw
+        actions = rng.integers(0, 2, (3, 6))
         result = env.step(actions)
         for b in range(3):
             sent = np.zeros(3)
@@ -43,7 +44,8 @@ def test_a_slot_is_what_one_gets_by_hand() -> None:
                     sent[draw["server"][b, user, choice]] += draw["demand"][b, user]
             load = sent / draw["capacity"][b]
             for user, choice in enumerate(actions[b]):
-                server, demand = draw["server"][b, user, choice], draw["demand"][b, user]
+                server = draw["server"][b, user, choice]
+                demand = draw["demand"][b, user]
                 # Half of what is too much is lost by switching, but never more than 70 %.
                 over = max(load[server] - 1.0, 0.0)
                 done = demand * max(1.0 - 0.5 * over, 0.3) / max(load[server], 1.0)
@@ -60,7 +62,8 @@ def test_nothing_is_done_twice_or_forgotten() -> None:
     env.reset()
     rng = np.random.default_rng(0)
     for asks in (0.0, 0.3, 1.0):  # of all servers in reach at once, which only planners do
-        demand, most = env.state.draw["demand"], env.state.offer.most
+        demand = env.state.draw["demand"]
+        most = env.state.offer.most
         info = env.step_requests(most * asks * (rng.random(most.shape) < 0.7)).info
         np.testing.assert_allclose((info["served"] + info["lost"]).sum(axis=2), demand)
         assert (info["served"] <= info["grants"] + 1e-9).all()

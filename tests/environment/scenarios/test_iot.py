@@ -32,10 +32,12 @@ def test_steps_are_what_one_gets_by_hand() -> None:
     env.reset()
     rng = np.random.default_rng(0)
     mean = 1.2 * 2000.0 / 5  # packets of a node in a step
-    queue, charge = np.zeros((3, 5)), np.full((3, 5), 2.0 * mean)
+    queue = np.zeros((3, 5))
+    charge = np.full((3, 5), 2.0 * mean)
     lost = collided = empty = 0
     for _ in range(10):
-        draw, actions = env.state.draw, rng.integers(0, 5, (3, 5))
+        draw = env.state.draw
+        actions = rng.integers(0, 5, (3, 5))
         result = env.step(actions)
         for b in range(3):
             asked = np.zeros((5, 2))

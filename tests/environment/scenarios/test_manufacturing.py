@@ -100,7 +100,8 @@ def test_nobody_bids_and_time_goes_on(tmp_path: Path) -> None:
 def test_a_failure_interrupts_what_a_machine_does(tmp_path: Path) -> None:
     env = shop(tmp_path, TWO_ORDERS, time_between_failures=1e9)
     floor = env.state.world
-    floor["failures"][0, :, 0], floor["repairs"][0, :, 0] = [2.0, 3.5], [10.0, 1.0]
+    floor["failures"][0, :, 0] = [2.0, 3.5]
+    floor["repairs"][0, :, 0] = [10.0, 1.0]
     bid(env, 0.5, 0.5)
     assert env.state.world["clock"] == 2.0  # machine 0 fails, with a on it
     bid(env, 0.5, 0.5)
@@ -138,10 +139,13 @@ def test_optimal_schedules_are_played_to_their_proven_end() -> None:
 
 def shortest(times: np.ndarray, route: np.ndarray) -> float:
     """Return the optimal makespan of orders (N, L) by trying all orders on all machines."""
-    orders, machines = times.shape[0], route.max() + 1
+    orders = times.shape[0]
+    machines = route.max() + 1
     best = np.inf
     for lines in itertools.product(itertools.permutations(range(orders)), repeat=int(machines)):
-        ready, free, begun = np.zeros(orders), np.zeros(machines), np.zeros(orders, int)
+        ready = np.zeros(orders)
+        free = np.zeros(machines)
+        begun = np.zeros(orders, int)
         turn = np.zeros(machines, int)
         moved = True
         while moved:
@@ -166,7 +170,8 @@ def test_bids_can_reach_the_optimum_and_nothing_better() -> None:
         env = VectorEnvironment(config, 1, seed=seed, autoreset=False)
         env.reset()
         floor = env.state.world
-        times, route = floor["times"][0, :, :-1], floor["route"][0, :, :-1]
+        times = floor["times"][0, :, :-1]
+        route = floor["route"][0, :, :-1]
         many = Fixed.with_orders(times, route)
         tries = {}
         for waits in (True, False):
@@ -202,7 +207,9 @@ class Fixed(Manufacturing):
 def test_what_is_demanded_is_begun_or_waits() -> None:
     env = VectorEnvironment(problem(6, 4, 40, time_between_failures=300.0), 8, seed=3, autoreset=False)
     env.reset()
-    rng, waited, demanded = np.random.default_rng(0), np.zeros((8, 6, 4)), np.zeros((8, 6, 4))
+    rng = np.random.default_rng(0)
+    waited = np.zeros((8, 6, 4))
+    demanded = np.zeros((8, 6, 4))
     episodes: list[dict[str, float]] = []
     while not episodes:
         before = waited

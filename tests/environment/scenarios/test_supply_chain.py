@@ -57,7 +57,8 @@ def chain_of(config: EnvironmentConfig, copies: int = 1) -> SupplyChain:
 
 def played(chain: SupplyChain, demand: list[float], levels: list[float]) -> np.ndarray:
     """Order up to ``levels`` while customers want ``demand``; return the profit after each period."""
-    world, profits = chain.begin(np.random.default_rng(0), 0), []
+    world = chain.begin(np.random.default_rng(0), 0)
+    profits = []
     for wanted in np.array(demand, float)[:, None]:
         orders = np.clip(levels - chain.position(world), 0.0, chain.available(world))
         world, _ = chain.settle(world, wanted, orders[..., None])
@@ -130,9 +131,11 @@ def test_three_periods_worked_by_hand(lost_sales: bool) -> None:
 @pytest.mark.parametrize("lost_sales", [True, False])
 def test_no_unit_is_lost_or_found(lost_sales: bool) -> None:
     options = {"lost_sales": lost_sales, "price": 1.0, "discount": 1.0, "demand": 30.0}
-    chain, rng = chain_of(problem(**options), 16), np.random.default_rng(1)
+    chain = chain_of(problem(**options), 16)
+    rng = np.random.default_rng(1)
     world = chain.begin(rng, 0)
-    goods, owed = world["stock"].sum(axis=1), world["owed"]
+    goods = world["stock"].sum(axis=1)
+    owed = world["owed"]
     for period in range(30):
         demand = chain.draw(rng, period)
         orders = np.minimum(rng.integers(0, 60, (16, 3)), chain.available(world))
@@ -141,7 +144,8 @@ def test_no_unit_is_lost_or_found(lost_sales: bool) -> None:
             part.sum(axis=(1, 2)) / chain.constraints.unit
             for part in (outcome.demanded, outcome.served, outcome.lost)
         )
-        goods, owed = goods + orders[:, 2] - served, owed + demanded - served - lost
+        goods = goods + orders[:, 2] - served
+        owed = owed + demanded - served - lost
         np.testing.assert_allclose(world["stock"].sum(axis=1) + world["transit"].sum(axis=(1, 2)), goods)
         np.testing.assert_allclose(world["owed"], owed, atol=1e-9)
         np.testing.assert_allclose(demanded, demand)

@@ -63,7 +63,8 @@ class Api:
     def __init__(self, where: str) -> None:
         """Log in as `login` does; nothing is sent yet."""
         self._login = login(where)
-        self.url, self.where = self._login.client.url, self._login.where
+        self.url = self._login.client.url
+        self.where = self._login.where
 
     def request(
         self, method: str, path: str, body: Any = None, tolerate: tuple[int, ...] = ()
@@ -85,7 +86,8 @@ class Api:
 
     def objects(self, kind: str, fields: str = "", tolerate: tuple[int, ...] = ()) -> Iterator[Object]:
         """Yield the objects of a kind in all namespaces that match the selector ``fields``, page by page."""
-        query, deadline = {"limit": str(PAGE), "fieldSelector": fields}, time.monotonic() + LIST_SECONDS
+        query = {"limit": str(PAGE), "fieldSelector": fields}
+        deadline = time.monotonic() + LIST_SECONDS
         while time.monotonic() < deadline:
             page = self.request("GET", f"{path_of(kind)}?{urlencode(query)}", tolerate=tolerate)
             if page is None:

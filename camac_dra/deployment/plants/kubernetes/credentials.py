@@ -85,12 +85,14 @@ def _from_kubeconfig(listed: str, name: str) -> Login:
 
     def entry(kind: str, wanted: str) -> Entry:
         if wanted not in (known := entries[kind]):
-            names, hint = ", ".join(list(known)[:9]), did_you_mean(wanted, known)
+            names = ", ".join(list(known)[:9])
+            hint = did_you_mean(wanted, known)
             raise PlantError(f"{listed}: the {kind} must be one of {names}, got {wanted!r}.{hint}")
         return known[wanted]
 
     name = name or current
-    context, source = entry("context", name), f"the context {name!r}"
+    context = entry("context", name)
+    source = f"the context {name!r}"
     cluster = entry("cluster", context["cluster"])
     user = entry("user", context["user"]) if context.get("user") else {}
     if unsupported := [key for key in _UNSUPPORTED if user.get(key)]:
@@ -134,7 +136,8 @@ def _tls(cluster: Entry, user: Entry) -> ssl.SSLContext:
     # Not create_default_context: since Python 3.13 it rejects the authorities of older clusters.
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if cluster.get("insecure-skip-tls-verify"):
-        tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+        tls.check_hostname = False
+        tls.verify_mode = ssl.CERT_NONE
     elif authority := _pem(cluster, "certificate-authority"):
         tls.load_verify_locations(cadata=authority.decode())
     else:
@@ -193,7 +196,9 @@ class _Plugin:
         request = {"apiVersion": settings["apiVersion"], "kind": "ExecCredential", "spec": spec}
         self._variables = {one["name"]: str(one["value"]) for one in settings.get("env") or ()}
         self._variables["KUBERNETES_EXEC_INFO"] = json.dumps(request)
-        self._lock, self._token, self._expiry = threading.Lock(), "", -math.inf
+        self._lock = threading.Lock()
+        self._token = ""
+        self._expiry = -math.inf
 
     def token(self) -> str:
         with self._lock:

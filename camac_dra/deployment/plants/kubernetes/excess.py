@@ -65,7 +65,10 @@ class ExcessMonitor:
         # Not the plant's client: a disruption budget's Retry-After would hold up all its requests.
         self._api = Api(where)
         self._evictor = Evictor(self._api, evict)
-        self._resources, self._capacity, self._run, self._spaces = resources, capacity, run, spaces
+        self._resources = resources
+        self._capacity = capacity
+        self._run = run
+        self._spaces = spaces
         self._rows = {space.name: row for row, space in enumerate(spaces())}
         self._version = ""  # up to which changes have been seen; empty: pods must be listed first
         self._sizes: dict[str, np.ndarray] = {}  # (R,) of each pod, by uid
@@ -74,7 +77,8 @@ class ExcessMonitor:
         self._limited: set[int] = set()  # rows whose quota had taken effect before pods were listed
         self.incidents: Counter[str] = Counter()
         self._closed = threading.Event()
-        self.started, self.raising = False, threading.Lock()
+        self.started = False
+        self.raising = threading.Lock()
 
     def rehearse(self) -> None:
         """Raise `PlantError` if pods are to be evicted, but cannot be."""
@@ -96,27 +100,33 @@ class ExcessMonitor:
         limited = self._limited | self._in_effect()
         version = self._api.version("pods")  # before the list: a change may be seen twice, but not missed
         self._sizes, self._held = self._list()
-        self._version, self._limited = version, limited
+        self._version = version
+        self._limited = limited
 
     def _in_effect(self) -> set[int]:
         """Return the rows whose quota the plant has seen take effect."""
-        hard, quotas = self._resources.hard, [space.quota for space in self._spaces()]
+        hard = self._resources.hard
+        quotas = [space.quota for space in self._spaces()]
         return {
             row for row, one in enumerate(quotas) if one and (hard(one, "spec") == hard(one, "status")).all()
         }
 
     def _follow(self) -> None:
-        pause, due, failing = PAUSE[0], 0.0, False
+        pause = PAUSE[0]
+        due = 0.0
+        failing = False
         with contextlib.closing(self._api):
             while not self._closed.wait(max(0.0, due - time.monotonic())):
                 due = time.monotonic() + pause
                 try:
                     self._watch()
-                    pause, failing = PAUSE[0], False
+                    pause = PAUSE[0]
+                    failing = False
                 except PlantError as error:
                     if not failing and not self._closed.is_set():
                         _log.warning("Pods above a quota go unnoticed until this works: %s", error)
-                    pause, failing = min(2.0 * pause, PAUSE[1]), True
+                    pause = min(2.0 * pause, PAUSE[1])
+                    failing = True
 
     def _watch(self) -> None:
         with self._api.reading():
@@ -143,7 +153,8 @@ class ExcessMonitor:
 
     def _list(self) -> tuple[dict[str, np.ndarray], np.ndarray]:
         """Return the current size (R,) of each pod by uid, and their sums by namespace (N, R)."""
-        sizes, held = {}, np.zeros_like(self._held)
+        sizes = {}
+        held = np.zeros_like(self._held)
         for pod in self._api.objects("pods", UNFINISHED):
             if (row := self._rows.get(pod["metadata"]["namespace"])) is not None:
                 sizes[pod["metadata"]["uid"]] = size = self._size(pod)
@@ -157,7 +168,9 @@ class ExcessMonitor:
 
     def _check(self, row: int, pod: Object) -> None:
         """Report or evict a new pod if it is an excess. Nothing is sent for one within its quota."""
-        space, size, meta = self._spaces()[row], self._size(pod), pod["metadata"]
+        space = self._spaces()[row]
+        size = self._size(pod)
+        meta = pod["metadata"]
         held = (self._held[row] + size) * (size > 0.0) / ROUNDING  # (R,) of the resources that it requests
         if (held <= self._resources.hard(space.quota, "spec")).all():
             return
@@ -184,7 +197,8 @@ class ExcessMonitor:
 
         That must hold for its usage ``with_pod`` (R,), and for its usage now: the watch may be behind.
         """
-        found, hard = our_quotas(self._api), self._resources.hard
+        found = our_quotas(self._api)
+        hard = self._resources.hard
         quotas = [found[name] for name in self._rows]
         limits = np.array([np.maximum(hard(one, "spec"), hard(one, "status")) for one in quotas])  # (N, R)
         if quotas[row].run != self._run or (with_pod <= limits[row]).all():

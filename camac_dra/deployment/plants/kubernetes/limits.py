@@ -48,7 +48,9 @@ class Writer:
 
     def __init__(self, api: Api, resources: Resources) -> None:
         """Draw an id for the run; nothing is written yet."""
-        self._api, self._resources, self.run = api, resources, uuid.uuid4().hex
+        self._api = api
+        self._resources = resources
+        self.run = uuid.uuid4().hex
         self._annotations = {RUN: self.run, ABOUT: _ABOUT}
 
     def rehearse(self, space: Namespace) -> None:

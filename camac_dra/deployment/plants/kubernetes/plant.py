@@ -60,14 +60,17 @@ class KubernetesPlant(MeasuredPlant):
         Raises:
             PlantError: the cluster cannot be read, or lacks a namespace or a resource.
         """
-        self._names, self._resources = config.agent_ids, Resources(config.resource_ids)
+        self._names = config.agent_ids
+        self._resources = Resources(config.resource_ids)
         self._api = Api(url)
         self._writer = Writer(self._api, self._resources)
         self._warnings = checks.Warnings(self._api.url, self._resources, config.capacities)
         self._guard: Guard | None = None
         self._lock, self._closed = threading.Lock(), threading.Event()  # `close` may come from another thread
         self._checked = False
-        self._turn, self._turned, self._looked = 0, -math.inf, -math.inf
+        self._turn = 0
+        self._turned = -math.inf
+        self._looked = -math.inf
         self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
         self._claimed: set[str] = set()  # namespaces whose quota this run has been in charge of
         self._miscounted: dict[str, set[str]] = {}  # by namespace: versions of a quota that counted too much
@@ -92,7 +95,8 @@ class KubernetesPlant(MeasuredPlant):
     def measure(self) -> Measurement:
         """Return what pods request, plus what controllers still want and the bare pods that are expected."""
         self._look()
-        spaces, scale = self._snapshot.namespaces, self._resources.scale
+        spaces = self._snapshot.namespaces
+        scale = self._resources.scale
         return Measurement(
             np.array([space.demand for space in spaces]) / scale,
             used=np.array([space.held for space in spaces]) / scale,
@@ -143,7 +147,8 @@ class KubernetesPlant(MeasuredPlant):
         self._closed.set()
         self._monitor.close()
         with self._lock:
-            guard, self._guard = self._guard, None
+            guard = self._guard
+            self._guard = None
         self._api.close()
         super().close()
         if guard is not None:
@@ -152,11 +157,13 @@ class KubernetesPlant(MeasuredPlant):
     def _look(self) -> None:
         """Take a snapshot, and warn about what it shows."""
         self._snapshot = Snapshot(self._api, self._names, self._resources)
-        now, spaces = time.monotonic(), self._snapshot.namespaces
+        now = time.monotonic()
+        spaces = self._snapshot.namespaces
         if self._turn == 0:
             checks.check_start(self._api.url, self._snapshot)
         if now - self._turned >= TURN:
-            self._turn, self._turned = self._turn + 1, now
+            self._turn = self._turn + 1
+            self._turned = now
         self._looked = now
         self._pending = {
             one.name: self._pending.get(one.name, now) for one in spaces if self._is_pending(one)
@@ -191,8 +198,10 @@ class KubernetesPlant(MeasuredPlant):
         """Write all changes that cannot admit more: new, lower and inherited quotas, and recounts."""
 
         def write(row: int) -> None:
-            space, before = spaces[row], self._hard(spaces[row], "spec")
-            lower, recount = np.minimum(targets[row], before), self._needs_recount(space)
+            space = spaces[row]
+            before = self._hard(spaces[row], "spec")
+            lower = np.minimum(targets[row], before)
+            recount = self._needs_recount(space)
             if recount or (lower != before).any() or space.quota.run != self._writer.run:
                 self._set_or_skip(space, lower, recount)
             self._claimed.add(space.name)
@@ -254,7 +263,8 @@ class KubernetesPlant(MeasuredPlant):
             self._await_quotas(wrong)
 
     def _with_room(self, space: Namespace) -> list[Waiting]:
-        room, found = np.minimum(self._hard(space, "spec"), space.most) - space.held, []
+        room = np.minimum(self._hard(space, "spec"), space.most) - space.held
+        found = []
         for one in sorted(space.waiting, key=lambda one: self._woken[one.controller]):
             if one.controller and one.pod.any() and (one.pod <= room.clip(0.0)).all():
                 room = room - one.count * one.pod
@@ -315,7 +325,8 @@ class KubernetesPlant(MeasuredPlant):
         """Return the most (R,) that a namespace can come to hold if we do nothing."""
         if not space.active or space.is_forbidden:
             return space.held
-        hard, used = np.maximum(self._hard(space, "spec"), self._hard(space, "status")), self._used(space)
+        hard = np.maximum(self._hard(space, "spec"), self._hard(space, "status"))
+        used = self._used(space)
         return np.minimum(np.maximum(space.held, used) + (hard - used).clip(0.0), UNLIMITED)
 
     def _counts_too_little(self, space: Namespace) -> bool:

@@ -98,7 +98,8 @@ class Snapshot:
 
     def __init__(self, api: Api, names: Sequence[str], resources: Resources) -> None:
         """Raise `PlantError` if a list cannot be read."""
-        self._api, self._resources = api, resources
+        self._api = api
+        self._resources = resources
         zeros = partial(np.zeros, len(resources.names))
         self._by_name = {name: Namespace(name, zeros(), zeros(), zeros() + UNLIMITED) for name in names}
         self.namespaces = list(self._by_name.values())
@@ -139,7 +140,8 @@ class Snapshot:
 
     def _read_pods(self) -> None:
         for space, pod in self._ours("pods"):
-            size, owner = self._resources.of_pod(pod), controller_of(pod)
+            size = self._resources.of_pod(pod)
+            owner = controller_of(pod)
             space.largest = np.maximum(space.largest, size)
             if is_charged(pod):
                 space.held += size
@@ -158,7 +160,8 @@ class Snapshot:
 
     def _read_quotas(self) -> None:
         for quota in self._api.objects("resourcequotas"):
-            meta, spec = quota["metadata"], quota["spec"]
+            meta = quota["metadata"]
+            spec = quota["spec"]
             space = self._by_name.get(meta["namespace"])
             if space is None:
                 self.strays += [meta["namespace"]] if meta["name"] == NAME else []
@@ -188,14 +191,16 @@ class Snapshot:
                 self._wanting.append((space, kind, controller))
 
     def _add_waiting(self, space: Namespace, kind: str, controller: Object) -> None:
-        meta, template = controller["metadata"], controller["spec"]["template"]["spec"]
+        meta = controller["metadata"]
+        template = controller["spec"]["template"]["spec"]
         count = wanted_pods(kind, controller) - self._live[meta["uid"]]
         if count <= 0 or not space.active:
             return
         # Admission can add to a template (sidecars, overhead), which only an existing pod shows.
         declared = self._resources.of_template(template, space.defaults)
         pod = np.maximum(declared, self._sizes.get(meta["uid"], 0.0))
-        path, marked = path_of(kind, space.name, meta["name"]), WOKEN in meta.get("annotations", {})
+        path = path_of(kind, space.name, meta["name"])
+        marked = WOKEN in meta.get("annotations", {})
         space.waiting.append(Waiting(pod, count, path, meta["creationTimestamp"], marked))
 
     def _check_pod(self, space: Namespace, pod: Object) -> None:

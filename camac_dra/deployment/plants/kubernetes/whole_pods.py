@@ -56,7 +56,9 @@ class _Ledger:
     def __init__(
         self, grants: np.ndarray, spaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray
     ) -> None:
-        self._grants, self._spaces, self._capacity = grants, spaces, capacity
+        self._grants = grants
+        self._spaces = spaces
+        self._capacity = capacity
         self._held = np.array([space.held for space in spaces])  # (N, R)
         self._most = np.minimum(allowed, [space.most for space in spaces])  # (N, R)
         self._left = [[one.count for one in space.waiting] for space in spaces]  # pods without room yet

@@ -183,7 +183,8 @@ def controller_of(pod: Object) -> str | None:
 
 def wanted_pods(kind: str, controller: Object) -> int:
     """Return how many unfinished pods a controller would have now if no quota held it back."""
-    spec, status = controller["spec"], controller.get("status", {})
+    spec = controller["spec"]
+    status = controller.get("status", {})
     if "deletionTimestamp" in controller["metadata"]:
         return 0
     if kind == "jobs":

@@ -137,11 +137,13 @@ class RollingPlan(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, 1) that fit the capacity of every group."""
         sessions = self.field(env)
-        state, requests = env.state, np.zeros_like(env.state.pending)
+        state = env.state
+        requests = np.zeros_like(env.state.pending)
         copy, agent = np.nonzero(state.pending[..., 0])  # (J,)
         if not len(copy):
             return requests
-        need, horizon = state.pending[copy, agent, 0], env.episode_length - state.time
+        need = state.pending[copy, agent, 0]
+        horizon = env.episode_length - state.time
         length = np.clip(np.floor(state.draw.left[copy, agent]), 1, horizon).astype(int)  # (J,)
         # A variable for each session and step before it leaves (V,): what it is served then.
         job = np.repeat(np.arange(len(copy)), length)
@@ -149,14 +151,16 @@ class RollingPlan(Heuristic):
         price = sessions.expected_prices(state.draw)[copy[job], step]
         worth = (1.0 + env.config.loss_cost) * state.weights[copy, agent][job]
         # No session gets more than it needs, and no group more than its capacity.
-        rows, limits = [_sums(job, np.ones(len(job)))], [need]
+        rows = [_sums(job, np.ones(len(job)))]
+        limits = [need]
         capacity = np.minimum(
             np.broadcast_to(state.capacity[..., 0], (env.num_envs, env.num_groups)), need.sum()
         )
         for members, limit in zip(env.constraints.groups.members, capacity.T, strict=True):
             rows.append(_sums(copy[job] * horizon + step, members[agent[job]]))
             limits.append(np.repeat(limit, horizon)[: rows[-1].shape[0]])
-        gain, most = self._stay**step * (worth - price), np.minimum(sessions.full_rate[agent, 0], need)[job]
+        gain = self._stay**step * (worth - price)
+        most = np.minimum(sessions.full_rate[agent, 0], need)[job]
         plan = best_within(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
         requests[copy, agent, 0] = np.maximum(plan[step == 0], 0.0)
         return requests

@@ -103,7 +103,8 @@ def read_sessions(
         rule = f"must be in unit-hours, as kWh of kW; all stations together have {24.0 * capacity:g} a day"
         trace.refuse(asked > 24.0 * capacity * days, name, rule)
         rows[name] = asked * (60.0 / config.slot_minutes)
-    first, last = pd.Timestamp(config.start or day.min()), pd.Timestamp(config.end or day.max())
+    first = pd.Timestamp(config.start or day.min())
+    last = pd.Timestamp(config.end or day.max())
     rows = rows[(rows["agent"] >= 0) & (day >= first) & (day <= last)]
     rows = _one_at_a_time(rows)
     if rows.empty:

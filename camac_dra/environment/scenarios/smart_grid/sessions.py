@@ -105,7 +105,8 @@ class SessionsDynamics(Queues):
         self._kept = table.kept()  # (D,)
         self.slot_hours = config.slot_minutes / 60.0
         self.lead_steps = leads / config.slot_minutes
-        steps, self._known = np.arange(self.episode_length), np.concatenate([[0.0], self.lead_steps])
+        steps = np.arange(self.episode_length)
+        self._known = np.concatenate([[0.0], self.lead_steps])
         # (1 + F, H) what each known price adds to that of a step ahead
         self._between = np.stack([np.interp(steps, self._known, row) for row in np.eye(len(self._known))])
         capacity = constraints.groups.least_over_groups(constraints.capacity[None])[0]  # (N or 1, R)
@@ -158,7 +159,9 @@ class SessionsDynamics(Queues):
     def offer(self, world: World, draw: Draw) -> Offer:
         """Let agents ask for what is left of their sessions, or choose the plan that does."""
         assert isinstance(draw, SessionsDraw)
-        offer, plan, menu = super().offer(world, draw), self.settings.plan, None
+        offer = super().offer(world, draw)
+        plan = self.settings.plan
+        menu = None
         assert offer.pending is not None
         need = self.need(offer.pending)
         columns = self._features(draw, need)

@@ -68,10 +68,14 @@ class Curves:
         every = np.concatenate([line[0] for line in lines])
         low, high = (float(bound) for bound in (known.min(initial=np.inf), known.max(initial=-np.inf)))
         if not len(every):
-            low, high, every = 0.0, 1.0, np.array([0.0, 1.0])
+            low = 0.0
+            high = 1.0
+            every = np.array([0.0, 1.0])
         low = min(low, high - _FLAT * abs(high))
         low = 0.0 if 0.0 < low < 0.5 * high else low
-        top, left, right = high + 0.02 * ((high - low) or 1.0), every.min(), every.max()
+        top = high + 0.02 * ((high - low) or 1.0)
+        left = every.min()
+        right = every.max()
 
         def across(x: Any) -> Any:
             return np.round(100.0 * (x - left) / ((right - left) or 1.0), 1)
@@ -118,7 +122,8 @@ class Table:
         if self.curves:
             return [Curves("", "", [line]).drawn(_FEWER)["lines"][0] for line in self.curves]
         values = [value for row in self.dots for value in row.values()]
-        low, high = min([0.0, *values]), max(values, default=1.0)
+        low = min([0.0, *values])
+        high = max(values, default=1.0)
         low = low if low < 0.0 or min(values, default=0.0) < 0.5 * high else min(values)
         found = []
         for row in self.dots:
@@ -248,7 +253,8 @@ def _with_units(text: str) -> Markup:
 def _area(line: Line, across: Callable[[Any], Any], most: int) -> dict[str, Any]:
     """Return the outline and the axis of the area between a line and zero; places are in per cent."""
     x, y, *_ = _finite(line, most)
-    low, high = float(y.min(initial=0.0)), float(y.max(initial=0.0))
+    low = float(y.min(initial=0.0))
+    high = float(y.max(initial=0.0))
     top = high + 0.02 * ((high - low) or 1.0)
 
     def down(value: Any) -> Any:
@@ -280,7 +286,8 @@ def _round_numbers(low: float, high: float) -> list[float]:
         return [low]
     power = 10.0 ** math.floor(math.log10(high - low))
     for step in (size * power for size in _STEPS):
-        first, last = math.ceil(low / step - 1e-9), math.floor(high / step + 1e-9)
+        first = math.ceil(low / step - 1e-9)
+        last = math.floor(high / step + 1e-9)
         if last - first >= 2:
             break
     return [round(number * step, 12) for number in range(first, last + 1)]
