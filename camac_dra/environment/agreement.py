@@ -10,6 +10,7 @@ from typing import Protocol
 
 import numpy as np
 
+from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.market import cleared
@@ -30,7 +31,15 @@ class AgreementContext:
     capacity: np.ndarray  # (B, K, R) or (1, K, R) of this step, before contention
     groups: Groups
     weights: np.ndarray  # (B, N)
-    queues: np.ndarray  # (B, N, R) what each could ask for, in nominal fair shares
+    queues: np.ndarray  # (B, N, R) maximum requests, in nominal fair shares
+
+    @classmethod
+    def build(
+        cls, constraints: Constraints, capacity: np.ndarray, weights: np.ndarray, max_request: np.ndarray
+    ) -> AgreementContext:
+        """Build the context of a step from its capacity, weights and maximum requests (B, N, R)."""
+        queues = in_fair_shares(max_request, constraints.fair_share)
+        return cls(capacity, constraints.groups, weights, queues)
 
 
 class Agreement(Protocol):

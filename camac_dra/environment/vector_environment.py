@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, agreed, in_fair_shares
+from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, agreed
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import Contest
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
@@ -370,12 +370,12 @@ class VectorEnvironment:
     def _this_step(self, rng: np.random.Generator) -> Step:
         """Return what decides the step besides the requests; lots are drawn from ``rng``."""
         state = self.state
-        constraints = self.constraints
         agree = None
         if self.agreement is not None:
-            queues = in_fair_shares(state.offer.most, constraints.fair_share)  # (B, N, R)
-            facts = AgreementContext(state.capacity, constraints.groups, state.weights, queues)
-            agree = partial(agreed, self.agreement, facts)
+            context = AgreementContext.build(
+                self.constraints, state.capacity, state.weights, state.offer.most
+            )
+            agree = partial(agreed, self.agreement, context)
         order = self._contest.order(state.offer.order, state.weights, rng)
         return Step(self.dynamics, self._contest, state, order, agree)
 
