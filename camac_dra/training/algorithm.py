@@ -5,8 +5,9 @@ from __future__ import annotations
 import time
 from collections import deque
 from collections.abc import Sequence
+from contextlib import closing
 from dataclasses import asdict
-from typing import Any
+from typing import Any, Protocol
 
 import numpy as np
 import torch
@@ -15,6 +16,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
+from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.outage import OutageTimer
 from camac_dra.training.rollout.sampling import EnvironmentFactory, EnvRunner
@@ -22,6 +24,56 @@ from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
+
+
+class TrainingAlgorithm(Protocol):
+    """The interface that `TrainingLoop` drives, implemented by `ArrayAlgorithm` and by the RLlib adapter.
+
+    Attributes:
+        counters: the training progress.
+        episodes: metrics of the episodes that ended in the last iteration.
+        returns: (episodes, N) per-agent returns of those episodes.
+        stopping: set when the process is about to shut down.
+    """
+
+    counters: Counters
+    episodes: list[dict[str, float]]
+    returns: np.ndarray
+    stopping: bool
+
+    @property
+    def team(self) -> Team:
+        """The mapping from agents to policies."""
+        ...
+
+    @property
+    def num_envs(self) -> int:
+        """The number of environments per sampling process."""
+        ...
+
+    def train(self) -> dict[str, Any]:
+        """Run one iteration, and return the per-policy metrics under the key ``learners``."""
+        ...
+
+    def joint_policy(self) -> JointPolicy:
+        """Return a copy of the current policies, for inference."""
+        ...
+
+    def get_training_state(self) -> dict[str, Any]:
+        """Return the state needed to resume. Its ``learner`` entry holds ``weights`` and ``optimizers``."""
+        ...
+
+    def set_training_state(self, state: dict[str, Any]) -> None:
+        """Restore a state from `get_training_state`. An incompatible state may raise any exception."""
+        ...
+
+    def lost_on_resume(self) -> str | None:
+        """Return a warning about state that was not restored, or None if the resume was exact."""
+        ...
+
+    def stop(self) -> None:
+        """Stop all of the algorithm's processes."""
+        ...
 
 
 class ArrayAlgorithm:
@@ -246,7 +298,36 @@ def build_algorithm(
         ConfigurationError: no sampling process started.
     """
     if learner is None:
-        probe = factory(1, config.training.seed)
-        learner = learner_of(config)(config, Team.of(probe, config.training.policies))
-        probe.close()
+        learner = learner_of(config)(config, _probe_team(config, factory))
     return ArrayAlgorithm(config, factory, learner)
+
+
+def make_algorithm(config: Config, team: Team | None = None) -> TrainingAlgorithm:
+    """Return the algorithm that ``training.trainer`` selects, ready to train.
+
+    When resuming, pass the checkpoint's ``team``.
+
+    Raises:
+        ConfigurationError: no sampling process started.
+    """
+    factory = vector_factory(config)
+    if team is None:
+        team = _probe_team(config, factory)
+    if config.training.trainer == "own":
+        return ArrayAlgorithm(config, factory, learner_of(config)(config, team))
+    # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
+    from camac_dra.rllib.runs import RLlibTraining
+
+    return RLlibTraining(config, team)
+
+
+def _probe_team(config: Config, factory: EnvironmentFactory) -> Team:
+    """Read the agents and spaces from a temporary environment."""
+    with closing(factory(1, config.training.seed)) as env:
+        return Team.of(env, config.training.policies)
+
+
+def other_processes(config: Config) -> int:
+    """Return the number of processes besides the main one; at least 1 for RLlib, which always needs Ray."""
+    training = config.training
+    return training.num_workers + (training.num_learners or 1) * (training.trainer == "rllib")
