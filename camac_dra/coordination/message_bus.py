@@ -15,8 +15,8 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Literal
 
-from camac_dra.coordination.bus.client import NO_MARKS, Envelope
-from camac_dra.coordination.bus.inbox import Delivery, Inbox, plain_marks
+from camac_dra.coordination.bus.client import NO_OFFSETS, Envelope
+from camac_dra.coordination.bus.inbox import Delivery, Inbox, normalize_offsets
 from camac_dra.coordination.bus.opening import (
     IN_THIS_PROCESS,
     LOCK,
@@ -117,7 +117,7 @@ class MessageBus(OpenBus):
         if acknowledge not in ("auto", "manual"):
             raise BusArgumentError(f"acknowledge: must be 'auto' or 'manual', got {acknowledge!r}")
         self._client.check_open()
-        self._host(self._client.open_inbox(agent_id, acknowledge == "auto", plain_marks(marks or {})))
+        self._host(self._client.open_inbox(agent_id, acknowledge == "auto", normalize_offsets(marks or {})))
 
     def _host(self, inbox: Inbox) -> None:
         """Have the shard know that an inbox is here; wait while another process that has it may be dead."""
@@ -125,8 +125,8 @@ class MessageBus(OpenBus):
         doubted = False  # what a killed process had said last may arrive after the question whether it lives
         try:
             while not inbox.hosted:
-                status, session = self._carrier.register(inbox.shard, inbox.agent_id)
-                if status == "ok" and self._client.registered(inbox, session):
+                status, session = self._transport.register(inbox.shard, inbox.agent_id)
+                if status == "ok" and self._client.confirm_registration(inbox, session):
                     return
                 if status == "taken" and doubted:
                     raise DuplicateAgentError(
@@ -151,7 +151,7 @@ class MessageBus(OpenBus):
         found = self._client.inboxes.get(agent_id)
         if found is None or not found.hosted:
             self._client.check_open()
-            found = self._client.open_inbox(agent_id, True, NO_MARKS, implied=True)
+            found = self._client.open_inbox(agent_id, True, NO_OFFSETS, implied=True)
             self._host(found)
         return found
 
@@ -162,9 +162,9 @@ class MessageBus(OpenBus):
         _check_name("agent_id", agent_id)
         self._client.check_open()
         shard = shard_of(agent_id, self.num_shards)
-        marks = self._client.leave(agent_id)
+        marks = self._client.unregister(agent_id)
         arguments = self._client.name, agent_id, marks
-        self._carrier.ask("unregister", *arguments, timeout=self._settings.timeout, shard=shard)
+        self._transport.ask("unregister", *arguments, timeout=self._settings.timeout, shard=shard)
 
     # -- reliable messages ----
 
@@ -215,8 +215,8 @@ class MessageBus(OpenBus):
         payload = self._encoded(message)
         outbox = self._client.outbox
         self._client.check_open()
-        sent_to = {name for name, outlet in list(outbox.outlets.items()) if outlet.outstanding}
-        others = self._carrier.ask("recipients", timeout=self._settings.timeout)
+        sent_to = {name for name, queue in list(outbox.queues.items()) if queue.outstanding}
+        others = self._transport.ask("recipients", timeout=self._settings.timeout)
         known = sent_to.union(outbox.names, *others)
         items = [(name, payload) for name in sorted(known - {sender_id})]
         admitted = self._admit(sender_id, items, self._settings.timeout)
@@ -249,15 +249,15 @@ class MessageBus(OpenBus):
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):
-            outlet = outbox.outlet(recipient)
+            queue = outbox.queue(recipient)
             left = deadline - time.monotonic()
-            self._carrier.urge(outlet.shard)
+            self._transport.urge(queue.shard)
             count += outbox.send(sender, recipient, payloads[count:])
             if left <= 0:
                 break
-            with outlet.lock:
-                if outlet.full:
-                    outlet.changed.wait(min(left, LOOK_SECONDS))
+            with queue.lock:
+                if queue.full:
+                    queue.changed.wait(min(left, LOOK_SECONDS))
             self._client.check_open()
         return count
 
@@ -279,24 +279,24 @@ class MessageBus(OpenBus):
     ) -> list[Envelope]:
         """Wait for a message; return it with whatever else is there, and who sent each as which number."""
         check_whole("max_messages:", max_messages, 1, BusArgumentError, optional="for all")
-        most = max_messages or self._settings.max_queue_size
-        found = self._received(agent_id, most, self._seconds(timeout))
-        return [Envelope(delivery.letter[0], agent_id, message, delivery) for delivery, message in found]
+        max_count = max_messages or self._settings.max_queue_size
+        found = self._received(agent_id, max_count, self._seconds(timeout))
+        return [Envelope(delivery.envelope[0], agent_id, message, delivery) for delivery, message in found]
 
-    def _received(self, agent_id: str, most: int, seconds: float) -> list[tuple[Delivery, dict[str, Any]]]:
+    def _received(self, agent_id: str, max_count: int, seconds: float) -> list[tuple[Delivery, dict[str, Any]]]:
         """Wait for a message for so many seconds; return up to ``most`` that are there."""
         inbox = self._inbox(agent_id)
         if not inbox.size:
-            self._carrier.urge(inbox.shard)
-        found = self._client.take(inbox, most)
+            self._transport.urge(inbox.shard)
+        found = self._client.take(inbox, max_count)
         if not found and seconds:
             deadline = time.monotonic() + seconds
             with self._client.waiting():
-                self._carrier.urge(inbox.shard)
+                self._transport.urge(inbox.shard)
                 while not found and not inbox.closed and time.monotonic() < deadline:
                     with inbox.lock:
                         inbox.wait(deadline)
-                    found = self._client.take(inbox, most)
+                    found = self._client.take(inbox, max_count)
         if not found and inbox.closed:
             self._client.check_open()
             raise UnknownAgentError(f"{agent_id!r} does not receive any more: {inbox.closed}")
@@ -305,7 +305,7 @@ class MessageBus(OpenBus):
     def acknowledge(self, agent_id: str, marks: Mapping[str, Any] | None = None) -> None:
         """Confirm (``manual``) everything handed over so far, or what earlier ``marks`` cover of it."""
         if marks is not None:
-            marks = plain_marks(check_kind("marks:", marks, dict, BusArgumentError))
+            marks = normalize_offsets(check_kind("marks:", marks, dict, BusArgumentError))
         inbox = self._client.inbox(_check_name("agent_id", agent_id))
         with inbox.lock:
             inbox.confirm(marks)
@@ -318,7 +318,7 @@ class MessageBus(OpenBus):
         mode that was given already, and the dead letter is lost where this process dies at once.
         """
         check_kind("envelope:", envelope, Envelope, BusArgumentError)
-        self._client.refuse(self._client.inbox(envelope.recipient), envelope.delivery, str(reason))
+        self._client.reject(self._client.inbox(envelope.recipient), envelope.delivery, str(reason))
 
     def marks(self, agent_id: str) -> dict[str, Any]:
         """Return what was handed over so far, to be kept with the state that it led to (plain dicts)."""
@@ -329,12 +329,12 @@ class MessageBus(OpenBus):
     def get_message_queue(self, agent_id: str) -> list[dict[str, Any]]:
         """Return the messages that wait for an agent, without handing them over."""
         inbox = self._inbox(agent_id)
-        outlet = self._client.outbox.outlet(agent_id)
+        queue = self._client.outbox.queue(agent_id)
         deadline = time.monotonic() + self._settings.timeout
         while True:  # until what this process has sent is there
-            self._carrier.urge(inbox.shard)
-            with outlet.lock:
-                last = outlet.last
+            self._transport.urge(inbox.shard)
+            with queue.lock:
+                last = queue.last
             with inbox.lock:
                 if time.monotonic() > deadline or inbox.accepted(self._client.name) >= last:
                     return [pickle.loads(payload) for payload in inbox.peek()]
@@ -376,7 +376,7 @@ class MessageBus(OpenBus):
         own = self._client.topics
         elsewhere = [s for s in dict.fromkeys(slots) if own.get(s) is None or not own.have([s], at_least)]
         with self._client.waiting():
-            found = self._carrier.read_latest(elsewhere, at_least, seconds) if elsewhere else {}
+            found = self._transport.read_latest(elsewhere, at_least, seconds) if elsewhere else {}
         here = zip(slots, own.read(slots), strict=True)
         values = [
             max(filter(None, (found.get(slot), held)), key=itemgetter(0), default=None) for slot, held in here

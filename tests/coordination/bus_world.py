@@ -11,10 +11,10 @@ import pickle
 from collections import defaultdict
 from typing import Any
 
-from camac_dra.coordination.bus.client import NO_MARKS, Client
+from camac_dra.coordination.bus.client import NO_OFFSETS, BusClient
 from camac_dra.coordination.bus.outbox import encode, pack
 from camac_dra.coordination.bus.shard import Shard
-from camac_dra.coordination.bus.wire import LetterRun, Upload
+from camac_dra.coordination.bus.wire import EnvelopeRun, Upload
 from tests.coordination.message_histories import History
 
 GRACE = 1.0
@@ -26,22 +26,22 @@ class Journal:
     def __init__(self) -> None:
         self.messages: dict[Any, dict[int, Any]] = defaultdict(dict)
 
-    def add(self, recipient: str, life: str, first: int, letters: Any) -> None:
-        self.messages[recipient, life].update(enumerate(letters, first))
+    def add(self, recipient: str, sender_session: str, first: int, envelopes: Any) -> None:
+        self.messages[recipient, sender_session].update(enumerate(envelopes, first))
 
-    def settle(self, recipient: str, life: str, mark: int) -> None:
-        log = self.messages[recipient, life]
-        for number in [number for number in log if number <= mark]:
+    def settle(self, recipient: str, sender_session: str, offset: int) -> None:
+        log = self.messages[recipient, sender_session]
+        for number in [number for number in log if number <= offset]:
             del log[number]
 
-    def streams(self) -> list[tuple[str, list[LetterRun], int]]:
+    def streams(self) -> list[tuple[str, list[EnvelopeRun], int]]:
         return [
             (
                 recipient,
-                [LetterRun(life, min(log), len(log), pack([log[n] for n in sorted(log)]))],
+                [EnvelopeRun(sender_session, min(log), len(log), pack([log[n] for n in sorted(log)]))],
                 min(log) - 1,
             )
-            for (recipient, life), log in self.messages.items()
+            for (recipient, sender_session), log in self.messages.items()
             if log
         ]
 
@@ -52,7 +52,7 @@ class Process:
     def __init__(self, world: World, name: str, journal: Journal) -> None:
         self.world = world
         self.journal = journal
-        self.core = Client(name, len(world.shards), world.max_queue_size, lambda shard: None, journal)
+        self.core = BusClient(name, len(world.shards), world.max_queue_size, lambda shard: None, journal)
         self.under_way: list[list[Upload]] = [[] for _ in world.shards]
 
 
@@ -89,7 +89,7 @@ class World:
 
     def register(self, agent: str) -> None:
         core = self.processes[agent].core
-        count, marks = self.snapshots.get(agent, (0, NO_MARKS))
+        count, marks = self.snapshots.get(agent, (0, NO_OFFSETS))
         self.handled[agent] = self.handled[agent][:count]
         inbox = core.open_inbox(agent, False, marks)
         link = core.links[inbox.shard]
@@ -99,7 +99,7 @@ class World:
             status = shard.register(self.now, core.name, link.session, agent)
             assert status in ("ok", "wait"), status
             self.now += 0.5
-        assert core.registered(inbox, link.session)
+        assert core.confirm_registration(inbox, link.session)
 
     # -- what may happen ----
 
@@ -108,7 +108,7 @@ class World:
         process = self.processes[agent]
         process.under_way[number].clear()
         self.shards[number].hello(self.now, process.core.begin_session(number))
-        process.core.welcome(number)
+        process.core.activate_session(number)
 
     def kill_shard(self, number: int) -> None:
         self.shards[number] = self._new_shard(GRACE)
@@ -130,8 +130,8 @@ class World:
             self.greet(agent, number)
         count = len(self.handled[agent])
         marks = core.inboxes[agent].marks()
-        self.shards[number].unregister(core.name, agent, core.leave(agent))
-        self.snapshots[agent] = count, NO_MARKS
+        self.shards[number].unregister(core.name, agent, core.unregister(agent))
+        self.snapshots[agent] = count, NO_OFFSETS
         self.register(agent)
         self.snapshots[agent] = count, marks  # for another process
 
@@ -144,15 +144,15 @@ class World:
         self.history.sent(sender, recipient, value)
         return True
 
-    def handle(self, agent: str, most: int, reject: bool = False) -> None:
+    def handle(self, agent: str, max_count: int, reject: bool = False) -> None:
         """Receive, and change the state of the agent; reject the last message where told to."""
         core = self.processes[agent].core
         inbox = core.inboxes[agent]
-        deliveries = inbox.take(most)
+        deliveries = inbox.take(max_count)
         for delivery in deliveries:
-            message = pickle.loads(delivery.letter[1])
+            message = pickle.loads(delivery.envelope[1])
             if reject and delivery is deliveries[-1]:
-                inbox.refuse(delivery, "no")
+                inbox.reject(delivery, "no")
             else:
                 self.handled[agent].append((message["from"], message["value"]))
 
@@ -195,7 +195,7 @@ class World:
                 shard.alive(self.now, process.core.name, session)
             shard.tick(self.now)
         for process in self.processes.values():
-            process.core.tidy(self.now)
+            process.core.clean_up(self.now)
 
     # -- the end ----
 
@@ -203,9 +203,9 @@ class World:
         return sum(process.core.stats()["outstanding"] for process in self.processes.values())
 
     def note_dead_letters(self, process: Process) -> None:
-        for letter in process.core.outbox.dead_letters():
-            assert letter.message is not None
-            self.history.dead(letter.sender, letter.recipient, letter.message["value"])
+        for envelope in process.core.outbox.dead_letters():
+            assert envelope.message is not None
+            self.history.dead(envelope.sender, envelope.recipient, envelope.message["value"])
 
     def heal_connections(self) -> None:
         """Let everything be carried, to the shards and back."""

@@ -163,7 +163,7 @@ class Interrupted:
         return found
 
 
-@pytest.mark.parametrize("after", range(1, 6))
+@pytest.offset.parametrize("after", range(1, 6))
 def test_a_write_that_a_signal_interrupts_is_done_again(tmp_path: Path, after: int) -> None:
     journal = Journal(tmp_path)
     journal.recover()
@@ -254,7 +254,7 @@ def test_what_was_said_in_an_earlier_life_comes_first(tmp_path: Path) -> None:
         assert [envelope.message["n"] for envelope in bus.receive_envelopes("b")] == [3, 4, 5, 6]
 
 
-@pytest.mark.parametrize("table", ["runs (recipient, life, first, count, packed)", "letters (of, it)"])
+@pytest.offset.parametrize("table", ["runs (recipient, life, first, count, packed)", "letters (of, it)"])
 def test_a_journal_of_a_later_version_is_refused_and_stays(tmp_path: Path, table: str) -> None:
     with sqlite3.connect(tmp_path / "later.sqlite") as database:
         database.execute(f"CREATE TABLE {table}")
@@ -299,7 +299,7 @@ class Runs:
         return os.system, (self.command,)
 
 
-@pytest.mark.parametrize("wrap", [lambda bad: bad, lambda bad: pickle.dumps({"n": bad})])
+@pytest.offset.parametrize("wrap", [lambda bad: bad, lambda bad: pickle.dumps({"n": bad})])
 def test_what_is_read_from_the_disk_runs_no_code(tmp_path: Path, wrap: Any) -> None:
     journal = Journal(tmp_path / "journal")
     journal.recover()

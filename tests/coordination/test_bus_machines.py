@@ -30,9 +30,9 @@ class BusMachine(RuleBasedStateMachine):
         for _ in range(count):
             self.world.send(sender, recipient)
 
-    @rule(agent=agents, most=st.integers(1, 4), reject=st.booleans())
-    def handle(self, agent: str, most: int, reject: bool) -> None:
-        self.world.handle(agent, most, reject)
+    @rule(agent=agents, max_count=st.integers(1, 4), reject=st.booleans())
+    def handle(self, agent: str, max_count: int, reject: bool) -> None:
+        self.world.handle(agent, max_count, reject)
 
     @rule(agent=agents)
     def snapshot(self, agent: str) -> None:
@@ -91,7 +91,7 @@ class BusMachine(RuleBasedStateMachine):
     def every_queue_is_bounded(self) -> None:
         """A process admits five for a recipient, until they are acknowledged."""
         for process in self.world.processes.values():
-            assert all(outlet.outstanding <= CAPACITY for outlet in process.core.outbox.outlets.values())
+            assert all(queue.outstanding <= CAPACITY for queue in process.core.outbox.queues.values())
 
     def teardown(self) -> None:
         self.world.heal()
@@ -109,7 +109,7 @@ def test_what_was_rejected_is_no_dead_letter_before_it_is_acknowledged() -> None
     machine.send(sender="a", recipient="a", count=2)
     machine.carry_everything()
     machine.lose_connection(agent="a", number=1)
-    machine.handle(agent="a", most=1, reject=True)
+    machine.handle(agent="a", max_count=1, reject=True)
     machine.carry_everything()
     machine.kill_agent(agent="a")
     machine.teardown()
@@ -119,7 +119,7 @@ def test_what_was_rejected_and_acknowledged_is_a_dead_letter() -> None:
     machine = BusMachine()
     machine.send(sender="a", recipient="b", count=2)
     machine.carry_everything()
-    machine.handle(agent="b", most=1, reject=True)
+    machine.handle(agent="b", max_count=1, reject=True)
     machine.snapshot(agent="b")
     machine.carry_everything()
     assert len(machine.world.processes["a"].core.outbox.dead_letters()) == 1
@@ -131,7 +131,7 @@ def test_what_was_acknowledged_while_a_connection_was_lost_holds_up_nothing() ->
     machine = BusMachine()
     machine.send(sender="c", recipient="c", count=1)
     machine.world.heal_connections()
-    machine.handle(agent="c", most=1, reject=False)
+    machine.handle(agent="c", max_count=1, reject=False)
     machine.send(sender="b", recipient="c", count=4)
     for number in range(SHARDS):
         machine.lose_connection(agent="c", number=number)
@@ -147,7 +147,7 @@ def test_an_agent_that_left_and_returned_is_handed_nothing_twice() -> None:
         machine.send(sender="a", recipient=agent, count=1)
     machine.world.heal_connections()
     for agent in AGENTS:
-        machine.handle(agent=agent, most=1, reject=False)
+        machine.handle(agent=agent, max_count=1, reject=False)
         machine.leave_and_return(agent=agent)
     for number in range(SHARDS):
         machine.kill_shard(number=number)
@@ -170,11 +170,11 @@ def test_many_lives_of_a_sender_between_two_acknowledgements() -> None:
 def test_the_newest_value_is_the_one_that_came_last_whatever_clocks_say() -> None:
     """A restarted agent on a machine whose clock is behind is heard at once."""
     world = World("ab", 1, 100)
-    for life, version in enumerate([1000, 1]):
-        world.processes["a"].core.publish("a", "state", encode({"life": life}), version)
+    for sender_session, version in enumerate([1000, 1]):
+        world.processes["a"].core.publish("a", "state", encode({"life": sender_session}), version)
         world.heal_connections()
         ((found, value),) = filter(None, world.shards[0].topics.read([("a", "state")]))
-        assert (found, pickle.loads(value)) == (version, {"life": life})
+        assert (found, pickle.loads(value)) == (version, {"life": sender_session})
         world.kill_agent("a")
 
 
@@ -215,13 +215,13 @@ def test_agents_that_come_and_go_leave_nothing_behind() -> None:
         core.outbox.send(name, "a", [encode({"from": name, "value": 0})])
         core.publish(name, "state", encode({}), 1)
         world.heal_connections()
-        world.shards[0].unregister(core.name, name, core.leave(name))
+        world.shards[0].unregister(core.name, name, core.unregister(name))
         if number % 100 == 99:
             world.heal()
             world.pass_time(10.0)
             world.pass_time(10.0)
             figures = world.shards[0].stats()
             sizes.append(
-                (len(core.outbox.outlets), len(core.outbox.names), len(core.topics), figures["recipients"])
+                (len(core.outbox.queues), len(core.outbox.names), len(core.topics), figures["recipients"])
             )
     assert sizes == [sizes[0]] * 3

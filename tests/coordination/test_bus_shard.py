@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from camac_dra.coordination.bus.client import NO_MARKS, Client
+from camac_dra.coordination.bus.client import NO_OFFSETS, BusClient
 from camac_dra.coordination.bus.shard import CHALLENGE_SECONDS, DEAD_AFTER_SECONDS, Shard
-from camac_dra.coordination.bus.wire import Ack, Download, Hello, LetterRun, Segment, Upload, Value
+from camac_dra.coordination.bus.wire import Ack, Download, Hello, EnvelopeRun, Segment, Upload, TopicValue
 
 
 def greet(shard: Shard, client: str, now: float = 0.0, hosted: list[str] | None = None) -> None:
@@ -19,10 +19,10 @@ def push(shard: Shard, client: str, now: float = 0.0, **said: Any) -> None:
     assert shard.push(now, Upload(client, 1, **said))
 
 
-def run(first: int, *, settled: int = 0, life: str = "one", anew: bool | None = None) -> Segment:
+def run(first: int, *, settled: int = 0, sender_session: str = "one", starts_resend: bool | None = None) -> Segment:
     """Return a letter on its way to r; by itself the first begins anew."""
     return Segment(
-        "r", LetterRun(life, first, 1, b""), settled, first == settled + 1 if anew is None else anew
+        "r", EnvelopeRun(sender_session, first, 1, b""), settled, first == settled + 1 if starts_resend is None else starts_resend
     )
 
 
@@ -49,7 +49,7 @@ def test_what_is_said_to_nobody_is_asked_for_when_somebody_receives(shard: Shard
     shard.forget("three")
     push(shard, "one", segments=[run(1), run(2)])
     assert shard.register(0.0, "two", 1, "r") == "ok"
-    assert collect(shard, "one").again == ["r"]
+    assert collect(shard, "one").resend == ["r"]
     push(shard, "one", segments=[run(3)])  # was on its way
     assert arrived(shard, "two") == []
     push(shard, "one", segments=[run(1), run(2), run(3)])
@@ -59,13 +59,13 @@ def test_what_is_said_to_nobody_is_asked_for_when_somebody_receives(shard: Shard
 
 
 def test_whom_a_restarted_shard_does_not_know_begins_anew(shard: Shard) -> None:
-    push(shard, "one", segments=[run(4, anew=False), run(5, anew=False)])
+    push(shard, "one", segments=[run(4, starts_resend=False), run(5, starts_resend=False)])
     assert arrived(shard, "three") == []
-    assert collect(shard, "one").again == ["r"]
+    assert collect(shard, "one").resend == ["r"]
 
 
 def test_who_took_over_a_log_hears_what_is_settled_of_it(shard: Shard) -> None:
-    push(shard, "two", segments=[run(1, life="dead")])
+    push(shard, "two", segments=[run(1, sender_session="dead")])
     push(shard, "three", acks=[Ack("r", "dead", 1)])
     assert collect(shard, "two").acks == [Ack("r", "dead", 1)]
 
@@ -96,29 +96,29 @@ def test_what_an_agent_leaves_behind_is_returned_and_what_comes_late(shard: Shar
     push(shard, "one", segments=[run(1), run(2), run(3)])
     shard.unregister("three", "r", {"handed": {"one": 2}, "returned": [["one", 1, "no"]]})
     shard.tick(1.0)
-    assert collect(shard, "one").again == ["r"]
+    assert collect(shard, "one").resend == ["r"]
     assert arrived(shard, "three") == []
     push(shard, "one", segments=[run(1), run(2), run(3)])
     acks = collect(shard, "one").acks
-    assert [ack.mark for ack in acks] == [1, 2, 3]
-    assert {(r.number, r.reason) for ack in acks for r in ack.refusals} == {(1, "no"), (3, "recipient gone")}
+    assert [ack.offset for ack in acks] == [1, 2, 3]
+    assert {(r.number, r.reason) for ack in acks for r in ack.rejections} == {(1, "no"), (3, "recipient gone")}
     assert shard.recipients() == []
 
 
 def test_what_is_sent_to_an_agent_that_came_back_and_died_waits_for_it(shard: Shard) -> None:
-    shard.unregister("three", "r", NO_MARKS)
+    shard.unregister("three", "r", NO_OFFSETS)
     assert shard.register(1.0, "three", 1, "r") == "ok"
     shard.forget("three")
     push(shard, "one", 2.0, segments=[run(1)])
     shard.tick(3.0)
     assert collect(shard, "one").acks == []
     assert shard.register(4.0, "two", 1, "r") == "ok"
-    assert collect(shard, "one").again == ["r"]
+    assert collect(shard, "one").resend == ["r"]
 
 
 def test_values_of_an_earlier_life_end_with_it(shard: Shard) -> None:
     """Their versions may be higher than all that follow."""
-    push(shard, "three", values=[Value("r", "state", 100, b"old", "three")])
+    push(shard, "three", values=[TopicValue("r", "state", 100, b"old", "three")])
     assert shard.register(1.0, "two", 1, "r") == "wait"
     assert shard.register(1.1 + CHALLENGE_SECONDS, "two", 1, "r") == "ok"
     assert shard.topics.read([("r", "state")]) == [None]
@@ -126,21 +126,21 @@ def test_values_of_an_earlier_life_end_with_it(shard: Shard) -> None:
 
 def test_a_restarted_shard_gives_nobody_up_before_all_could_report() -> None:
     shard = Shard(now=0.0, grace=1.0)
-    shard.hello(0.0, Hello("one", 1, [], [], {"r": NO_MARKS}))
+    shard.hello(0.0, Hello("one", 1, [], [], {"r": NO_OFFSETS}))
     greet(shard, "two")
     push(shard, "one", segments=[run(1)])
     shard.tick(0.5)
     assert shard.register(0.5, "two", 1, "r") == "wait"
     greet(shard, "three", 0.6, hosted=["r"])
     said = collect(shard, "one")
-    assert (said.again, said.acks, said.returned) == (["r"], [], ["r"])
+    assert (said.resend, said.acks, said.returned) == (["r"], [], ["r"])
     assert shard.register(1.5, "two", 1, "r") == "wait", "three is asked first"
 
 
 def test_only_who_receives_for_an_agent_speaks_for_it(shard: Shard) -> None:
-    push(shard, "three", values=[Value("r", "state", 1, b"new", "three")])
-    old = Value("r", "state", 9, b"old", "two")
-    free = Value("s", "state", 2, b"free", "two")
+    push(shard, "three", values=[TopicValue("r", "state", 1, b"new", "three")])
+    old = TopicValue("r", "state", 9, b"old", "two")
+    free = TopicValue("s", "state", 2, b"free", "two")
     push(shard, "two", values=[old, free])
     assert shard.topics.read([("r", "state"), ("s", "state")]) == [(1, b"new"), (2, b"free")]
     shard.forget("three")
@@ -154,21 +154,21 @@ def test_uploads_of_an_older_session_are_ignored(shard: Shard) -> None:
 
 def test_an_agent_that_returned_elsewhere_is_not_given_up_because_it_once_left() -> None:
     """Not even where the shard, and the process to which it returned, die after that."""
-    here, there, sender = (Client(name, 1, 10, lambda shard: None) for name in ("one", "two", "three"))
+    here, there, sender = (BusClient(name, 1, 10, lambda shard: None) for name in ("one", "two", "three"))
 
-    def greet_all(shard: Shard, *clients: Client) -> None:
+    def greet_all(shard: Shard, *clients: BusClient) -> None:
         for client in clients:
             shard.hello(0.0, client.begin_session(0))
-            client.welcome(0)
+            client.activate_session(0)
 
     shard = Shard(now=0.0)
     greet_all(shard, here, there, sender)
     for client in (here, there):
-        inbox = client.open_inbox("r", True, NO_MARKS)
+        inbox = client.open_inbox("r", True, NO_OFFSETS)
         assert shard.register(0.0, client.name, 1, "r") == "ok"
-        assert client.registered(inbox, 1)
+        assert client.confirm_registration(inbox, 1)
         if client is here:
-            shard.unregister("one", "r", here.leave("r"))
+            shard.unregister("one", "r", here.unregister("r"))
     here.deliver(0, collect(shard, "one"))
     shard = Shard(now=0.0)
     greet_all(shard, here, sender)

@@ -18,19 +18,19 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from camac_dra.coordination.bus.inbox import Delivery, Inbox, plain_marks
+from camac_dra.coordination.bus.inbox import Delivery, Inbox, normalize_offsets
 from camac_dra.coordination.bus.outbox import Outbox
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.wire import (
     CARRIED_BYTES,
     Download,
     Hello,
-    Marks,
+    Offsets,
     Segment,
     Slot,
-    Topics,
+    TopicStore,
     Upload,
-    Value,
+    TopicValue,
 )
 from camac_dra.utils.errors import BusClosedError, DuplicateAgentError, UnknownAgentError, did_you_mean
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from camac_dra.coordination.bus.journal import Journal
 
 LEFT_KEPT = 1_000  # agents that were unregistered
-NO_MARKS: Marks = plain_marks({})
+NO_OFFSETS: Offsets = normalize_offsets({})
 FENCED = "another process has registered it"
 TIDY_SECONDS = 5.0
 
@@ -65,7 +65,7 @@ class Link:
     topics: dict[Slot, None] = field(default_factory=dict)  # that have a new value
 
 
-class Client:
+class BusClient:
     """One process's part of a bus. Methods may be called from any thread.
 
     Attributes:
@@ -88,18 +88,18 @@ class Client:
         self.name = name
         self.outbox = Outbox(self.name, num_shards, max_queue_size, wake, journal)
         self.inboxes: dict[str, Inbox] = {}
-        self.topics = Topics()
+        self.topics = TopicStore()
         self.waiters: set[object] = set()
         self.links = [Link() for _ in range(num_shards)]
         self.closed = ""
         self._wake = wake
         self._lock = threading.Lock()  # of ``inboxes``
-        self._left: dict[str, Marks] = {}  # agents that were unregistered here, and how far they had come
+        self._left: dict[str, Offsets] = {}  # agents that were unregistered here, and how far they had come
         self._next_tidy = 0.0
 
     # -- agents ----
 
-    def open_inbox(self, agent_id: str, automatic: bool, marks: Marks, implied: bool = False) -> Inbox:
+    def open_inbox(self, agent_id: str, automatic: bool, marks: Offsets, implied: bool = False) -> Inbox:
         """Return the inbox of an agent: a new one, or the one that was opened because somebody received.
 
         Raises:
@@ -110,16 +110,16 @@ class Client:
             if found is None:
                 shard = shard_of(agent_id, len(self.links))
                 found = self.inboxes[agent_id] = Inbox(agent_id, shard, automatic, marks, implied)
-                found.follow(self._left.get(agent_id, NO_MARKS))
+                found.follow(self._left.get(agent_id, NO_OFFSETS))
                 return found
-        if marks != NO_MARKS or not (implied or found.implied):
+        if marks != NO_OFFSETS or not (implied or found.implied):
             raise DuplicateAgentError(f"agent_id: must be new, got {agent_id!r}, which is registered here")
         if not implied:
             found.automatic = automatic
             found.implied = False
         return found
 
-    def registered(self, inbox: Inbox, session: int) -> bool:
+    def confirm_registration(self, inbox: Inbox, session: int) -> bool:
         """Note a shard's consent; return False where the session has changed since it was asked."""
         link = self.links[inbox.shard]
         with link.lock:
@@ -135,7 +135,7 @@ class Client:
             raise self._unknown(agent_id)
         return self.inboxes[agent_id]
 
-    def drop_inbox(self, inbox: Inbox, why: str) -> Marks:
+    def drop_inbox(self, inbox: Inbox, why: str) -> Offsets:
         """End the life of an inbox; return how far it had come."""
         with inbox.lock:
             marks = inbox.close(why)
@@ -144,12 +144,12 @@ class Client:
                 del self.inboxes[inbox.agent_id]
         return marks
 
-    def leave(self, agent_id: str) -> Marks:
+    def unregister(self, agent_id: str) -> Offsets:
         """End an agent's life here; return how far it had come."""
         inbox = self.inboxes.get(agent_id)
         if inbox is None and agent_id not in self.outbox.names:
             raise self._unknown(agent_id)
-        marks = NO_MARKS if inbox is None else self.drop_inbox(inbox, "it was unregistered")
+        marks = NO_OFFSETS if inbox is None else self.drop_inbox(inbox, "it was unregistered")
         self.topics.forget_sender(agent_id)
         self.outbox.names.discard(agent_id)
         self._left[agent_id] = marks
@@ -165,21 +165,21 @@ class Client:
 
     # -- messages that have come ----
 
-    def take(self, inbox: Inbox, most: int) -> list[tuple[Delivery, dict[str, Any]]]:
+    def take(self, inbox: Inbox, max_count: int) -> list[tuple[Delivery, dict[str, Any]]]:
         """Hand over what is there, at most so many messages; what cannot be decoded goes back."""
         while True:
             with inbox.lock:
                 if not inbox.unreported:  # first: who collects it waits for the lock
                     self.links[inbox.shard].inboxes.append(inbox)
-                deliveries = inbox.take(most)
+                deliveries = inbox.take(max_count)
             if deliveries:
                 self._wake(inbox.shard)
             found = []
             for delivery in deliveries:
                 try:
-                    found.append((delivery, pickle.loads(delivery.letter[1])))
+                    found.append((delivery, pickle.loads(delivery.envelope[1])))
                 except Exception as error:  # noqa: BLE001  whatever unpickling raises
-                    self.refuse(inbox, delivery, f"cannot be decoded: {error}")
+                    self.reject(inbox, delivery, f"cannot be decoded: {error}")
             if found or not deliveries:
                 return found
 
@@ -193,9 +193,9 @@ class Client:
             return None
         self._wake(inbox.shard)
         try:
-            return pickle.loads(delivery.letter[1])
+            return pickle.loads(delivery.envelope[1])
         except Exception as error:  # noqa: BLE001  whatever unpickling raises
-            self.refuse(inbox, delivery, f"cannot be decoded: {error}")
+            self.reject(inbox, delivery, f"cannot be decoded: {error}")
             return None
 
     @contextlib.contextmanager
@@ -208,10 +208,10 @@ class Client:
         finally:
             self.waiters.discard(token)
 
-    def refuse(self, inbox: Inbox, delivery: Delivery, reason: str) -> None:
+    def reject(self, inbox: Inbox, delivery: Delivery, reason: str) -> None:
         """Send a message that was handed over back to its sender, as a dead letter."""
         with inbox.lock:
-            inbox.refuse(delivery, reason)
+            inbox.reject(delivery, reason)
         self.report(inbox)
 
     def report(self, inbox: Inbox) -> None:
@@ -234,7 +234,7 @@ class Client:
             elif held is not None and version < held.version:
                 return
             link.topics[slot] = None
-            self.topics.put(Value(sender, topic, version, payload, self.name))
+            self.topics.put(TopicValue(sender, topic, version, payload, self.name))
         self._wake(shard)
 
     # -- uploads and downloads ----
@@ -284,7 +284,7 @@ class Client:
                         inbox.follow(marks)
             for ack in download.acks:
                 self.outbox.settle(ack)
-            self.outbox.send_anew(self.outbox.outlet(name) for name in download.again)
+            self.outbox.resend_unsettled(self.outbox.queue(name) for name in download.resend)
             for segment in download.segments:
                 self._accept(link, segment)
             for name in download.returned:
@@ -314,14 +314,14 @@ class Client:
             left = {name: marks for name, marks in list(self._left.items()) if self._serves(shard, name)}
             return Hello(self.name, link.session, names, hosted, left)
 
-    def welcome(self, shard: int, incarnation: str = "") -> None:
+    def activate_session(self, shard: int, incarnation: str = "") -> None:
         """Begin to talk to a shard that has heard ``begin_session``: say everything again."""
         link = self.links[shard]
         with link.lock:
             link.restarts += link.incarnation not in ("", incarnation)
             link.incarnation = incarnation
             link.topics.update(dict.fromkeys(s for s in self.topics.slots() if self._serves(shard, s[0])))
-            self.outbox.send_anew([o for o in list(self.outbox.outlets.values()) if o.shard == shard])
+            self.outbox.resend_unsettled([o for o in list(self.outbox.queues.values()) if o.shard == shard])
             link.ready = True
         self._wake(shard)
 
@@ -334,17 +334,17 @@ class Client:
 
     # -- time, and the end ----
 
-    def tidy(self, now: float) -> None:
+    def clean_up(self, now: float) -> None:
         """Forget what nobody uses any more, every now and then."""
         if now >= self._next_tidy:
             self._next_tidy = now + TIDY_SECONDS
-            self.outbox.tidy()
+            self.outbox.clean_up()
 
     def stats(self) -> dict[str, int]:
         """Return figures of this process."""
         inboxes = list(self.inboxes.values())
         return {
-            "outstanding": sum(outlet.outstanding for outlet in list(self.outbox.outlets.values())),
+            "outstanding": sum(queue.outstanding for queue in list(self.outbox.queues.values())),
             "dead_letters": self.outbox.dead,
             "handed": sum(inbox.handed for inbox in inboxes),
             "waiting": sum(inbox.size for inbox in inboxes),
@@ -362,6 +362,6 @@ class Client:
         self.closed = self.closed or why
         for inbox in list(self.inboxes.values()):
             self.drop_inbox(inbox, why)
-        for outlet in list(self.outbox.outlets.values()):
-            with outlet.lock:
-                outlet.changed.notify_all()
+        for queue in list(self.outbox.queues.values()):
+            with queue.lock:
+                queue.changed.notify_all()

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
-from camac_dra.coordination.bus.wire import HANDED, RETURNED, Ack, Letter, LetterRun, Marks, Refusal, Segment
+from camac_dra.coordination.bus.wire import HANDED, RETURNED, Ack, RawEnvelope, EnvelopeRun, Offsets, Rejection, Segment
 from camac_dra.migrations.journal import marks_of
 from camac_dra.utils.errors import BusArgumentError
 
@@ -24,13 +24,13 @@ from camac_dra.utils.errors import BusArgumentError
 class Delivery(NamedTuple):
     """A letter that is handed over, and its number in its stream."""
 
-    life: str
+    sender_session: str
     number: int
-    letter: Letter
+    envelope: RawEnvelope
 
 
 @dataclass(slots=True)
-class _Stream:
+class _StreamOffsets:
     accepted: int
     handed: int
     confirmed: int
@@ -39,12 +39,12 @@ class _Stream:
 
 @dataclass(slots=True)
 class _Arrived:
-    run: LetterRun
+    run: EnvelopeRun
     index: int  # in the run, of the next letter to be handed over
-    opened: list[Letter] | None = None
+    opened: list[RawEnvelope] | None = None
 
     @property
-    def letters(self) -> list[Letter]:
+    def envelopes(self) -> list[RawEnvelope]:
         """The run's letters: as long as nobody needs them, one block is cheaper to keep."""
         if self.opened is None:
             self.opened = pickle.loads(self.run.block)
@@ -55,7 +55,7 @@ class Inbox:
     """What has arrived for one agent. Whoever calls holds ``lock``; ``changed`` is notified on arrivals."""
 
     def __init__(
-        self, agent_id: str, shard: int, automatic: bool, marks: Marks, implied: bool = False
+        self, agent_id: str, shard: int, automatic: bool, marks: Offsets, implied: bool = False
     ) -> None:
         self.agent_id = agent_id
         self.shard = shard
@@ -71,35 +71,35 @@ class Inbox:
         self.doubles = 0
         self.unreported: set[str] = set()  # streams with acknowledgements to be sent
         self._arrived: deque[_Arrived] = deque()
-        self._streams: dict[str, _Stream] = {}
-        self._refusals: defaultdict[str, dict[int, Refusal]] = defaultdict(dict)  # that senders may not know
+        self._streams: dict[str, _StreamOffsets] = {}
+        self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(dict)  # that senders may not know
         self.follow(marks)
 
-    def follow(self, marks: Marks) -> None:
+    def follow(self, marks: Offsets) -> None:
         """Learn how far an earlier life of the agent had come."""
-        for life, mark in marks[HANDED].items():
-            stream = self._streams.setdefault(life, _Stream(mark, mark, mark))
-            stream.accepted = max(stream.accepted, mark)
-        for life, number, reason in marks[RETURNED]:
-            self._refusals[life].setdefault(number, Refusal(number, reason))
+        for sender_session, offset in marks[HANDED].items():
+            stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
+            stream.accepted = max(stream.accepted, offset)
+        for sender_session, number, reason in marks[RETURNED]:
+            self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
         """Take in what is new of a segment; return whether it left no gap."""
         run = segment.run
         settled = segment.settled
         last = run.last
-        life = run.life
-        stream = self._streams.setdefault(life, _Stream(settled, settled, settled))
+        sender_session = run.sender_session
+        stream = self._streams.setdefault(sender_session, _StreamOffsets(settled, settled, settled))
         stream.accepted = max(stream.accepted, settled)  # what is more was settled without us
-        if life in self._refusals:
-            self._refusals[life] = {n: found for n, found in self._refusals[life].items() if n > settled}
+        if sender_session in self._rejections:
+            self._rejections[sender_session] = {n: found for n, found in self._rejections[sender_session].items() if n > settled}
         fresh = last - stream.accepted
         if fresh > run.length:
             return False
         if fresh < run.length:  # its sender may have missed the acknowledgement of what is here already
             self.doubles += run.length - max(fresh, 0)
             stream.reported = min(stream.reported, settled)
-            self.unreported.add(life)
+            self.unreported.add(sender_session)
         if fresh <= 0:
             return True
         arrived = _Arrived(run, run.length - fresh)
@@ -110,18 +110,18 @@ class Inbox:
             self.changed.notify_all()
         return True
 
-    def take(self, most: int) -> list[Delivery]:
+    def take(self, max_count: int) -> list[Delivery]:
         """Hand over up to ``most`` letters in order of arrival."""
-        return list(islice(iter(self.take_one, None), most))
+        return list(islice(iter(self.take_one, None), max_count))
 
     def take_one(self) -> Delivery | None:
         """Hand over the next letter, None where there is none."""
         if not self._arrived:
             return None
         first = self._arrived[0]
-        (life, begin, length, _), index = first.run, first.index
-        letter = (first.opened or first.letters)[index]
-        stream = self._streams[life]
+        (sender_session, begin, length, _), index = first.run, first.index
+        envelope = (first.opened or first.envelopes)[index]
+        stream = self._streams[sender_session]
         number = begin + index
         first.index = index + 1
         self.size -= 1
@@ -129,10 +129,10 @@ class Inbox:
         stream.handed = number
         if self.automatic:
             stream.confirmed = number
-            self.unreported.add(life)
+            self.unreported.add(sender_session)
         if index + 1 == length:
             self._arrived.popleft()
-        return tuple.__new__(Delivery, (life, number, letter))  # half the cost of ``Delivery(...)``
+        return tuple.__new__(Delivery, (sender_session, number, envelope))  # half the cost of ``Delivery(...)``
 
     def wait(self, deadline: float) -> None:
         """Wait until there is something, the inbox is closed, or that time of the monotonic clock."""
@@ -143,53 +143,53 @@ class Inbox:
         finally:
             self.waiting -= 1
 
-    def refuse(self, delivery: Delivery, reason: str) -> None:
+    def reject(self, delivery: Delivery, reason: str) -> None:
         """Have a letter that was handed over become a dead one once it is acknowledged."""
-        life, number, letter = delivery
-        self._refusals[life][number] = Refusal(number, reason, letter)
-        self._streams[life].reported = min(self._streams[life].reported, number - 1)
-        self.unreported.add(life)
+        sender_session, number, envelope = delivery
+        self._rejections[sender_session][number] = Rejection(number, reason, envelope)
+        self._streams[sender_session].reported = min(self._streams[sender_session].reported, number - 1)
+        self.unreported.add(sender_session)
 
-    def confirm(self, covered: Marks | None) -> None:
+    def confirm(self, covered: Offsets | None) -> None:
         """Acknowledge everything handed over so far, or what marks cover of it."""
-        for life, stream in self._streams.items():
-            limit = stream.handed if covered is None else min(stream.handed, covered[HANDED].get(life, 0))
+        for sender_session, stream in self._streams.items():
+            limit = stream.handed if covered is None else min(stream.handed, covered[HANDED].get(sender_session, 0))
             if stream.confirmed < limit:
                 stream.confirmed = limit
-                self.unreported.add(life)
+                self.unreported.add(sender_session)
 
-    def marks(self) -> Marks:
+    def marks(self) -> Offsets:
         """Return up to which letter each stream was handed over, and what was refused: plain data."""
-        handed = {life: stream.handed for life, stream in self._streams.items()}
+        handed = {sender_session: stream.handed for sender_session, stream in self._streams.items()}
         returned = [
-            [life, number, refusal.reason]
-            for life, refusals in self._refusals.items()
-            for number, refusal in refusals.items()
+            [sender_session, number, rejection.reason]
+            for sender_session, rejections in self._rejections.items()
+            for number, rejection in rejections.items()
         ]
         return {HANDED: handed, RETURNED: returned}
 
     def take_acks(self) -> list[Ack]:
         """Return acknowledgements that were not sent yet, with all refusals that senders may not know."""
         acks = []
-        for life in self.unreported:
-            stream = self._streams[life]
+        for sender_session in self.unreported:
+            stream = self._streams[sender_session]
             if stream.confirmed > stream.reported:
-                refusals = self._refusals.get(life, {}).values()
-                told = tuple(refusal for refusal in refusals if refusal.number <= stream.confirmed)
-                acks.append(Ack(self.agent_id, life, stream.confirmed, told))
+                rejections = self._rejections.get(sender_session, {}).values()
+                told = tuple(rejection for rejection in rejections if rejection.number <= stream.confirmed)
+                acks.append(Ack(self.agent_id, sender_session, stream.confirmed, told))
                 stream.reported = stream.confirmed
         self.unreported = set()
         return acks
 
     def peek(self) -> list[bytes]:
         """Return the messages that have arrived and were not handed over."""
-        return [payload for arrived in self._arrived for _, payload in arrived.letters[arrived.index :]]
+        return [payload for arrived in self._arrived for _, payload in arrived.envelopes[arrived.index :]]
 
-    def accepted(self, life: str) -> int:
+    def accepted(self, sender_session: str) -> int:
         """Return the number of the last letter of a stream that has arrived."""
-        return self._streams[life].accepted if life in self._streams else 0
+        return self._streams[sender_session].accepted if sender_session in self._streams else 0
 
-    def close(self, why: str) -> Marks:
+    def close(self, why: str) -> Offsets:
         """End this life; return how far it had come."""
         self.closed = why
         self._arrived.clear()
@@ -198,14 +198,14 @@ class Inbox:
         return self.marks()
 
 
-def plain_marks(marks: Any) -> Marks:
+def normalize_offsets(marks: Any) -> Offsets:
     """Return marks as they are kept, checked; nothing covers nothing."""
     if not marks and isinstance(marks, Mapping):
         return {HANDED: {}, RETURNED: []}
     try:
         marks = marks_of(marks)
-        handed = {str(life): int(mark) for life, mark in marks[HANDED].items()}
-        returned = [[str(life), int(number), str(reason)] for life, number, reason in marks[RETURNED]]
+        handed = {str(sender_session): int(offset) for sender_session, offset in marks[HANDED].items()}
+        returned = [[str(sender_session), int(number), str(reason)] for sender_session, number, reason in marks[RETURNED]]
     except (AttributeError, KeyError, TypeError, ValueError):
         raise BusArgumentError(f"marks: must be what bus.marks(agent_id) returned, got {marks!r}") from None
     return {HANDED: handed, RETURNED: returned}

@@ -29,7 +29,7 @@ from typing import Any, BinaryIO, NamedTuple
 from filelock import lock_descriptor
 
 from camac_dra.coordination.bus import definitions
-from camac_dra.coordination.bus.wire import Letter, LetterRun
+from camac_dra.coordination.bus.wire import RawEnvelope, EnvelopeRun
 from camac_dra.migrations import journal as earlier
 from camac_dra.utils.errors import JournalError, MessageError
 from camac_dra.utils.file_handler import StrPath
@@ -88,7 +88,7 @@ class Lost(NamedTuple):
     """What a dead process has said to a recipient, as far as it is not settled."""
 
     recipient: str
-    runs: list[LetterRun]
+    runs: list[EnvelopeRun]
     settled: int  # up to which message
 
 
@@ -109,7 +109,7 @@ class Journal:
             raise JournalError(
                 f"journal: must be a folder that can be written, got {folder!r}: {error}"
             ) from error
-        self._added: deque[tuple[str, str, int, Sequence[Letter]]] = deque()
+        self._added: deque[tuple[str, str, int, Sequence[RawEnvelope]]] = deque()
         self._settled: deque[tuple[str, str, int]] = deque()
         self._order = itertools.count(1)  # of calls: a write is for all that were made before it
         self._written: float = 0
@@ -130,12 +130,12 @@ class Journal:
             databases = _take_databases(self.folder, self._path, taken)
             left = itertools.chain(_read_files(files), *itertools.starmap(_read, databases.items()))
             for lost in left:  # in two files where its heir died before it was done
-                stream = lost.recipient, lost.runs[0].life
+                stream = lost.recipient, lost.runs[0].sender_session
                 found[stream] = max(found.get(stream, lost), lost, key=attrgetter("settled"))
             for recipient, runs, settled in found.values():
-                self.settle(recipient, runs[0].life, settled)
+                self.settle(recipient, runs[0].sender_session, settled)
                 for run in runs:
-                    self.add(recipient, run.life, run.first, pickle.loads(run.block))
+                    self.add(recipient, run.sender_session, run.first, pickle.loads(run.block))
             self._thread.start()
             if found:
                 self.sync()
@@ -164,15 +164,15 @@ class Journal:
                 "with dataclasses.asdict"
             ) from error
 
-    def add(self, recipient: str, life: str, first: int, letters: Sequence[Letter]) -> None:
+    def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
         """Note admitted messages and the number of the first; call it in the order of the stream."""
-        self._added.append((recipient, life, first, letters))
+        self._added.append((recipient, sender_session, first, envelopes))
 
-    def settle(self, recipient: str, life: str, mark: int) -> None:
+    def settle(self, recipient: str, sender_session: str, offset: int) -> None:
         """Note that a stream needs no log up to a mark. It may be lost in a crash: marks weed out the
         doubles.
         """
-        self._settled.append((recipient, life, mark))
+        self._settled.append((recipient, sender_session, offset))
 
     def sync(self) -> None:
         """Wait until everything that was added before is on the disk; one thread writes for all who wait.
@@ -245,30 +245,30 @@ class Journal:
 
     def _commit(self, added: int, settled: int) -> None:
         """Write the first so many messages, those of a stream together as one run, and what is settled."""
-        runs: dict[tuple[str, str], tuple[int, list[Letter]]] = {}
-        for recipient, life, start, more in (self._added[index] for index in range(added)):
-            first, letters = runs.get((recipient, life), (start, []))
-            if start != first + len(letters):  # there is a gap only after what is settled
+        runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
+        for recipient, sender_session, start, more in (self._added[index] for index in range(added)):
+            first, envelopes = runs.get((recipient, sender_session), (start, []))
+            if start != first + len(envelopes):  # there is a gap only after what is settled
                 first = start
-                letters = []
-            letters += more
-            runs[recipient, life] = first, letters
+                envelopes = []
+            envelopes += more
+            runs[recipient, sender_session] = first, envelopes
         rows = [
-            (*stream, first, len(letters), pickle.dumps(letters, 5))
-            for stream, (first, letters) in runs.items()
+            (*stream, first, len(envelopes), pickle.dumps(envelopes, 5))
+            for stream, (first, envelopes) in runs.items()
         ]
         done = [self._settled[index] for index in range(settled)]
-        marks = {(recipient, life): mark for recipient, life, mark in done}
+        marks = {(recipient, sender_session): offset for recipient, sender_session, offset in done}
         database = self._database
         database.execute("BEGIN")
         database.executemany("INSERT OR REPLACE INTO runs VALUES (?, ?, ?, ?, ?)", rows)
         database.executemany(
             "INSERT OR REPLACE INTO marks VALUES (?, ?, ?)",
-            [(*stream, mark) for stream, mark in marks.items()],
+            [(*stream, offset) for stream, offset in marks.items()],
         )
         database.executemany(
             "DELETE FROM runs WHERE recipient = ? AND life = ? AND first <= ? AND first + length - 1 <= ?",
-            [(*stream, mark, mark) for stream, mark in marks.items()],
+            [(*stream, offset, offset) for stream, offset in marks.items()],
         )
         database.execute("COMMIT")
 
@@ -355,18 +355,18 @@ def _read_files(files: dict[Path, BinaryIO]) -> list[Lost]:
 
 def _lost(marks: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]) -> list[Lost]:
     """Return the streams in the rows of the two tables, checked: somebody may have changed them."""
-    settled = {(recipient, life): mark for recipient, life, mark in marks}
-    streams: dict[tuple[str, str], list[LetterRun]] = defaultdict(list)
+    settled = {(recipient, sender_session): offset for recipient, sender_session, offset in marks}
+    streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)
     for recipient, *row in rows:
-        run = LetterRun(*row)
+        run = EnvelopeRun(*row)
         for _, payload in _DataOnly(BytesIO(run.block)).load():
             if payload:  # else it had expired, and its recipient will say that it cannot be read
                 _DataOnly(BytesIO(payload)).load()
-        streams[recipient, run.life].append(run)
+        streams[recipient, run.sender_session].append(run)
     return [
-        Lost(recipient, runs, max(settled.get((recipient, life), 0), runs[0].first - 1))
-        for (recipient, life), runs in streams.items()
-        if runs[-1].last > settled.get((recipient, life), 0)
+        Lost(recipient, runs, max(settled.get((recipient, sender_session), 0), runs[0].first - 1))
+        for (recipient, sender_session), runs in streams.items()
+        if runs[-1].last > settled.get((recipient, sender_session), 0)
     ]
 
 

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, TypeVar
 
-from camac_dra.coordination.bus.client import Client
+from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.shard import Shard
 from camac_dra.coordination.bus.wire import Latest, Slot
 from camac_dra.utils.errors import BusArgumentError
@@ -16,17 +16,17 @@ from camac_dra.utils.errors import BusArgumentError
 Result = TypeVar("Result")
 
 
-class LocalCarrier:
+class LocalTransport:
     """Carries between a client and a shard in the same process; whoever has something to say carries it."""
 
     num_shards = 1
 
     def __init__(self) -> None:
-        self.client: Client
+        self.client: BusClient
         self._shard = Shard(now=0.0)
         self._lock = threading.Condition()  # notified of new values
 
-    def start(self, client: Client) -> None:
+    def start(self, client: BusClient) -> None:
         """Begin to carry for a client."""
         self.client = client
 
@@ -59,13 +59,13 @@ class LocalCarrier:
         shard = self._shard
         now = time.monotonic()
         link = client.links[0]
-        client.tidy(now)
+        client.clean_up(now)
         shard.alive(now, client.name, link.session)
         shard.tick(now)
         while True:
             if not link.ready:
                 shard.hello(now, client.begin_session(0))
-                client.welcome(0)
+                client.activate_session(0)
             upload = client.collect(0)
             if upload is not None:
                 shard.push(now, upload)

@@ -12,9 +12,9 @@ import weakref
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Self, TypeAlias
 
-from camac_dra.coordination.bus.client import Client
+from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.journal import Journal
-from camac_dra.coordination.bus.local_transport import LocalCarrier
+from camac_dra.coordination.bus.local_transport import LocalTransport
 from camac_dra.coordination.bus.outbox import DeadLetter
 from camac_dra.utils.errors import (
     BusArgumentError,
@@ -28,9 +28,9 @@ from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.machine import available_cores
 
 if TYPE_CHECKING:
-    from camac_dra.coordination.bus.ray_transport import RayCarrier
+    from camac_dra.coordination.bus.ray_transport import RayTransport
 
-    Carrier: TypeAlias = LocalCarrier | RayCarrier
+    Transport: TypeAlias = LocalTransport | RayTransport
 
 MOST_SHARDS = 4  # unless more are asked for
 POLLS = 10_000  # that one of them keeps open at once
@@ -60,30 +60,30 @@ class BusSettings:
         check_whole("max_queue_size:", self.max_queue_size, 1, BusArgumentError)
         check_whole("num_shards:", self.num_shards, 1, BusArgumentError, optional="for as many as suit")
 
-    def start(self) -> Carrier:
+    def start(self) -> Transport:
         """Start what carries a new bus."""
         if self.backend == "local":
-            return LocalCarrier()
+            return LocalTransport()
         number = self.num_shards or max(1, min(MOST_SHARDS, available_cores() // 2))
         return _start_shards(number, max(self.timeout, START_SECONDS))
 
-    def join(self, passed: Any) -> Carrier:
+    def join(self, passed: Any) -> Transport:
         """Return what carries a bus that another process has passed on; see the carriers' `handle`."""
         if self.backend == "local":
             raise BusClosedError(
                 f"a local bus lives in one process ({passed}) until it is closed; to reach other processes "
                 f"(this is {os.getpid()}), make it with backend='ray'"
             )
-        from camac_dra.coordination.bus.ray_transport import RayCarrier
+        from camac_dra.coordination.bus.ray_transport import RayTransport
 
-        return RayCarrier(passed)
+        return RayTransport(passed)
 
 
-def _start_shards(number: int, seconds: float) -> RayCarrier:
+def _start_shards(number: int, seconds: float) -> RayTransport:
     """Start so many actors, on the cluster of ``RAY_ADDRESS`` or one of this process where it has none."""
     import ray
 
-    from camac_dra.coordination.bus.ray_transport import RayCarrier, ShardActor
+    from camac_dra.coordination.bus.ray_transport import RayTransport, ShardActor
     from camac_dra.utils.cluster.ray_settings import join_ray, pinned, start_ray
 
     started_ray = not ray.is_initialized()
@@ -96,7 +96,7 @@ def _start_shards(number: int, seconds: float) -> RayCarrier:
     )
     # The actors end with this process anyway: beside it, the loss of another node cannot take them.
     actors = [factory.options(**pinned()).remote() for _ in range(number)]
-    carrier = RayCarrier(actors, owner=True, started_ray=started_ray)
+    transport = RayTransport(actors, owner=True, started_ray=started_ray)
     try:
         ready, missing = ray.wait(
             [a.ask.remote("stats") for a in actors], num_returns=number, timeout=seconds
@@ -106,37 +106,37 @@ def _start_shards(number: int, seconds: float) -> RayCarrier:
                 f"message bus: {number} actors must start within {seconds:g} s, got {len(ready)} that did"
             )
     except BaseException:
-        carrier.close()
+        transport.close()
         raise
-    return carrier
+    return transport
 
 
 class OpenBus:
     """A bus as a process has it open. Pickled, it becomes a handle on the same bus."""
 
     def __init__(
-        self, identity: str, settings: BusSettings, carrier: Carrier, journal: StrPath | None
+        self, identity: str, settings: BusSettings, transport: Transport, journal: StrPath | None
     ) -> None:
         """Begin to carry, first what a dead process has left in the journal."""
         self._identity = identity
         self._settings = settings
-        self._carrier = carrier
+        self._transport = transport
         self._patience = min(settings.timeout, FOR_EVER)
         self._portable = settings.backend == "ray"  # whether messages may reach other processes
         self._journal: Journal | None = None
         try:
             self._journal = None if journal is None else Journal(journal)
-            self._client = Client(
-                uuid.uuid4().hex, carrier.num_shards, settings.max_queue_size, carrier.wake, self._journal
+            self._client = BusClient(
+                uuid.uuid4().hex, transport.num_shards, settings.max_queue_size, transport.wake, self._journal
             )
             for lost in () if self._journal is None else self._journal.recover():
                 self._client.outbox.adopt(*lost)
         except BaseException:
-            carrier.close()
+            transport.close()
             if self._journal is not None:
                 self._journal.close()
             raise
-        carrier.start(self._client)
+        transport.start(self._client)
         IN_THIS_PROCESS[identity] = self
         # Ray leaves its cluster when the process ends. What is registered later runs earlier: the bus first.
         atexit.unregister(_close_all)
@@ -152,32 +152,32 @@ class OpenBus:
         deadline = time.monotonic() + seconds
         while True:
             self._look_after()
-            left = {o.recipient: o for o in list(self._client.outbox.outlets.values()) if o.outstanding}
+            left = {o.recipient: o for o in list(self._client.outbox.queues.values()) if o.outstanding}
             if not left:
                 return
-            outlet = max(left.values(), key=lambda outlet: outlet.outstanding)
+            queue = max(left.values(), key=lambda queue: queue.outstanding)
             if time.monotonic() > deadline:
                 raise MessageDeliveryTimeout(
                     f"flush: all messages must be acknowledged within {seconds:g} s, got "
-                    f"{sum(outlet.outstanding for outlet in left.values())} that are not, most of them for "
-                    f"{outlet.recipient!r} ({outlet.outstanding}); see whether it receives, or raise timeout"
+                    f"{sum(queue.outstanding for queue in left.values())} that are not, most of them for "
+                    f"{queue.recipient!r} ({queue.outstanding}); see whether it receives, or raise timeout"
                 )
-            with outlet.lock:
-                if outlet.outstanding:
-                    outlet.changed.wait(min(LOOK_SECONDS, max(0.0, deadline - time.monotonic())))
+            with queue.lock:
+                if queue.outstanding:
+                    queue.changed.wait(min(LOOK_SECONDS, max(0.0, deadline - time.monotonic())))
 
     def _look_after(self) -> None:
         """See to what only time brings about."""
         self._client.check_open()
         for shard in range(self.num_shards):
-            self._carrier.urge(shard)
+            self._transport.urge(shard)
 
     def stats(self, *, shards: bool = True) -> dict[str, Any]:
         """Return figures of this process; with ``shards``, those too, for which it may have to wait."""
         self._look_after()
         figures: dict[str, Any] = dict(self._client.stats())
         if shards:
-            figures["shards"] = self._carrier.ask("stats", timeout=self._settings.timeout)
+            figures["shards"] = self._transport.ask("stats", timeout=self._settings.timeout)
         return figures
 
     @property
@@ -185,7 +185,7 @@ class OpenBus:
         """Number of actors (or, with backend ``local``, of their state machines) that recipients are spread
         over.
         """
-        return self._carrier.num_shards
+        return self._transport.num_shards
 
     def kill_shard(self, number: int) -> None:
         """Kill an actor of the bus as a crash would, to see that nothing is lost; Ray starts it again.
@@ -193,7 +193,7 @@ class OpenBus:
         Raises:
             BusArgumentError: the bus has no actor of that number.
         """
-        self._carrier.kill(number)
+        self._transport.kill(number)
 
     def dead_letters(self, sender_id: str | None = None) -> list[DeadLetter]:
         """Return messages sent from this process that were admitted and not handled (the newest 10,000)."""
@@ -209,7 +209,7 @@ class OpenBus:
         if IN_THIS_PROCESS.pop(self._identity, None) is None:
             return
         self._client.close("it was closed")
-        self._carrier.close()
+        self._transport.close()
         if self._journal is not None:
             self._journal.close()
 
@@ -229,7 +229,7 @@ class OpenBus:
         if self._client.closed:
             raise BusClosedError("a message bus that was closed cannot be passed on")
         journal = None if self._journal is None else self._journal.folder
-        return _rejoin, (type(self), self._identity, self._settings, self._carrier.handle(), journal)
+        return _rejoin, (type(self), self._identity, self._settings, self._transport.handle(), journal)
 
     def _seconds(self, timeout: float | None) -> float:
         return self._patience if timeout is None else check_seconds("timeout", timeout)

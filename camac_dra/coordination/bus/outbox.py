@@ -20,7 +20,7 @@ import numpy as np
 
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.bus.shard import shard_of
-from camac_dra.coordination.bus.wire import Ack, Block, Letter, LetterRun, Segment
+from camac_dra.coordination.bus.wire import Ack, Block, RawEnvelope, EnvelopeRun, Segment
 from camac_dra.utils.errors import MessageError
 
 if TYPE_CHECKING:
@@ -62,9 +62,9 @@ def _culprit(message: dict[str, Any], portable: bool) -> str:
     return "a dict"
 
 
-def pack(letters: Sequence[Letter]) -> Block:
+def pack(envelopes: Sequence[RawEnvelope]) -> Block:
     """Return letters as one opaque block."""
-    block = pickle.dumps(letters, 5)
+    block = pickle.dumps(envelopes, 5)
     return block if len(block) < LARGE_BYTES else np.frombuffer(block, np.uint8)
 
 
@@ -77,35 +77,35 @@ class DeadLetter(NamedTuple):
     message: dict[str, Any] | None  # None where it cannot be decoded here
 
 
-class Outlet:
+class SendQueue:
     """What this process has said to one recipient, as far as it is not settled. Whoever calls holds ``lock``.
 
     ``changed`` is notified when there is room. Beside its own life's messages there may be those of dead
     ones, from a journal: they come first.
     """
 
-    def __init__(self, recipient: str, shard: int, life: str, most: int, first: int) -> None:
+    def __init__(self, recipient: str, shard: int, sender_session: str, max_count: int, first: int) -> None:
         self.recipient = recipient
         self.shard = shard
         self.lock = threading.Lock()
         self.changed = threading.Condition(self.lock)
         self.outstanding = 0  # messages
         self.bytes = 0
-        self.settled = {life: first - 1}  # by life, up to which message
+        self.settled = {sender_session: first - 1}  # by life, up to which message
         self.dropped = False
         self.used = True  # since the last look
-        self._life = life
-        self._most = most
-        self._runs: deque[LetterRun] = deque()
+        self._sender_session = sender_session
+        self._max_size = max_count
+        self._runs: deque[EnvelopeRun] = deque()
         self._sent = 0  # how many of those were sent since all was sent anew
         self._packed = first - 1  # the last message in a run
-        self._loose: list[Letter] = []  # admitted since
+        self._loose: list[RawEnvelope] = []  # admitted since
         self._loose_bytes = 0
 
     @property
     def full(self) -> bool:
         """Whether nothing more is admitted for now."""
-        return self.outstanding >= self._most or self.bytes + self._loose_bytes >= QUEUE_BYTES
+        return self.outstanding >= self._max_size or self.bytes + self._loose_bytes >= QUEUE_BYTES
 
     @property
     def last(self) -> int:
@@ -117,23 +117,23 @@ class Outlet:
         """Whether there is something to send."""
         return bool(self._loose) or self._sent < len(self._runs)
 
-    def admit(self, letter: Letter) -> bool:
+    def admit(self, envelope: RawEnvelope) -> bool:
         """Put a letter into the log; return whether there was room."""
         if self.full:
             return False
         if self._loose_bytes > RUN_BYTES:
             self._pack_loose()
-        size = len(letter[1])
+        size = len(envelope[1])
         self.used = True
         self.outstanding += 1
         self._loose_bytes += size
-        self._loose.append(letter)
+        self._loose.append(envelope)
         return True
 
     def _pack_loose(self) -> None:
-        letters = self._loose
-        if letters:
-            run = LetterRun(self._life, self._packed + 1, len(letters), pack(letters))
+        envelopes = self._loose
+        if envelopes:
+            run = EnvelopeRun(self._sender_session, self._packed + 1, len(envelopes), pack(envelopes))
             size = len(run.block)
             last = run.last
             self._loose = []
@@ -149,48 +149,48 @@ class Outlet:
         for run in itertools.islice(self._runs, self._sent, None):
             if room <= 0:
                 break
-            segments.append(Segment(self.recipient, run, self.settled[run.life], anew=self._sent == 0))
+            segments.append(Segment(self.recipient, run, self.settled[run.sender_session], starts_resend=self._sent == 0))
             self._sent += 1
             room -= len(run.block)
         return segments
 
-    def send_anew(self) -> None:
+    def resend_unsettled(self) -> None:
         """Have everything sent again that is not settled."""
         self._sent = 0
 
     def settle(self, ack: Ack) -> bool:
         """Drop what an acknowledgement covers; return whether that was news."""
-        life = ack.life
-        mark = ack.mark
-        before = self.settled.get(life, mark)
-        if mark <= before:
+        sender_session = ack.sender_session
+        offset = ack.offset
+        before = self.settled.get(sender_session, offset)
+        if offset <= before:
             return False
-        self.settled[life] = mark
-        self.outstanding -= mark - before
-        while self._runs and self._runs[0].last <= self.settled[self._runs[0].life]:
+        self.settled[sender_session] = offset
+        self.outstanding -= offset - before
+        while self._runs and self._runs[0].last <= self.settled[self._runs[0].sender_session]:
             self.bytes -= len(self._runs.popleft().block)
             self._sent = max(0, self._sent - 1)
         self.changed.notify_all()
         return True
 
-    def refused(self, ack: Ack) -> Iterator[tuple[int, str, Letter]]:
+    def refused(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
         """Yield number, reason and letter of what was not handled and is not known to be settled."""
         reasons = {}
-        for number, reason, letter in ack.refusals:
-            if letter is not None:
-                yield number, reason, letter
-            elif number > self.settled.get(ack.life, ack.mark):
+        for number, reason, envelope in ack.rejections:
+            if envelope is not None:
+                yield number, reason, envelope
+            elif number > self.settled.get(ack.sender_session, ack.offset):
                 reasons[number] = reason
         for run in self._runs if reasons else ():
-            if run.life == ack.life and run.first <= ack.mark:
-                letters = enumerate(pickle.loads(run.block), run.first)
+            if run.sender_session == ack.sender_session and run.first <= ack.offset:
+                envelopes = enumerate(pickle.loads(run.block), run.first)
                 yield from (
-                    (number, reasons[number], letter) for number, letter in letters if number in reasons
+                    (number, reasons[number], envelope) for number, envelope in envelopes if number in reasons
                 )
 
-    def adopt(self, runs: Sequence[LetterRun], settled: int) -> None:
+    def adopt(self, runs: Sequence[EnvelopeRun], settled: int) -> None:
         """Take over the log of a process that died."""
-        self.settled[runs[0].life] = settled
+        self.settled[runs[0].sender_session] = settled
         self.outstanding += runs[-1].last - settled
         self.bytes += sum(len(run.block) for run in runs)
         self._runs.extend(runs)
@@ -214,25 +214,25 @@ class Outbox:
 
     def __init__(
         self,
-        life: str,
+        sender_session: str,
         num_shards: int,
         max_queue_size: int,
         wake: Callable[[int], None],
         journal: Journal | None = None,
     ) -> None:
         """Begin empty. ``wake`` hears of the shards for which there is something."""
-        self.outlets: dict[str, Outlet] = {}
+        self.queues: dict[str, SendQueue] = {}
         self.names: set[str] = set()
-        self.unsent: list[deque[Outlet]] = [deque() for _ in range(num_shards)]
+        self.unsent: list[deque[SendQueue]] = [deque() for _ in range(num_shards)]
         self.unknown: list[deque[str]] = [deque() for _ in range(num_shards)]
         self.dead = 0
-        self._life = life
+        self._sender_session = sender_session
         self._max_queue_size = max_queue_size
         self._wake = wake
         self._journal = journal
         self._lock = threading.Lock()  # of ``outlets``
         self._first = 1  # of a new outlet: those that were dropped had lower numbers
-        self._letters: dict[tuple[str, str, int], tuple[str, Letter]] = {}  # dead ones, each once
+        self._letters: dict[tuple[str, str, int], tuple[str, RawEnvelope]] = {}  # dead ones, each once
         self._letter_bytes = 0
 
     def know(self, name: str) -> None:
@@ -241,14 +241,14 @@ class Outbox:
             self.unknown[shard_of(name, len(self.unknown))].append(name)
             self.names.add(name)
 
-    def outlet(self, recipient: str) -> Outlet:
+    def queue(self, recipient: str) -> SendQueue:
         """Return the outlet to a recipient, made at first use."""
         with self._lock:
-            found = self.outlets.get(recipient)
+            found = self.queues.get(recipient)
             if found is None:
                 shard = shard_of(recipient, len(self.unsent))
-                found = Outlet(recipient, shard, self._life, self._max_queue_size, self._first)
-                self.outlets[recipient] = found
+                found = SendQueue(recipient, shard, self._sender_session, self._max_queue_size, self._first)
+                self.queues[recipient] = found
         return found
 
     def send(self, sender: str, recipient: str, payloads: Sequence[bytes]) -> int:
@@ -256,52 +256,52 @@ class Outbox:
         if sender not in self.names:
             self.know(sender)
         while True:
-            outlet = self.outlets.get(recipient) or self.outlet(recipient)
-            with outlet.lock:
-                if outlet.dropped:
+            queue = self.queues.get(recipient) or self.queue(recipient)
+            with queue.lock:
+                if queue.dropped:
                     continue
-                if not outlet.unsent:  # first: who collects it waits for the lock
-                    self.unsent[outlet.shard].append(outlet)
+                if not queue.unsent:  # first: who collects it waits for the lock
+                    self.unsent[queue.shard].append(queue)
                 count = 0
                 for payload in payloads:
                     if len(payload) > LARGE_BYTES and not self._has_room():
                         break
-                    if not outlet.admit((sender, payload)):
+                    if not queue.admit((sender, payload)):
                         break
                     count += 1
                 if count and self._journal is not None:
-                    letters = [(sender, payload) for payload in payloads[:count]]
-                    self._journal.add(recipient, self._life, outlet.last - count + 1, letters)
+                    envelopes = [(sender, payload) for payload in payloads[:count]]
+                    self._journal.add(recipient, self._sender_session, queue.last - count + 1, envelopes)
             if count:
-                self._wake(outlet.shard)
+                self._wake(queue.shard)
             return count
 
     def _has_room(self) -> bool:
         """Return whether the process holds little enough for a large message."""
-        return sum(outlet.bytes for outlet in list(self.outlets.values())) < HELD_BYTES
+        return sum(queue.bytes for queue in list(self.queues.values())) < HELD_BYTES
 
-    def adopt(self, recipient: str, runs: Sequence[LetterRun], settled: int) -> None:
+    def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:
         """Take over the log that a dead process has left in a journal, before the first session begins."""
-        outlet = self.outlet(recipient)
-        outlet.adopt(runs, settled)
-        self.unsent[outlet.shard].append(outlet)
+        queue = self.queue(recipient)
+        queue.adopt(runs, settled)
+        self.unsent[queue.shard].append(queue)
 
     def settle(self, ack: Ack) -> None:
         """Drop what is settled, and keep what comes back with it."""
-        outlet = self.outlet(ack.recipient)
-        with outlet.lock:
-            refused = list(outlet.refused(ack))
-            news = outlet.settle(ack)
+        queue = self.queue(ack.recipient)
+        with queue.lock:
+            refused = list(queue.refused(ack))
+            news = queue.settle(ack)
         if news and self._journal is not None:
-            self._journal.settle(ack.recipient, ack.life, ack.mark)
-        for number, reason, letter in refused:
-            self._keep_dead((ack.recipient, ack.life, number), reason, letter)
+            self._journal.settle(ack.recipient, ack.sender_session, ack.offset)
+        for number, reason, envelope in refused:
+            self._keep_dead((ack.recipient, ack.sender_session, number), reason, envelope)
 
-    def _keep_dead(self, key: tuple[str, str, int], reason: str, letter: Letter) -> None:
+    def _keep_dead(self, key: tuple[str, str, int], reason: str, envelope: RawEnvelope) -> None:
         if key not in self._letters:
             self.dead += 1
-            self._letters[key] = reason, letter
-            self._letter_bytes += len(letter[1])
+            self._letters[key] = reason, envelope
+            self._letter_bytes += len(envelope[1])
         while len(self._letters) > DEAD_KEPT or (self._letter_bytes > DEAD_BYTES and len(self._letters) > 1):
             _, (_, oldest) = self._letters.pop(next(iter(self._letters)))
             self._letter_bytes -= len(oldest)
@@ -314,35 +314,35 @@ class Outbox:
             if sender in (None, name)
         ]
 
-    def send_anew(self, outlets: Iterable[Outlet]) -> None:
+    def resend_unsettled(self, queues: Iterable[SendQueue]) -> None:
         """Send again what is not settled and may have been lost."""
-        for outlet in outlets:
-            with outlet.lock:
-                self.unsent[outlet.shard].append(outlet)
-                outlet.send_anew()
+        for queue in queues:
+            with queue.lock:
+                self.unsent[queue.shard].append(queue)
+                queue.resend_unsettled()
 
     def collect(self, shard: int, room: int) -> list[Segment]:
         """Return what is to be sent to a shard, up to ``room`` bytes and the run that exceeds it."""
         segments: list[Segment] = []
         while self.unsent[shard] and room > 0:
-            outlet = self.unsent[shard].popleft()
-            with outlet.lock:
-                some = outlet.take(room)
-                if outlet.unsent:
-                    self.unsent[shard].append(outlet)
+            queue = self.unsent[shard].popleft()
+            with queue.lock:
+                some = queue.take(room)
+                if queue.unsent:
+                    self.unsent[shard].append(queue)
             segments += some
             room -= sum(len(segment.run.block) for segment in some)
         return segments
 
-    def tidy(self) -> None:
+    def clean_up(self) -> None:
         """Forget outlets that nobody has used since the last look."""
-        for name, outlet in list(self.outlets.items()):
-            with outlet.lock:
-                if outlet.idle():
+        for name, queue in list(self.queues.items()):
+            with queue.lock:
+                if queue.idle():
                     with self._lock:
-                        outlet.dropped = True
-                        self._first = max(self._first, outlet.last + 1)
-                        del self.outlets[name]
+                        queue.dropped = True
+                        self._first = max(self._first, queue.last + 1)
+                        del self.queues[name]
 
 
 def _readable(payload: bytes) -> dict[str, Any] | None:

@@ -18,7 +18,7 @@ from typing import Any
 import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayError
 
-from camac_dra.coordination.bus.client import Client
+from camac_dra.coordination.bus.client import BusClient
 from camac_dra.coordination.bus.ray_connection import RayConnection
 from camac_dra.coordination.bus.shard import TICK_SECONDS, Shard, shard_of
 from camac_dra.coordination.bus.wire import Download, Hello, Latest, Slot, Upload
@@ -115,12 +115,12 @@ class ShardActor:
             self._wake()
 
 
-class RayCarrier:
+class RayTransport:
     """Carries between one process and the shards' actors."""
 
     def __init__(self, actors: Sequence[Any], *, owner: bool = False, started_ray: bool = False) -> None:
         """Reach these actors. Who owns them ends them with `close`, and Ray with them where it started it."""
-        self.client: Client
+        self.client: BusClient
         self._actors = list(actors)
         self._owner = owner
         self._started_ray = started_ray
@@ -135,7 +135,7 @@ class RayCarrier:
         """How many actors there are."""
         return len(self._actors)
 
-    def start(self, client: Client) -> None:
+    def start(self, client: BusClient) -> None:
         """Begin to carry for a client."""
         self.client = client
         for number in range(len(self._actors)):
@@ -176,7 +176,7 @@ class RayCarrier:
             if busy:
                 time.sleep(GATHER_SECONDS)
             if number == 0:
-                client.tidy(time.monotonic())
+                client.clean_up(time.monotonic())
             upload = client.collect(number)
             if upload is None:
                 busy = False
@@ -214,7 +214,7 @@ class RayCarrier:
             try:
                 if not link.ready:
                     answer = actor.hello.remote(client.begin_session(number))
-                    client.welcome(number, ray.get(answer, timeout=LOST_SECONDS))
+                    client.activate_session(number, ray.get(answer, timeout=LOST_SECONDS))
                 answer = actor.poll.remote(client.name, link.session, POLL_SECONDS)
                 download = ray.get(answer, timeout=POLL_SECONDS + patience)
                 patience = LOST_SECONDS

@@ -21,10 +21,10 @@ from camac_dra.coordination.bus.wire import (
     Ack,
     Download,
     Hello,
-    Marks,
-    Refusal,
+    Offsets,
+    Rejection,
     Segment,
-    Topics,
+    TopicStore,
     Upload,
 )
 
@@ -67,13 +67,13 @@ class Shard:
         receives for it may yet report.
         """
         self.woken: set[str] = set()
-        self.topics = Topics()
+        self.topics = TopicStore()
         self.published = 0
         self._ready_at = now + grace
         self._next_tick = now
         self._sessions: dict[str, _Session] = {}
         self._recipients: dict[str, _Recipient] = {}
-        self._left: dict[str, tuple[str, Marks]] = {}  # unregistered agents: where, and how far they had come
+        self._left: dict[str, tuple[str, Offsets]] = {}  # unregistered agents: where, and how far they had come
         self._heirs: dict[str, str] = {}  # clients that hold the log of a dead one
 
     # -- sessions ----
@@ -129,7 +129,7 @@ class Shard:
                 self.forget(client)
         if now >= self._ready_at:
             for name in self._left.keys() & self._recipients.keys():
-                self._begin_anew(name)  # this time it all comes back
+                self._request_resend(name)  # this time it all comes back
                 del self._recipients[name]
 
     def forget(self, client: str) -> None:
@@ -137,7 +137,7 @@ class Shard:
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
-        self._heirs = {life: heir for life, heir in self._heirs.items() if heir != client}
+        self._heirs = {sender_session: heir for sender_session, heir in self._heirs.items() if heir != client}
         for recipient in self._recipients.values():
             recipient.senders.pop(client, None)
             if recipient.host == client:
@@ -186,7 +186,7 @@ class Shard:
             where, self._out(client).left[name] = self._left.pop(name)
             if where != client:
                 self._out(where).returned.append(name)
-        self._begin_anew(name)
+        self._request_resend(name)
 
     def _recall(self, name: str) -> None:
         """Take back what is on its way to an agent's host."""
@@ -194,14 +194,14 @@ class Shard:
         if session is not None:
             session.segments = deque(segment for segment in session.segments if segment.recipient != name)
 
-    def _begin_anew(self, name: str) -> None:
+    def _request_resend(self, name: str) -> None:
         """Have everybody who wrote to an agent send again what is not settled."""
         senders = self._recipients[name].senders
         for client in senders:
             senders[client] = False
-            self._out(client).again.append(name)
+            self._out(client).resend.append(name)
 
-    def unregister(self, client: str, name: str, marks: Marks) -> None:
+    def unregister(self, client: str, name: str, marks: Offsets) -> None:
         """End an agent's life: what it was not handed, and what is sent to it from now on, is returned."""
         recipient = self._recipient(name)
         if recipient.host in (None, client):
@@ -230,10 +230,10 @@ class Shard:
             self._recipient(name)
         for ack in upload.acks:
             if self._recipient(ack.recipient).host == client:
-                self._out(self._heirs.get(ack.life, ack.life)).acks.append(ack)
+                self._out(self._heirs.get(ack.sender_session, ack.sender_session)).acks.append(ack)
         for segment in upload.segments:
-            if segment.run.life != client:
-                self._heirs[segment.run.life] = client
+            if segment.run.sender_session != client:
+                self._heirs[segment.run.sender_session] = client
             if segment.recipient in self._left and now >= self._ready_at:
                 self._out(client).acks.append(self._returned(segment))
             else:
@@ -250,22 +250,22 @@ class Shard:
         host = self._sessions.get(recipient.host or "")
         if host is None:
             recipient.senders[client] = False
-        elif segment.anew or recipient.senders.get(client):
+        elif segment.starts_resend or recipient.senders.get(client):
             recipient.senders[client] = True
             host.segments.append(segment)
             self.woken.add(recipient.host or "")
         elif client not in recipient.senders:
             recipient.senders[client] = False
-            self._out(client).again.append(segment.recipient)
+            self._out(client).resend.append(segment.recipient)
 
     def _returned(self, segment: Segment) -> Ack:
         """Return an acknowledgement that makes dead letters of what an agent that left was not handed."""
         recipient, run, settled, _ = segment
         marks = self._left[recipient][1]
-        handed = max(settled, marks[HANDED].get(run.life, 0))
-        refusals = [Refusal(n, why) for life, n, why in marks[RETURNED] if life == run.life]
-        refusals += [Refusal(number, GONE) for number in range(handed + 1, run.last + 1)]
-        return Ack(recipient, run.life, run.last, tuple(refusals))
+        handed = max(settled, marks[HANDED].get(run.sender_session, 0))
+        rejections = [Rejection(n, why) for sender_session, n, why in marks[RETURNED] if sender_session == run.sender_session]
+        rejections += [Rejection(number, GONE) for number in range(handed + 1, run.last + 1)]
+        return Ack(recipient, run.sender_session, run.last, tuple(rejections))
 
     def stats(self) -> dict[str, int]:
         """Return figures of this shard."""

@@ -15,20 +15,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
-Letter: TypeAlias = tuple[str, bytes]  # (sender, message), the message pickled
+RawEnvelope: TypeAlias = tuple[str, bytes]  # (sender, message), the message pickled
 Block: TypeAlias = Any  # letters pickled; large ones as an array of them, which Ray does not copy
 Slot: TypeAlias = tuple[str, str]  # (sender, topic)
 Latest: TypeAlias = tuple[int, bytes] | None  # version and message of a topic; None: nothing was published
-Marks: TypeAlias = dict[str, Any]  # how far a recipient has come, see `Inbox.marks`
+Offsets: TypeAlias = dict[str, Any]  # how far a recipient has come, see `Inbox.marks`
 HANDED, RETURNED = "handed", "returned"  # keys of marks
 TOPICS_KEPT = 100_000  # of one sender; the oldest is forgotten first
 CARRIED_BYTES = 4 * 2**20  # after which an upload or a download ends; its last run may exceed it
 
 
-class LetterRun(NamedTuple):
+class EnvelopeRun(NamedTuple):
     """Letters of one stream with consecutive numbers, packed."""
 
-    life: str
+    sender_session: str
     first: int
     length: int
     block: Block
@@ -43,29 +43,29 @@ class Segment(NamedTuple):
     """A run on its way to its recipient."""
 
     recipient: str
-    run: LetterRun
+    run: EnvelopeRun
     settled: int  # up to which its sender knows the stream to be settled
-    anew: bool  # whether all that is not settled begins with it
+    starts_resend: bool  # whether all that is not settled begins with it
 
 
-class Refusal(NamedTuple):
+class Rejection(NamedTuple):
     """Why a letter was not handled; with the letter where its sender may have dropped it already."""
 
     number: int
     reason: str
-    letter: Letter | None = None
+    envelope: RawEnvelope | None = None
 
 
 class Ack(NamedTuple):
     """All of a stream up to ``mark`` is settled: handled, or refused."""
 
     recipient: str
-    life: str
-    mark: int
-    refusals: tuple[Refusal, ...] = ()
+    sender_session: str
+    offset: int
+    rejections: tuple[Rejection, ...] = ()
 
 
-class Value(NamedTuple):
+class TopicValue(NamedTuple):
     """The newest value of a sender's topic."""
 
     sender: str
@@ -75,16 +75,16 @@ class Value(NamedTuple):
     client: str  # whose process published it
 
 
-class Topics:
+class TopicStore:
     """The newest value of each topic of each sender."""
 
     def __init__(self) -> None:
-        self._senders: dict[str, OrderedDict[str, Value]] = {}  # of each sender, oldest first
+        self._senders: dict[str, OrderedDict[str, TopicValue]] = {}  # of each sender, oldest first
 
     def __len__(self) -> int:
         return sum(map(len, self._senders.values()))
 
-    def put(self, value: Value) -> None:
+    def put(self, value: TopicValue) -> None:
         """Make a value the newest of its topic."""
         topics = self._senders.setdefault(value.sender, OrderedDict())
         topics[value.topic] = value
@@ -92,7 +92,7 @@ class Topics:
         if len(topics) > TOPICS_KEPT:
             topics.popitem(last=False)
 
-    def get(self, slot: Slot) -> Value | None:
+    def get(self, slot: Slot) -> TopicValue | None:
         """Return the newest value of a sender's topic."""
         return self._senders.get(slot[0], OrderedDict()).get(slot[1])
 
@@ -135,7 +135,7 @@ class Hello:
     session: int
     names: list[str]  # agents that have spoken there
     hosted: list[str]  # agents that it receives for
-    left: dict[str, Marks]  # agents that it does not receive for any more, and how far they had come
+    left: dict[str, Offsets]  # agents that it does not receive for any more, and how far they had come
 
 
 @dataclass(slots=True)
@@ -147,7 +147,7 @@ class Upload:
     names: list[str] = field(default_factory=list)
     acks: list[Ack] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
-    values: list[Value] = field(default_factory=list)
+    values: list[TopicValue] = field(default_factory=list)
 
     def __bool__(self) -> bool:
         return bool(self.names or self.acks or self.segments or self.values)
@@ -158,14 +158,14 @@ class Download:
     """What a shard tells a client."""
 
     session: int
-    left: dict[str, Marks] = field(default_factory=dict)  # how far earlier lives of its agents had come
+    left: dict[str, Offsets] = field(default_factory=dict)  # how far earlier lives of its agents had come
     acks: list[Ack] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
-    again: list[str] = field(default_factory=list)  # recipients who are to be sent everything again
+    resend: list[str] = field(default_factory=list)  # recipients who are to be sent everything again
     fenced: list[str] = field(default_factory=list)  # recipients that another client receives for by now
     returned: list[str] = field(default_factory=list)  # that left here, and are elsewhere now
     ping: bool = False
 
     def __bool__(self) -> bool:
-        lists = (self.left, self.acks, self.segments, self.again, self.fenced, self.returned)
+        lists = (self.left, self.acks, self.segments, self.resend, self.fenced, self.returned)
         return self.ping or any(lists)
