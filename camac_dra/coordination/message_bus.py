@@ -18,9 +18,9 @@ from typing import Any, Literal
 from camac_dra.coordination.bus.client import NO_OFFSETS, Envelope
 from camac_dra.coordination.bus.inbox import Delivery, Inbox, normalize_offsets
 from camac_dra.coordination.bus.opening import (
-    IN_THIS_PROCESS,
+    OPEN_BUSES,
     LOCK,
-    LOOK_SECONDS,
+    CHECK_SECONDS,
     BusSettings,
     OpenBus,
     check_seconds,
@@ -117,23 +117,23 @@ class MessageBus(OpenBus):
         if acknowledge not in ("auto", "manual"):
             raise BusArgumentError(f"acknowledge: must be 'auto' or 'manual', got {acknowledge!r}")
         self._client.check_open()
-        self._host(self._client.open_inbox(agent_id, acknowledge == "auto", normalize_offsets(marks or {})))
+        self._register_inbox(self._client.open_inbox(agent_id, acknowledge == "auto", normalize_offsets(marks or {})))
 
-    def _host(self, inbox: Inbox) -> None:
+    def _register_inbox(self, inbox: Inbox) -> None:
         """Have the shard know that an inbox is here; wait while another process that has it may be dead."""
         deadline = time.monotonic() + max(self._settings.timeout, 5.0)
-        doubted = False  # what a killed process had said last may arrive after the question whether it lives
+        taken_before = False  # what a killed process had said last may arrive after the question whether it lives
         try:
             while not inbox.hosted:
                 status, session = self._transport.register(inbox.shard, inbox.agent_id)
                 if status == "ok" and self._client.confirm_registration(inbox, session):
                     return
-                if status == "taken" and doubted:
+                if status == "taken" and taken_before:
                     raise DuplicateAgentError(
                         f"agent_id: must be new, got {inbox.agent_id!r}, which another process has "
                         "registered and serves"
                     )
-                doubted = doubted or status == "taken"
+                taken_before = taken_before or status == "taken"
                 self._client.check_open()
                 if time.monotonic() > deadline:
                     raise MessageDeliveryTimeout(
@@ -151,8 +151,8 @@ class MessageBus(OpenBus):
         found = self._client.inboxes.get(agent_id)
         if found is None or not found.hosted:
             self._client.check_open()
-            found = self._client.open_inbox(agent_id, True, NO_OFFSETS, implied=True)
-            self._host(found)
+            found = self._client.open_inbox(agent_id, True, NO_OFFSETS, implicit=True)
+            self._register_inbox(found)
         return found
 
     def unregister(self, agent_id: str) -> None:
@@ -164,7 +164,7 @@ class MessageBus(OpenBus):
         shard = shard_of(agent_id, self.num_shards)
         marks = self._client.unregister(agent_id)
         arguments = self._client.name, agent_id, marks
-        self._transport.ask("unregister", *arguments, timeout=self._settings.timeout, shard=shard)
+        self._transport.call_shard("unregister", *arguments, timeout=self._settings.timeout, shard=shard)
 
     # -- reliable messages ----
 
@@ -181,12 +181,12 @@ class MessageBus(OpenBus):
         Raises:
             MessageError: the message is no dict, cannot be encoded, or is too large.
         """
-        seconds = self._seconds(timeout)
+        seconds = self._resolve_timeout(timeout)
         if type(sender_id) is not str or type(recipient_id) is not str or not (sender_id and recipient_id):
             _check_name("sender_id", sender_id)
             _check_name("recipient_id", recipient_id)
         direct = self._journal is None and not self._client.closed
-        payload = encode(message, self._portable) if direct else self._encoded(message)
+        payload = encode(message, self._portable) if direct else self._encode(message)
         if direct and self._client.outbox.send(sender_id, recipient_id, (payload,)):
             return True
         return self._admit(sender_id, [(recipient_id, payload)], seconds)[0]
@@ -201,28 +201,28 @@ class MessageBus(OpenBus):
         """Send (recipient, message) pairs in order; return for each what ``send`` would. One timeout for
         all.
         """
-        seconds = self._seconds(timeout)
+        seconds = self._resolve_timeout(timeout)
         _check_name("sender_id", sender_id)
         rows = check_rows("items:", items, ("recipient", "message"), BusArgumentError)
         for recipient, _ in groupby(rows, itemgetter(0)):
             _check_name("recipient_id", recipient)
-        encoded = [(recipient, self._encoded(message)) for recipient, message in rows]
+        encoded = [(recipient, self._encode(message)) for recipient, message in rows]
         return self._admit(sender_id, encoded, seconds)
 
     def broadcast(self, sender_id: str, message: dict[str, Any]) -> list[str]:
         """Send to all known agents but the sender; return those for whom the message was admitted."""
         _check_name("sender_id", sender_id)
-        payload = self._encoded(message)
+        payload = self._encode(message)
         outbox = self._client.outbox
         self._client.check_open()
         sent_to = {name for name, queue in list(outbox.queues.items()) if queue.outstanding}
-        others = self._transport.ask("recipients", timeout=self._settings.timeout)
+        others = self._transport.call_shard("recipients", timeout=self._settings.timeout)
         known = sent_to.union(outbox.names, *others)
         items = [(name, payload) for name in sorted(known - {sender_id})]
         admitted = self._admit(sender_id, items, self._settings.timeout)
         return [name for (name, _), sent in zip(items, admitted, strict=True) if sent]
 
-    def _encoded(self, message: dict[str, Any]) -> bytes:
+    def _encode(self, message: dict[str, Any]) -> bytes:
         if self._journal is None:
             return encode(message, self._portable)
         payload = encode(message)  # plain data needs no definitions, and a refusal can name the class
@@ -238,26 +238,26 @@ class MessageBus(OpenBus):
         admitted: list[bool] = []
         for recipient, some in groupby(items, itemgetter(0)):
             payloads = [payload for _, payload in some]
-            count = self._send_by(deadline, sender, recipient, payloads)
+            count = self._send_until(deadline, sender, recipient, payloads)
             admitted += [True] * count + [False] * (len(payloads) - count)
         if self._journal is not None and any(admitted):
             self._journal.sync()
         return admitted
 
-    def _send_by(self, deadline: float, sender: str, recipient: str, payloads: list[bytes]) -> int:
+    def _send_until(self, deadline: float, sender: str, recipient: str, payloads: list[bytes]) -> int:
         """Put messages into the log; return for how many there was room before the deadline."""
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):
             queue = outbox.queue(recipient)
             left = deadline - time.monotonic()
-            self._transport.urge(queue.shard)
+            self._transport.pump(queue.shard)
             count += outbox.send(sender, recipient, payloads[count:])
             if left <= 0:
                 break
             with queue.lock:
                 if queue.full:
-                    queue.changed.wait(min(left, LOOK_SECONDS))
+                    queue.changed.wait(min(left, CHECK_SECONDS))
             self._client.check_open()
         return count
 
@@ -265,13 +265,13 @@ class MessageBus(OpenBus):
         """Return the next message for an agent, or None after ``timeout`` (None: the bus's own; 0: do not
         wait).
         """
-        seconds = self._seconds(timeout)
+        seconds = self._resolve_timeout(timeout)
         inbox = self._client.inboxes.get(agent_id) if type(agent_id) is str else None
         if inbox is not None and inbox.size and inbox.hosted:  # the usual case, at two thirds of the cost
             message = self._client.take_one(inbox)
             if message is not None:
                 return message
-        found = self._received(agent_id, 1, seconds)
+        found = self._receive_batch(agent_id, 1, seconds)
         return found[0][1] if found else None
 
     def receive_envelopes(
@@ -280,19 +280,19 @@ class MessageBus(OpenBus):
         """Wait for a message; return it with whatever else is there, and who sent each as which number."""
         check_whole("max_messages:", max_messages, 1, BusArgumentError, optional="for all")
         max_count = max_messages or self._settings.max_queue_size
-        found = self._received(agent_id, max_count, self._seconds(timeout))
+        found = self._receive_batch(agent_id, max_count, self._resolve_timeout(timeout))
         return [Envelope(delivery.envelope[0], agent_id, message, delivery) for delivery, message in found]
 
-    def _received(self, agent_id: str, max_count: int, seconds: float) -> list[tuple[Delivery, dict[str, Any]]]:
+    def _receive_batch(self, agent_id: str, max_count: int, seconds: float) -> list[tuple[Delivery, dict[str, Any]]]:
         """Wait for a message for so many seconds; return up to ``most`` that are there."""
         inbox = self._inbox(agent_id)
         if not inbox.size:
-            self._transport.urge(inbox.shard)
+            self._transport.pump(inbox.shard)
         found = self._client.take(inbox, max_count)
         if not found and seconds:
             deadline = time.monotonic() + seconds
             with self._client.waiting():
-                self._transport.urge(inbox.shard)
+                self._transport.pump(inbox.shard)
                 while not found and not inbox.closed and time.monotonic() < deadline:
                     with inbox.lock:
                         inbox.wait(deadline)
@@ -309,7 +309,7 @@ class MessageBus(OpenBus):
         inbox = self._client.inbox(_check_name("agent_id", agent_id))
         with inbox.lock:
             inbox.confirm(marks)
-        self._client.report(inbox)
+        self._client.schedule_acks(inbox)
 
     def reject(self, envelope: Envelope, reason: str) -> None:
         """Return a message that could not be handled to its sender's dead letters.
@@ -332,7 +332,7 @@ class MessageBus(OpenBus):
         queue = self._client.outbox.queue(agent_id)
         deadline = time.monotonic() + self._settings.timeout
         while True:  # until what this process has sent is there
-            self._transport.urge(inbox.shard)
+            self._transport.pump(inbox.shard)
             with queue.lock:
                 last = queue.last
             with inbox.lock:
@@ -374,7 +374,7 @@ class MessageBus(OpenBus):
         seconds = check_seconds("timeout", timeout)
         self._client.check_open()
         own = self._client.topics
-        elsewhere = [s for s in dict.fromkeys(slots) if own.get(s) is None or not own.have([s], at_least)]
+        elsewhere = [s for s in dict.fromkeys(slots) if own.get(s) is None or not own.have_version([s], at_least)]
         with self._client.waiting():
             found = self._transport.read_latest(elsewhere, at_least, seconds) if elsewhere else {}
         here = zip(slots, own.read(slots), strict=True)
@@ -387,9 +387,9 @@ class MessageBus(OpenBus):
 def default_bus() -> MessageBus:
     """Return this process's own bus for agents that were made without one; it is local."""
     with LOCK:
-        found = IN_THIS_PROCESS.get("default")
+        found = OPEN_BUSES.get("default")
         if not isinstance(found, MessageBus) or found._client.closed:
-            found = IN_THIS_PROCESS["default"] = MessageBus(backend="local")
+            found = OPEN_BUSES["default"] = MessageBus(backend="local")
         return found
 
 

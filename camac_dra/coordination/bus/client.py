@@ -22,7 +22,7 @@ from camac_dra.coordination.bus.inbox import Delivery, Inbox, normalize_offsets
 from camac_dra.coordination.bus.outbox import Outbox
 from camac_dra.coordination.bus.shard import shard_of
 from camac_dra.coordination.bus.wire import (
-    CARRIED_BYTES,
+    MAX_TRANSFER_BYTES,
     Download,
     Hello,
     Offsets,
@@ -37,7 +37,7 @@ from camac_dra.utils.errors import BusClosedError, DuplicateAgentError, UnknownA
 if TYPE_CHECKING:
     from camac_dra.coordination.bus.journal import Journal
 
-LEFT_KEPT = 1_000  # agents that were unregistered
+MAX_UNREGISTERED = 1_000  # agents that were unregistered
 NO_OFFSETS: Offsets = normalize_offsets({})
 FENCED = "another process has registered it"
 TIDY_SECONDS = 5.0
@@ -94,12 +94,12 @@ class BusClient:
         self.closed = ""
         self._wake = wake
         self._lock = threading.Lock()  # of ``inboxes``
-        self._left: dict[str, Offsets] = {}  # agents that were unregistered here, and how far they had come
-        self._next_tidy = 0.0
+        self._unregistered: dict[str, Offsets] = {}  # agents that were unregistered here, and how far they had come
+        self._next_cleanup = 0.0
 
     # -- agents ----
 
-    def open_inbox(self, agent_id: str, automatic: bool, marks: Offsets, implied: bool = False) -> Inbox:
+    def open_inbox(self, agent_id: str, auto_ack: bool, marks: Offsets, implicit: bool = False) -> Inbox:
         """Return the inbox of an agent: a new one, or the one that was opened because somebody received.
 
         Raises:
@@ -109,14 +109,14 @@ class BusClient:
             found = self.inboxes.get(agent_id)
             if found is None:
                 shard = shard_of(agent_id, len(self.links))
-                found = self.inboxes[agent_id] = Inbox(agent_id, shard, automatic, marks, implied)
-                found.follow(self._left.get(agent_id, NO_OFFSETS))
+                found = self.inboxes[agent_id] = Inbox(agent_id, shard, auto_ack, marks, implicit)
+                found.restore_offsets(self._unregistered.get(agent_id, NO_OFFSETS))
                 return found
-        if marks != NO_OFFSETS or not (implied or found.implied):
+        if marks != NO_OFFSETS or not (implicit or found.implicit):
             raise DuplicateAgentError(f"agent_id: must be new, got {agent_id!r}, which is registered here")
-        if not implied:
-            found.automatic = automatic
-            found.implied = False
+        if not implicit:
+            found.auto_ack = auto_ack
+            found.implicit = False
         return found
 
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
@@ -125,20 +125,20 @@ class BusClient:
         with link.lock:
             inbox.hosted = link.session == session and link.ready
             if inbox.hosted:
-                self._left.pop(inbox.agent_id, None)
+                self._unregistered.pop(inbox.agent_id, None)
             return inbox.hosted
 
     def inbox(self, agent_id: str) -> Inbox:
         """Return the inbox of an agent that receives here; raise `UnknownAgentError` where it does not."""
         if agent_id not in self.inboxes:
             self.check_open()
-            raise self._unknown(agent_id)
+            raise self._unknown_agent_error(agent_id)
         return self.inboxes[agent_id]
 
-    def drop_inbox(self, inbox: Inbox, why: str) -> Offsets:
+    def drop_inbox(self, inbox: Inbox, reason: str) -> Offsets:
         """End the life of an inbox; return how far it had come."""
         with inbox.lock:
-            marks = inbox.close(why)
+            marks = inbox.close(reason)
         with self._lock:
             if self.inboxes.get(inbox.agent_id) is inbox:
                 del self.inboxes[inbox.agent_id]
@@ -148,16 +148,16 @@ class BusClient:
         """End an agent's life here; return how far it had come."""
         inbox = self.inboxes.get(agent_id)
         if inbox is None and agent_id not in self.outbox.names:
-            raise self._unknown(agent_id)
+            raise self._unknown_agent_error(agent_id)
         marks = NO_OFFSETS if inbox is None else self.drop_inbox(inbox, "it was unregistered")
         self.topics.forget_sender(agent_id)
         self.outbox.names.discard(agent_id)
-        self._left[agent_id] = marks
-        if len(self._left) > LEFT_KEPT:
-            del self._left[next(iter(self._left))]
+        self._unregistered[agent_id] = marks
+        if len(self._unregistered) > MAX_UNREGISTERED:
+            del self._unregistered[next(iter(self._unregistered))]
         return marks
 
-    def _unknown(self, agent_id: str) -> UnknownAgentError:
+    def _unknown_agent_error(self, agent_id: str) -> UnknownAgentError:
         hint = did_you_mean(agent_id, self.inboxes)
         return UnknownAgentError(
             f"agent_id: must be registered on this bus in this process, got {agent_id!r}.{hint}"
@@ -212,9 +212,9 @@ class BusClient:
         """Send a message that was handed over back to its sender, as a dead letter."""
         with inbox.lock:
             inbox.reject(delivery, reason)
-        self.report(inbox)
+        self.schedule_acks(inbox)
 
-    def report(self, inbox: Inbox) -> None:
+    def schedule_acks(self, inbox: Inbox) -> None:
         """Have the next upload tell what an inbox acknowledges."""
         self.links[inbox.shard].inboxes.append(inbox)
         self._wake(inbox.shard)
@@ -223,7 +223,7 @@ class BusClient:
 
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
         """Make a value the newest of its topic, unless its version is older."""
-        self.outbox.know(sender)
+        self.outbox.announce(sender)
         shard = shard_of(sender, len(self.links))
         slot = (sender, topic)
         link = self.links[shard]
@@ -244,21 +244,21 @@ class BusClient:
         link = self.links[shard]
         outbox = self.outbox
         return link.ready and bool(
-            outbox.unsent[shard] or outbox.unknown[shard] or link.inboxes or link.topics
+            outbox.unsent[shard] or outbox.unannounced[shard] or link.inboxes or link.topics
         )
 
     def collect(self, shard: int) -> Upload | None:
         """Return what is to be told to a shard, about 4 MiB at most, or None."""
         link = self.links[shard]
-        unknown = self.outbox.unknown[shard]
+        unannounced = self.outbox.unannounced[shard]
         with link.lock:
             if not link.ready:
                 return None
             upload = Upload(self.name, link.session)
-            upload.segments = self.outbox.collect(shard, CARRIED_BYTES // 2)
-            room = CARRIED_BYTES // 2  # so that neither has to wait for the other
-            while unknown:
-                upload.names.append(unknown.popleft())
+            upload.segments = self.outbox.collect(shard, MAX_TRANSFER_BYTES // 2)
+            room = MAX_TRANSFER_BYTES // 2  # so that neither has to wait for the other
+            while unannounced:
+                upload.names.append(unannounced.popleft())
             for _ in range(len(link.inboxes)):
                 inbox = link.inboxes.popleft()
                 with inbox.lock:
@@ -281,14 +281,14 @@ class BusClient:
             for name, marks in download.left.items():
                 if (inbox := self.inboxes.get(name)) is not None:
                     with inbox.lock:
-                        inbox.follow(marks)
+                        inbox.restore_offsets(marks)
             for ack in download.acks:
                 self.outbox.settle(ack)
             self.outbox.resend_unsettled(self.outbox.queue(name) for name in download.resend)
             for segment in download.segments:
                 self._accept(link, segment)
             for name in download.returned:
-                self._left.pop(name, None)
+                self._unregistered.pop(name, None)
             for name in download.fenced:
                 if (inbox := self.inboxes.get(name)) is not None:
                     self.drop_inbox(inbox, FENCED)
@@ -309,9 +309,9 @@ class BusClient:
         with link.lock:
             link.session += 1
             link.ready = False
-            names = [name for name in list(self.outbox.names) if self._serves(shard, name)]
+            names = [name for name in list(self.outbox.names) if self._is_on_shard(shard, name)]
             hosted = [n for n, inbox in list(self.inboxes.items()) if inbox.shard == shard and inbox.hosted]
-            left = {name: marks for name, marks in list(self._left.items()) if self._serves(shard, name)}
+            left = {name: marks for name, marks in list(self._unregistered.items()) if self._is_on_shard(shard, name)}
             return Hello(self.name, link.session, names, hosted, left)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
@@ -320,12 +320,12 @@ class BusClient:
         with link.lock:
             link.restarts += link.incarnation not in ("", incarnation)
             link.incarnation = incarnation
-            link.topics.update(dict.fromkeys(s for s in self.topics.slots() if self._serves(shard, s[0])))
+            link.topics.update(dict.fromkeys(s for s in self.topics.slots() if self._is_on_shard(shard, s[0])))
             self.outbox.resend_unsettled([o for o in list(self.outbox.queues.values()) if o.shard == shard])
             link.ready = True
         self._wake(shard)
 
-    def _serves(self, shard: int, name: str) -> bool:
+    def _is_on_shard(self, shard: int, name: str) -> bool:
         return shard_of(name, len(self.links)) == shard
 
     def suspend(self, shard: int) -> None:
@@ -336,8 +336,8 @@ class BusClient:
 
     def clean_up(self, now: float) -> None:
         """Forget what nobody uses any more, every now and then."""
-        if now >= self._next_tidy:
-            self._next_tidy = now + TIDY_SECONDS
+        if now >= self._next_cleanup:
+            self._next_cleanup = now + TIDY_SECONDS
             self.outbox.clean_up()
 
     def stats(self) -> dict[str, int]:
@@ -345,10 +345,10 @@ class BusClient:
         inboxes = list(self.inboxes.values())
         return {
             "outstanding": sum(queue.outstanding for queue in list(self.outbox.queues.values())),
-            "dead_letters": self.outbox.dead,
-            "handed": sum(inbox.handed for inbox in inboxes),
+            "dead_letters": self.outbox.num_dead_letters,
+            "handed": sum(inbox.delivered for inbox in inboxes),
             "waiting": sum(inbox.size for inbox in inboxes),
-            "doubles": sum(inbox.doubles for inbox in inboxes),
+            "doubles": sum(inbox.duplicates for inbox in inboxes),
             "shard_restarts": sum(link.restarts for link in self.links),
         }
 
@@ -357,11 +357,11 @@ class BusClient:
         if self.closed:
             raise BusClosedError(f"the message bus cannot be used: {self.closed}")
 
-    def close(self, why: str) -> None:
+    def close(self, reason: str) -> None:
         """Wake everybody who waits; nothing is admitted or handed over any more."""
-        self.closed = self.closed or why
+        self.closed = self.closed or reason
         for inbox in list(self.inboxes.values()):
-            self.drop_inbox(inbox, why)
+            self.drop_inbox(inbox, reason)
         for queue in list(self.outbox.queues.values()):
             with queue.lock:
                 queue.changed.notify_all()

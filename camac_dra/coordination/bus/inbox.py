@@ -32,50 +32,50 @@ class Delivery(NamedTuple):
 @dataclass(slots=True)
 class _StreamOffsets:
     accepted: int
-    handed: int
+    delivered: int
     confirmed: int
     reported: int = 0  # the acknowledgement that was last sent
 
 
 @dataclass(slots=True)
-class _Arrived:
+class _ArrivedRun:
     run: EnvelopeRun
     index: int  # in the run, of the next letter to be handed over
-    opened: list[RawEnvelope] | None = None
+    decoded: list[RawEnvelope] | None = None
 
     @property
     def envelopes(self) -> list[RawEnvelope]:
         """The run's letters: as long as nobody needs them, one block is cheaper to keep."""
-        if self.opened is None:
-            self.opened = pickle.loads(self.run.block)
-        return self.opened
+        if self.decoded is None:
+            self.decoded = pickle.loads(self.run.block)
+        return self.decoded
 
 
 class Inbox:
     """What has arrived for one agent. Whoever calls holds ``lock``; ``changed`` is notified on arrivals."""
 
     def __init__(
-        self, agent_id: str, shard: int, automatic: bool, marks: Offsets, implied: bool = False
+        self, agent_id: str, shard: int, auto_ack: bool, marks: Offsets, implicit: bool = False
     ) -> None:
         self.agent_id = agent_id
         self.shard = shard
-        self.automatic = automatic
-        self.implied = implied  # opened because somebody received, not because somebody registered
+        self.auto_ack = auto_ack
+        self.implicit = implicit  # opened because somebody received, not because somebody registered
         self.hosted = False  # whether its shard knows that it is here
         self.lock = threading.Lock()
         self.changed = threading.Condition(self.lock)
         self.closed = ""  # why nothing more will arrive
         self.waiting = 0  # threads
         self.size = 0
-        self.handed = 0  # messages so far
-        self.doubles = 0
+        self.delivered = 0  # messages so far
+        self.duplicates = 0
         self.unreported: set[str] = set()  # streams with acknowledgements to be sent
-        self._arrived: deque[_Arrived] = deque()
+        self._arrived: deque[_ArrivedRun] = deque()
         self._streams: dict[str, _StreamOffsets] = {}
         self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(dict)  # that senders may not know
-        self.follow(marks)
+        self.restore_offsets(marks)
 
-    def follow(self, marks: Offsets) -> None:
+    def restore_offsets(self, marks: Offsets) -> None:
         """Learn how far an earlier life of the agent had come."""
         for sender_session, offset in marks[HANDED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
@@ -97,12 +97,12 @@ class Inbox:
         if fresh > run.length:
             return False
         if fresh < run.length:  # its sender may have missed the acknowledgement of what is here already
-            self.doubles += run.length - max(fresh, 0)
+            self.duplicates += run.length - max(fresh, 0)
             stream.reported = min(stream.reported, settled)
             self.unreported.add(sender_session)
         if fresh <= 0:
             return True
-        arrived = _Arrived(run, run.length - fresh)
+        arrived = _ArrivedRun(run, run.length - fresh)
         stream.accepted = last  # no call lies between these lines: Ctrl-C finds all or none of it done
         self.size += fresh
         self._arrived.append(arrived)
@@ -120,14 +120,14 @@ class Inbox:
             return None
         first = self._arrived[0]
         (sender_session, begin, length, _), index = first.run, first.index
-        envelope = (first.opened or first.envelopes)[index]
+        envelope = (first.decoded or first.envelopes)[index]
         stream = self._streams[sender_session]
         number = begin + index
         first.index = index + 1
         self.size -= 1
-        self.handed += 1
-        stream.handed = number
-        if self.automatic:
+        self.delivered += 1
+        stream.delivered = number
+        if self.auto_ack:
             stream.confirmed = number
             self.unreported.add(sender_session)
         if index + 1 == length:
@@ -153,20 +153,20 @@ class Inbox:
     def confirm(self, covered: Offsets | None) -> None:
         """Acknowledge everything handed over so far, or what marks cover of it."""
         for sender_session, stream in self._streams.items():
-            limit = stream.handed if covered is None else min(stream.handed, covered[HANDED].get(sender_session, 0))
+            limit = stream.delivered if covered is None else min(stream.delivered, covered[HANDED].get(sender_session, 0))
             if stream.confirmed < limit:
                 stream.confirmed = limit
                 self.unreported.add(sender_session)
 
     def marks(self) -> Offsets:
         """Return up to which letter each stream was handed over, and what was refused: plain data."""
-        handed = {sender_session: stream.handed for sender_session, stream in self._streams.items()}
+        delivered = {sender_session: stream.delivered for sender_session, stream in self._streams.items()}
         returned = [
             [sender_session, number, rejection.reason]
             for sender_session, rejections in self._rejections.items()
             for number, rejection in rejections.items()
         ]
-        return {HANDED: handed, RETURNED: returned}
+        return {HANDED: delivered, RETURNED: returned}
 
     def take_acks(self) -> list[Ack]:
         """Return acknowledgements that were not sent yet, with all refusals that senders may not know."""
@@ -189,9 +189,9 @@ class Inbox:
         """Return the number of the last letter of a stream that has arrived."""
         return self._streams[sender_session].accepted if sender_session in self._streams else 0
 
-    def close(self, why: str) -> Offsets:
+    def close(self, reason: str) -> Offsets:
         """End this life; return how far it had come."""
-        self.closed = why
+        self.closed = reason
         self._arrived.clear()
         self.size = 0
         self.changed.notify_all()
@@ -204,8 +204,8 @@ def normalize_offsets(marks: Any) -> Offsets:
         return {HANDED: {}, RETURNED: []}
     try:
         marks = marks_of(marks)
-        handed = {str(sender_session): int(offset) for sender_session, offset in marks[HANDED].items()}
+        delivered = {str(sender_session): int(offset) for sender_session, offset in marks[HANDED].items()}
         returned = [[str(sender_session), int(number), str(reason)] for sender_session, number, reason in marks[RETURNED]]
     except (AttributeError, KeyError, TypeError, ValueError):
         raise BusArgumentError(f"marks: must be what bus.marks(agent_id) returned, got {marks!r}") from None
-    return {HANDED: handed, RETURNED: returned}
+    return {HANDED: delivered, RETURNED: returned}

@@ -30,12 +30,12 @@ from filelock import lock_descriptor
 
 from camac_dra.coordination.bus import definitions
 from camac_dra.coordination.bus.wire import RawEnvelope, EnvelopeRun
-from camac_dra.migrations import journal as earlier
+from camac_dra.migrations import journal as legacy
 from camac_dra.utils.errors import JournalError, MessageError
 from camac_dra.utils.file_handler import StrPath
 
 SUFFIX = ".sqlite"
-EARLIER_SUFFIX = ".journal"  # of files that buses wrote before they had a database
+LEGACY_SUFFIX = ".journal"  # of files that buses wrote before they had a database
 SYNC_SECONDS = 30.0
 TIDY_SECONDS = 1.0  # after which is written what is settled, for which nobody waits
 _SCHEMA = """
@@ -51,8 +51,8 @@ COMMIT;
 _COLUMNS = ("recipient", "life", "first", "length", "block")
 """Of ``runs``: formats are told apart by them, so that another content needs other names."""
 
-_UNCHANGING = frozenset({str, int, float, bool, type(None), bytes})
-_DATA = {
+_SCALAR_TYPES = frozenset({str, int, float, bool, type(None), bytes})
+_ALLOWED_GLOBALS = {
     *(("builtins", name) for name in ("set", "frozenset", "complex", "bytearray", "slice", "range")),
     *(("datetime", name) for name in ("date", "datetime", "time", "timedelta", "timezone")),
     ("collections", "OrderedDict"),
@@ -65,26 +65,26 @@ _DATA = {
 }
 
 
-class _DataOnly(pickle.Unpickler):
+class _DataOnlyUnpickler(pickle.Unpickler):
     """Reads data, and nothing that could run code: numbers, text, containers, arrays and tensors."""
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) == ("torch.storage", "_load_from_bytes"):
-            return _numbers_of_tensor
+            return _load_tensor_storage
         if module == definitions.__name__:
             raise pickle.UnpicklingError("a local class or function is no plain data")
-        if (module, name) not in _DATA:
+        if (module, name) not in _ALLOWED_GLOBALS:
             raise pickle.UnpicklingError(f"{module}.{name} is no plain data")
         return super().find_class(module, name)
 
 
-def _numbers_of_tensor(stored: bytes) -> Any:
+def _load_tensor_storage(stored: bytes) -> Any:
     import torch
 
     return torch.load(BytesIO(stored), weights_only=True)
 
 
-class Lost(NamedTuple):
+class RecoveredStream(NamedTuple):
     """What a dead process has said to a recipient, as far as it is not settled."""
 
     recipient: str
@@ -113,25 +113,25 @@ class Journal:
         self._settled: deque[tuple[str, str, int]] = deque()
         self._order = itertools.count(1)  # of calls: a write is for all that were made before it
         self._written: float = 0
-        self._disk = threading.Lock()  # held by who writes
+        self._write_lock = threading.Lock()  # held by who writes
         self._failed: Exception | None = None
         self._closing = threading.Event()
-        self._thread = threading.Thread(target=self._tidy, name="camac-bus-journal", daemon=True)
+        self._thread = threading.Thread(target=self._write_periodically, name="camac-bus-journal", daemon=True)
 
-    def recover(self) -> list[Lost]:
+    def recover(self) -> list[RecoveredStream]:
         """Return the unsettled streams of dead processes; they are in this journal from now on.
 
         Raises:
             JournalError: a file is damaged, holds more than data, or is of a later version.
         """
-        found: dict[tuple[str, str], Lost] = {}
-        with contextlib.ExitStack() as taken:
-            files = _take_files(self.folder, taken)
-            databases = _take_databases(self.folder, self._path, taken)
-            left = itertools.chain(_read_files(files), *itertools.starmap(_read, databases.items()))
-            for lost in left:  # in two files where its heir died before it was done
-                stream = lost.recipient, lost.runs[0].sender_session
-                found[stream] = max(found.get(stream, lost), lost, key=attrgetter("settled"))
+        found: dict[tuple[str, str], RecoveredStream] = {}
+        with contextlib.ExitStack() as locks:
+            files = _lock_legacy_files(self.folder, locks)
+            databases = _lock_databases(self.folder, self._path, locks)
+            left = itertools.chain(_read_legacy_files(files), *itertools.starmap(_read, databases.items()))
+            for recovered in left:  # in two files where its heir died before it was done
+                stream = recovered.recipient, recovered.runs[0].sender_session
+                found[stream] = max(found.get(stream, recovered), recovered, key=attrgetter("settled"))
             for recipient, runs, settled in found.values():
                 self.settle(recipient, runs[0].sender_session, settled)
                 for run in runs:
@@ -153,10 +153,10 @@ class Journal:
     @staticmethod
     def check_data(message: dict[str, Any], payload: bytes) -> None:
         """Raise `MessageError` where a message holds more than data: what is pickled in ``payload``."""
-        if type(message) is dict and _UNCHANGING.issuperset(map(type, (*message, *message.values()))):
+        if type(message) is dict and _SCALAR_TYPES.issuperset(map(type, (*message, *message.values()))):
             return
         try:
-            _DataOnly(BytesIO(payload)).load()
+            _DataOnlyUnpickler(BytesIO(payload)).load()
         except Exception as error:
             raise MessageError(
                 "message: must be plain data (numbers, text, containers, arrays, tensors) where the bus has "
@@ -181,7 +181,7 @@ class Journal:
             JournalError: it cannot be written, or is not within 30 s.
         """
         now = next(self._order)
-        if not self._disk.acquire(timeout=SYNC_SECONDS):
+        if not self._write_lock.acquire(timeout=SYNC_SECONDS):
             raise JournalError(
                 f"journal: {self.folder} cannot be written: no answer within {SYNC_SECONDS:g} s"
             )
@@ -189,7 +189,7 @@ class Journal:
             if self._written < now:
                 self._write()
         finally:
-            self._disk.release()
+            self._write_lock.release()
         self.check()
 
     def check(self) -> None:
@@ -202,7 +202,7 @@ class Journal:
         self._closing.set()
         if self._thread.is_alive():
             self._thread.join(SYNC_SECONDS)
-        with self._disk:
+        with self._write_lock:
             self._failed = self._failed or OSError("it was closed")
             self._written = math.inf
             settled = self._database.execute("SELECT 1 FROM runs").fetchone() is None
@@ -216,10 +216,10 @@ class Journal:
 
     # -- writing: by whoever holds the disk ----
 
-    def _tidy(self) -> None:
+    def _write_periodically(self) -> None:
         while True:
             closing = self._closing.wait(TIDY_SECONDS)
-            with self._disk:
+            with self._write_lock:
                 if self._added or self._settled:
                     self._write()
             if closing:
@@ -290,7 +290,7 @@ def _remove(path: Path) -> None:
         path.unlink()
 
 
-def _take_databases(folder: Path, own: Path, taken: contextlib.ExitStack) -> dict[Path, sqlite3.Connection]:
+def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dict[Path, sqlite3.Connection]:
     """Return the databases of dead processes, locked and as they are."""
     found = {}
     for path in sorted(folder.glob(f"*{SUFFIX}")):
@@ -298,7 +298,7 @@ def _take_databases(folder: Path, own: Path, taken: contextlib.ExitStack) -> dic
             if path == own or path.stat().st_size == 0:  # its process is just making it
                 continue
             database = sqlite3.connect(path, timeout=0.0, isolation_level=None)
-            taken.callback(database.close)
+            locks.callback(database.close)
             database.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT;")
             found[path] = database
         except FileNotFoundError:  # its process has just ended
@@ -306,71 +306,71 @@ def _take_databases(folder: Path, own: Path, taken: contextlib.ExitStack) -> dic
         except sqlite3.Error as error:
             # Its process lives, or has ended since.
             if not error.sqlite_errorname.startswith(("SQLITE_BUSY", "SQLITE_IOERR_FSTAT")):
-                raise _refusal(f"{path}: {error}") from error
+                raise _invalid_file_error(f"{path}: {error}") from error
     return found
 
 
-def _take_files(folder: Path, taken: contextlib.ExitStack) -> dict[Path, BinaryIO]:
+def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
     """Return the files of records that dead processes have left, locked."""
     found: dict[Path, BinaryIO] = {}
-    for path in folder.glob(f"*{EARLIER_SUFFIX}"):
+    for path in folder.glob(f"*{LEGACY_SUFFIX}"):
         try:
-            file = taken.enter_context(path.open("r+b"))
+            file = locks.enter_context(path.open("r+b"))
             # Not `FileLock`, which may empty or remove the file that it locks.
             if lock_descriptor(file.fileno(), blocking=False):  # else its process lives
                 found[path] = file
         except FileNotFoundError:  # another process was quicker
             continue
         except OSError as error:
-            raise _refusal(f"{path}: {error}") from error
+            raise _invalid_file_error(f"{path}: {error}") from error
     return found
 
 
-def _read(path: Path, database: sqlite3.Connection) -> list[Lost]:
+def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
     """Return the streams in a database."""
     try:
         columns = tuple(name for _, name, *_ in database.execute("PRAGMA table_info(runs)"))
         if columns == _COLUMNS:
             marks = database.execute("SELECT * FROM marks").fetchall()
-            return _lost(marks, database.execute("SELECT * FROM runs ORDER BY rowid"))
-        if columns in earlier.TABLES:
-            return _lost(*earlier.from_tables(database.execute(earlier.TABLES[columns])))
+            return _parse_streams(marks, database.execute("SELECT * FROM runs ORDER BY rowid"))
+        if columns in legacy.TABLES:
+            return _parse_streams(*legacy.from_tables(database.execute(legacy.TABLES[columns])))
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
         if tables <= {"marks", "streams"}:  # no runs: nothing was said, or another has taken it over
             return []
         raise ValueError(f"its tables are of another version: {', '.join(sorted(tables))}")
     except Exception as error:
-        raise _refusal(f"{path}: {error}") from error
+        raise _invalid_file_error(f"{path}: {error}") from error
 
 
-def _read_files(files: dict[Path, BinaryIO]) -> list[Lost]:
+def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
     """Return the streams in files of records."""
     try:
-        return _lost(
-            *earlier.from_files({str(path): file.read() for path, file in files.items()}, time.time())
+        return _parse_streams(
+            *legacy.from_files({str(path): file.read() for path, file in files.items()}, time.time())
         )
     except ValueError as error:
-        raise _refusal(str(error)) from error
+        raise _invalid_file_error(str(error)) from error
 
 
-def _lost(marks: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]) -> list[Lost]:
+def _parse_streams(marks: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]) -> list[RecoveredStream]:
     """Return the streams in the rows of the two tables, checked: somebody may have changed them."""
     settled = {(recipient, sender_session): offset for recipient, sender_session, offset in marks}
     streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)
     for recipient, *row in rows:
         run = EnvelopeRun(*row)
-        for _, payload in _DataOnly(BytesIO(run.block)).load():
+        for _, payload in _DataOnlyUnpickler(BytesIO(run.block)).load():
             if payload:  # else it had expired, and its recipient will say that it cannot be read
-                _DataOnly(BytesIO(payload)).load()
+                _DataOnlyUnpickler(BytesIO(payload)).load()
         streams[recipient, run.sender_session].append(run)
     return [
-        Lost(recipient, runs, max(settled.get((recipient, sender_session), 0), runs[0].first - 1))
+        RecoveredStream(recipient, runs, max(settled.get((recipient, sender_session), 0), runs[0].first - 1))
         for (recipient, sender_session), runs in streams.items()
         if runs[-1].last > settled.get((recipient, sender_session), 0)
     ]
 
 
-def _refusal(problem: str) -> JournalError:
+def _invalid_file_error(problem: str) -> JournalError:
     return JournalError(
         f"journal: files must hold messages of plain data, got {problem}; have the version that wrote "
         "the file deliver them, or move it away"

@@ -33,18 +33,18 @@ class LocalTransport:
     def wake(self, number: int) -> None:
         """Carry where somebody waits for it; else leave it to whoever needs it first (``urge``)."""
         if self.client.waiters:
-            self.urge(number)
+            self.pump(number)
 
-    def urge(self, number: int) -> None:
+    def pump(self, number: int) -> None:
         """Carry everything there is, both ways."""
-        self._after_all(lambda shard: None)
+        self._pump_and_call(lambda shard: None)
 
-    def _after_all(self, call: Callable[[Shard], Result]) -> Result:
+    def _pump_and_call(self, call: Callable[[Shard], Result]) -> Result:
         """Carry everything there is, and return what a call to the shard returns."""
         with self._lock:
             published = self._shard.published
             try:
-                self._carry()
+                self._exchange()
                 result = call(self._shard)
             except BaseException:  # Ctrl-C: who knows what it left half done
                 self._shard = Shard(now=0.0)
@@ -54,7 +54,7 @@ class LocalTransport:
                 self._lock.notify_all()
         return result
 
-    def _carry(self) -> None:
+    def _exchange(self) -> None:
         client = self.client
         shard = self._shard
         now = time.monotonic()
@@ -75,22 +75,22 @@ class LocalTransport:
             if upload is None and download is None:
                 return
 
-    def ask(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
+    def call_shard(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
         """Return the answer of the shard to a call of a method of its."""
-        return [self._after_all(lambda shard: getattr(shard, method)(*arguments))]
+        return [self._pump_and_call(lambda shard: getattr(shard, method)(*arguments))]
 
     def register(self, number: int, agent_id: str) -> tuple[str, int]:
         """Return the shard's answer to who wants to receive for an agent, and the session."""
         name = self.client.name
         link = self.client.links[0]
-        status = self._after_all(lambda s: s.register(time.monotonic(), name, link.session, agent_id))
+        status = self._pump_and_call(lambda s: s.register(time.monotonic(), name, link.session, agent_id))
         return status, link.session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
         """Return what this process has published: there is nobody else."""
         topics = self.client.topics
         with self._lock:
-            self._lock.wait_for(lambda: topics.have(slots, at_least), timeout)
+            self._lock.wait_for(lambda: topics.have_version(slots, at_least), timeout)
         return dict(zip(slots, topics.read(slots), strict=True))
 
     def kill(self, number: int) -> None:

@@ -32,13 +32,13 @@ if TYPE_CHECKING:
 
     Transport: TypeAlias = LocalTransport | RayTransport
 
-MOST_SHARDS = 4  # unless more are asked for
-POLLS = 10_000  # that one of them keeps open at once
-FOR_EVER = min(1e9, threading.TIMEOUT_MAX - 3600.0)  # seconds; Windows cannot wait for more than 49 days
+MAX_DEFAULT_SHARDS = 4  # unless more are asked for
+MAX_CONCURRENT_CALLS = 10_000  # that one of them keeps open at once
+MAX_WAIT_SECONDS = min(1e9, threading.TIMEOUT_MAX - 3600.0)  # seconds; Windows cannot wait for more than 49 days
 START_SECONDS = 60.0  # for them to start, at least: a busy machine takes its time
-LOOK_SECONDS = 0.1  # of a wait, between looks at what only time brings about
+CHECK_SECONDS = 0.1  # of a wait, between looks at what only time brings about
 LOCK = threading.RLock()  # of opening a bus that this process may have by then
-IN_THIS_PROCESS: weakref.WeakValueDictionary[str, OpenBus] = weakref.WeakValueDictionary()
+OPEN_BUSES: weakref.WeakValueDictionary[str, OpenBus] = weakref.WeakValueDictionary()
 """The buses that are open here, by identity."""
 
 
@@ -64,19 +64,19 @@ class BusSettings:
         """Start what carries a new bus."""
         if self.backend == "local":
             return LocalTransport()
-        number = self.num_shards or max(1, min(MOST_SHARDS, available_cores() // 2))
+        number = self.num_shards or max(1, min(MAX_DEFAULT_SHARDS, available_cores() // 2))
         return _start_shards(number, max(self.timeout, START_SECONDS))
 
-    def join(self, passed: Any) -> Transport:
+    def join(self, handle: Any) -> Transport:
         """Return what carries a bus that another process has passed on; see the carriers' `handle`."""
         if self.backend == "local":
             raise BusClosedError(
-                f"a local bus lives in one process ({passed}) until it is closed; to reach other processes "
+                f"a local bus lives in one process ({handle}) until it is closed; to reach other processes "
                 f"(this is {os.getpid()}), make it with backend='ray'"
             )
         from camac_dra.coordination.bus.ray_transport import RayTransport
 
-        return RayTransport(passed)
+        return RayTransport(handle)
 
 
 def _start_shards(number: int, seconds: float) -> RayTransport:
@@ -91,7 +91,7 @@ def _start_shards(number: int, seconds: float) -> RayTransport:
         join_ray(address)
     elif started_ray:
         start_ray(num_cpus=available_cores())
-    factory: Any = ray.remote(num_cpus=0, max_restarts=-1, max_concurrency=POLLS, enable_task_events=False)(
+    factory: Any = ray.remote(num_cpus=0, max_restarts=-1, max_concurrency=MAX_CONCURRENT_CALLS, enable_task_events=False)(
         ShardActor
     )
     # The actors end with this process anyway: beside it, the loss of another node cannot take them.
@@ -99,7 +99,7 @@ def _start_shards(number: int, seconds: float) -> RayTransport:
     transport = RayTransport(actors, owner=True, started_ray=started_ray)
     try:
         ready, missing = ray.wait(
-            [a.ask.remote("stats") for a in actors], num_returns=number, timeout=seconds
+            [a.call_shard.remote("stats") for a in actors], num_returns=number, timeout=seconds
         )
         if missing:
             raise BusPlacementError(
@@ -121,7 +121,7 @@ class OpenBus:
         self._identity = identity
         self._settings = settings
         self._transport = transport
-        self._patience = min(settings.timeout, FOR_EVER)
+        self._default_timeout = min(settings.timeout, MAX_WAIT_SECONDS)
         self._portable = settings.backend == "ray"  # whether messages may reach other processes
         self._journal: Journal | None = None
         try:
@@ -129,15 +129,15 @@ class OpenBus:
             self._client = BusClient(
                 uuid.uuid4().hex, transport.num_shards, settings.max_queue_size, transport.wake, self._journal
             )
-            for lost in () if self._journal is None else self._journal.recover():
-                self._client.outbox.adopt(*lost)
+            for recovered in () if self._journal is None else self._journal.recover():
+                self._client.outbox.adopt(*recovered)
         except BaseException:
             transport.close()
             if self._journal is not None:
                 self._journal.close()
             raise
         transport.start(self._client)
-        IN_THIS_PROCESS[identity] = self
+        OPEN_BUSES[identity] = self
         # Ray leaves its cluster when the process ends. What is registered later runs earlier: the bus first.
         atexit.unregister(_close_all)
         atexit.register(_close_all)
@@ -148,10 +148,10 @@ class OpenBus:
         Raises:
             MessageDeliveryTimeout: some of it is not in time.
         """
-        seconds = self._seconds(timeout)
+        seconds = self._resolve_timeout(timeout)
         deadline = time.monotonic() + seconds
         while True:
-            self._look_after()
+            self._pump_transport()
             left = {o.recipient: o for o in list(self._client.outbox.queues.values()) if o.outstanding}
             if not left:
                 return
@@ -164,20 +164,20 @@ class OpenBus:
                 )
             with queue.lock:
                 if queue.outstanding:
-                    queue.changed.wait(min(LOOK_SECONDS, max(0.0, deadline - time.monotonic())))
+                    queue.changed.wait(min(CHECK_SECONDS, max(0.0, deadline - time.monotonic())))
 
-    def _look_after(self) -> None:
+    def _pump_transport(self) -> None:
         """See to what only time brings about."""
         self._client.check_open()
         for shard in range(self.num_shards):
-            self._transport.urge(shard)
+            self._transport.pump(shard)
 
     def stats(self, *, shards: bool = True) -> dict[str, Any]:
         """Return figures of this process; with ``shards``, those too, for which it may have to wait."""
-        self._look_after()
+        self._pump_transport()
         figures: dict[str, Any] = dict(self._client.stats())
         if shards:
-            figures["shards"] = self._transport.ask("stats", timeout=self._settings.timeout)
+            figures["shards"] = self._transport.call_shard("stats", timeout=self._settings.timeout)
         return figures
 
     @property
@@ -198,7 +198,7 @@ class OpenBus:
     def dead_letters(self, sender_id: str | None = None) -> list[DeadLetter]:
         """Return messages sent from this process that were admitted and not handled (the newest 10,000)."""
         if not self._client.closed:
-            self._look_after()
+            self._pump_transport()
         return self._client.outbox.dead_letters(sender_id)
 
     def close(self) -> None:
@@ -206,7 +206,7 @@ class OpenBus:
 
         What is not acknowledged by then is lost, unless there is a journal: ``flush`` first.
         """
-        if IN_THIS_PROCESS.pop(self._identity, None) is None:
+        if OPEN_BUSES.pop(self._identity, None) is None:
             return
         self._client.close("it was closed")
         self._transport.close()
@@ -231,32 +231,32 @@ class OpenBus:
         journal = None if self._journal is None else self._journal.folder
         return _rejoin, (type(self), self._identity, self._settings, self._transport.handle(), journal)
 
-    def _seconds(self, timeout: float | None) -> float:
-        return self._patience if timeout is None else check_seconds("timeout", timeout)
+    def _resolve_timeout(self, timeout: float | None) -> float:
+        return self._default_timeout if timeout is None else check_seconds("timeout", timeout)
 
 
 def _rejoin(
-    kind: type[OpenBus], identity: str, settings: BusSettings, passed: Any, journal: StrPath | None
+    kind: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
     """Return this process's handle on a bus that was pickled."""
     with LOCK:
-        found = IN_THIS_PROCESS.get(identity)
+        found = OPEN_BUSES.get(identity)
         if found is None:
             found = kind.__new__(kind)
-            OpenBus.__init__(found, identity, settings, settings.join(passed), journal)
+            OpenBus.__init__(found, identity, settings, settings.join(handle), journal)
         return found
 
 
 def check_seconds(name: str, value: float) -> float:
     """Return seconds from 0 up; for ever is as long as the system can wait."""
-    return min(check_number(f"{name}:", value, BusArgumentError, least=0.0, of="seconds"), FOR_EVER)
+    return min(check_number(f"{name}:", value, BusArgumentError, least=0.0, of="seconds"), MAX_WAIT_SECONDS)
 
 
 def _forked() -> None:
     LOCK.release()
-    for bus in list(IN_THIS_PROCESS.values()):
+    for bus in list(OPEN_BUSES.values()):
         bus._forked()
-    IN_THIS_PROCESS.clear()
+    OPEN_BUSES.clear()
 
 
 if hasattr(os, "register_at_fork"):  # Windows does not fork
@@ -264,6 +264,6 @@ if hasattr(os, "register_at_fork"):  # Windows does not fork
 
 
 def _close_all() -> None:
-    for bus in list(IN_THIS_PROCESS.values()):
+    for bus in list(OPEN_BUSES.values()):
         with contextlib.suppress(Exception):
             bus.close()

@@ -26,12 +26,12 @@ from camac_dra.utils.errors import MessageError
 if TYPE_CHECKING:
     from camac_dra.coordination.bus.journal import Journal
 
-MESSAGE_BYTES = 16 * 2**20  # that a message may take
+MAX_MESSAGE_BYTES = 16 * 2**20  # that a message may take
 LARGE_BYTES = 64 * 2**10
-HELD_BYTES = 512 * 2**20  # of messages under way from one process, where another large one is admitted
-QUEUE_BYTES = 64 * 2**20  # under way to one recipient; the last message may exceed it
+MAX_PROCESS_BYTES = 512 * 2**20  # of messages under way from one process, where another large one is admitted
+MAX_QUEUE_BYTES = 64 * 2**20  # under way to one recipient; the last message may exceed it
 RUN_BYTES = 512 * 2**10  # a run of messages ends where it exceeds this
-DEAD_KEPT, DEAD_BYTES = 10_000, 64 * 2**20  # of dead letters
+MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES = 10_000, 64 * 2**20  # of dead letters
 
 
 def encode(message: dict[str, Any], portable: bool = False) -> bytes:
@@ -45,14 +45,14 @@ def encode(message: dict[str, Any], portable: bool = False) -> bytes:
     try:
         payload = dumps(message, portable)
     except Exception as error:
-        culprit = _culprit(message, portable)
+        culprit = _describe_unpicklable(message, portable)
         raise MessageError(f"message: must be what pickle can encode, got {culprit}: {error}") from error
-    if len(payload) > MESSAGE_BYTES:
-        raise MessageError(f"message: must take at most {MESSAGE_BYTES:,} bytes, got {len(payload):,}")
+    if len(payload) > MAX_MESSAGE_BYTES:
+        raise MessageError(f"message: must take at most {MAX_MESSAGE_BYTES:,} bytes, got {len(payload):,}")
     return payload
 
 
-def _culprit(message: dict[str, Any], portable: bool) -> str:
+def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
     """Return which entry of the message cannot be encoded."""
     for key, value in message.items():
         try:
@@ -99,52 +99,52 @@ class SendQueue:
         self._runs: deque[EnvelopeRun] = deque()
         self._sent = 0  # how many of those were sent since all was sent anew
         self._packed = first - 1  # the last message in a run
-        self._loose: list[RawEnvelope] = []  # admitted since
-        self._loose_bytes = 0
+        self._unpacked: list[RawEnvelope] = []  # admitted since
+        self._unpacked_bytes = 0
 
     @property
     def full(self) -> bool:
         """Whether nothing more is admitted for now."""
-        return self.outstanding >= self._max_size or self.bytes + self._loose_bytes >= QUEUE_BYTES
+        return self.outstanding >= self._max_size or self.bytes + self._unpacked_bytes >= MAX_QUEUE_BYTES
 
     @property
     def last(self) -> int:
         """Number of the newest message."""
-        return self._packed + len(self._loose)
+        return self._packed + len(self._unpacked)
 
     @property
     def unsent(self) -> bool:
         """Whether there is something to send."""
-        return bool(self._loose) or self._sent < len(self._runs)
+        return bool(self._unpacked) or self._sent < len(self._runs)
 
     def admit(self, envelope: RawEnvelope) -> bool:
         """Put a letter into the log; return whether there was room."""
         if self.full:
             return False
-        if self._loose_bytes > RUN_BYTES:
-            self._pack_loose()
+        if self._unpacked_bytes > RUN_BYTES:
+            self._pack_run()
         size = len(envelope[1])
         self.used = True
         self.outstanding += 1
-        self._loose_bytes += size
-        self._loose.append(envelope)
+        self._unpacked_bytes += size
+        self._unpacked.append(envelope)
         return True
 
-    def _pack_loose(self) -> None:
-        envelopes = self._loose
+    def _pack_run(self) -> None:
+        envelopes = self._unpacked
         if envelopes:
             run = EnvelopeRun(self._sender_session, self._packed + 1, len(envelopes), pack(envelopes))
             size = len(run.block)
             last = run.last
-            self._loose = []
-            self._loose_bytes = 0
+            self._unpacked = []
+            self._unpacked_bytes = 0
             self.bytes += size
             self._packed = last
             self._runs.append(run)
 
     def take(self, room: int) -> list[Segment]:
         """Return what is to be sent, up to ``room`` bytes and the run that exceeds it."""
-        self._pack_loose()
+        self._pack_run()
         segments: list[Segment] = []
         for run in itertools.islice(self._runs, self._sent, None):
             if room <= 0:
@@ -173,7 +173,7 @@ class SendQueue:
         self.changed.notify_all()
         return True
 
-    def refused(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
+    def rejected(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
         """Yield number, reason and letter of what was not handled and is not known to be settled."""
         reasons = {}
         for number, reason, envelope in ack.rejections:
@@ -224,21 +224,21 @@ class Outbox:
         self.queues: dict[str, SendQueue] = {}
         self.names: set[str] = set()
         self.unsent: list[deque[SendQueue]] = [deque() for _ in range(num_shards)]
-        self.unknown: list[deque[str]] = [deque() for _ in range(num_shards)]
-        self.dead = 0
+        self.unannounced: list[deque[str]] = [deque() for _ in range(num_shards)]
+        self.num_dead_letters = 0
         self._sender_session = sender_session
         self._max_queue_size = max_queue_size
         self._wake = wake
         self._journal = journal
         self._lock = threading.Lock()  # of ``outlets``
         self._first = 1  # of a new outlet: those that were dropped had lower numbers
-        self._letters: dict[tuple[str, str, int], tuple[str, RawEnvelope]] = {}  # dead ones, each once
-        self._letter_bytes = 0
+        self._dead_letters: dict[tuple[str, str, int], tuple[str, RawEnvelope]] = {}  # dead ones, each once
+        self._dead_letter_bytes = 0
 
-    def know(self, name: str) -> None:
+    def announce(self, name: str) -> None:
         """Have the bus know an agent that speaks here."""
         if name not in self.names:
-            self.unknown[shard_of(name, len(self.unknown))].append(name)
+            self.unannounced[shard_of(name, len(self.unannounced))].append(name)
             self.names.add(name)
 
     def queue(self, recipient: str) -> SendQueue:
@@ -254,7 +254,7 @@ class Outbox:
     def send(self, sender: str, recipient: str, payloads: Sequence[bytes]) -> int:
         """Admit messages while there is room; return how many."""
         if sender not in self.names:
-            self.know(sender)
+            self.announce(sender)
         while True:
             queue = self.queues.get(recipient) or self.queue(recipient)
             with queue.lock:
@@ -278,7 +278,7 @@ class Outbox:
 
     def _has_room(self) -> bool:
         """Return whether the process holds little enough for a large message."""
-        return sum(queue.bytes for queue in list(self.queues.values())) < HELD_BYTES
+        return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:
         """Take over the log that a dead process has left in a journal, before the first session begins."""
@@ -290,27 +290,27 @@ class Outbox:
         """Drop what is settled, and keep what comes back with it."""
         queue = self.queue(ack.recipient)
         with queue.lock:
-            refused = list(queue.refused(ack))
+            rejected = list(queue.rejected(ack))
             news = queue.settle(ack)
         if news and self._journal is not None:
             self._journal.settle(ack.recipient, ack.sender_session, ack.offset)
-        for number, reason, envelope in refused:
-            self._keep_dead((ack.recipient, ack.sender_session, number), reason, envelope)
+        for number, reason, envelope in rejected:
+            self._store_dead_letter((ack.recipient, ack.sender_session, number), reason, envelope)
 
-    def _keep_dead(self, key: tuple[str, str, int], reason: str, envelope: RawEnvelope) -> None:
-        if key not in self._letters:
-            self.dead += 1
-            self._letters[key] = reason, envelope
-            self._letter_bytes += len(envelope[1])
-        while len(self._letters) > DEAD_KEPT or (self._letter_bytes > DEAD_BYTES and len(self._letters) > 1):
-            _, (_, oldest) = self._letters.pop(next(iter(self._letters)))
-            self._letter_bytes -= len(oldest)
+    def _store_dead_letter(self, key: tuple[str, str, int], reason: str, envelope: RawEnvelope) -> None:
+        if key not in self._dead_letters:
+            self.num_dead_letters += 1
+            self._dead_letters[key] = reason, envelope
+            self._dead_letter_bytes += len(envelope[1])
+        while len(self._dead_letters) > MAX_DEAD_LETTERS or (self._dead_letter_bytes > MAX_DEAD_LETTER_BYTES and len(self._dead_letters) > 1):
+            _, (_, oldest) = self._dead_letters.pop(next(iter(self._dead_letters)))
+            self._dead_letter_bytes -= len(oldest)
 
     def dead_letters(self, sender: str | None = None) -> list[DeadLetter]:
         """Return the newest dead letters of one sender or of all, oldest first."""
         return [
-            DeadLetter(name, recipient, reason, _readable(payload))
-            for (recipient, _, _), (reason, (name, payload)) in list(self._letters.items())
+            DeadLetter(name, recipient, reason, _try_decode(payload))
+            for (recipient, _, _), (reason, (name, payload)) in list(self._dead_letters.items())
             if sender in (None, name)
         ]
 
@@ -345,7 +345,7 @@ class Outbox:
                         del self.queues[name]
 
 
-def _readable(payload: bytes) -> dict[str, Any] | None:
+def _try_decode(payload: bytes) -> dict[str, Any] | None:
     try:
         return pickle.loads(payload)
     except Exception:  # noqa: BLE001  whatever unpickling raises: it is a dead letter all the same

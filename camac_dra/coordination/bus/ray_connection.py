@@ -65,7 +65,7 @@ class RayConnection:
             time.sleep(CHECK_SECONDS)
 
 
-def _after_the_buses(disconnect: Callable[..., None]) -> Callable[..., None]:
+def _wrap_disconnect(disconnect: Callable[..., None]) -> Callable[..., None]:
     """Return Ray's ``disconnect``, preceded by the end of all connections."""
 
     @functools.wraps(disconnect)
@@ -77,6 +77,6 @@ def _after_the_buses(disconnect: Callable[..., None]) -> Callable[..., None]:
     return wrapper
 
 
-worker.disconnect = _after_the_buses(worker.disconnect)
+worker.disconnect = _wrap_disconnect(worker.disconnect)
 if hasattr(os, "register_at_fork"):  # Windows does not fork
     os.register_at_fork(after_in_child=_connections.clear)  # the threads and sessions are the parent's

@@ -25,17 +25,17 @@ from camac_dra.coordination.bus.wire import Download, Hello, Latest, Slot, Uploa
 from camac_dra.utils.errors import BusArgumentError
 
 GRACE_SECONDS = 1.0  # after an actor's restart, for clients to report
-SAY_HELLO = "hello"  # the answer to a client whose session a shard does not know
+HELLO_REQUIRED = "hello"  # the answer to a client whose session a shard does not know
 POLL_SECONDS = 1.0  # how long a shard keeps a poll that it has nothing for
-LOST_SECONDS = 2.5  # after which a call is taken for lost: those to a dying actor may never fail
-MOST_PATIENCE = 20.0  # for polls whose answers did not come
-LOST_BYTES = 2**24  # an upload of this size has as long again, a larger one in proportion
-RETURN_SECONDS = 10.0  # for an actor to come back
-ANSWER_SECONDS = 0.25  # beyond the time a question may take, for its answer to arrive
+CALL_TIMEOUT_SECONDS = 2.5  # after which a call is taken for lost: those to a dying actor may never fail
+MAX_POLL_TIMEOUT_SECONDS = 20.0  # for polls whose answers did not come
+TIMEOUT_SCALE_BYTES = 2**24  # an upload of this size has as long again, a larger one in proportion
+RESTART_SECONDS = 10.0  # for an actor to come back
+REPLY_SECONDS = 0.25  # beyond the time a question may take, for its answer to arrive
 RETRY_SECONDS = 0.05
-LOOK_SECONDS = 0.1
-GATHER_SECONDS = 0.005  # before a push, for more to join it, when there is much to say
-MUCH = 32  # messages in the last push
+CHECK_SECONDS = 0.1
+BATCH_SECONDS = 0.005  # before a push, for more to join it, when there is much to say
+BUSY_MESSAGES = 32  # messages in the last push
 SHUT_DOWN = "ray.shutdown() was called under it: close the bus before"
 _log = logging.getLogger(__name__)
 
@@ -72,14 +72,14 @@ class ShardActor:
     async def poll(self, client: str, session: int, seconds: float) -> Download | str | None:
         """Return what there is for a client, once there is something, or that it must say hello first."""
         if not self._shard.alive(time.monotonic(), client, session):
-            return SAY_HELLO
+            return HELLO_REQUIRED
         download = self._shard.collect(client)
         if download is None:
             event = self._events[client] = asyncio.Event()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(event.wait(), seconds)
             if not self._shard.knows(client, session):  # that it was woken is no sign of its life
-                return SAY_HELLO
+                return HELLO_REQUIRED
             download = self._shard.collect(client)
         return download
 
@@ -92,12 +92,12 @@ class ShardActor:
     async def read_latest(self, slots: list[Slot], at_least: int | None, seconds: float) -> list[Latest]:
         """Return values, once all have versions of at least so much or time is up."""
         deadline = time.monotonic() + seconds
-        while not self._shard.topics.have(slots, at_least) and (left := deadline - time.monotonic()) > 0:
+        while not self._shard.topics.have_version(slots, at_least) and (left := deadline - time.monotonic()) > 0:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._published.wait(), left)
         return self._shard.topics.read(slots)
 
-    async def ask(self, method: str, *arguments: Any) -> Any:
+    async def call_shard(self, method: str, *arguments: Any) -> Any:
         """Return what another method of the shard returns."""
         answer = getattr(self._shard, method)(*arguments)
         self._wake()
@@ -151,7 +151,7 @@ class RayTransport:
         if not event.is_set():
             event.set()
 
-    def urge(self, number: int) -> None:
+    def pump(self, number: int) -> None:
         """Leave it to the threads, which carry anyway."""
 
     # -- the two threads of a shard ----
@@ -169,24 +169,24 @@ class RayTransport:
         client = self.client
         busy = False
         while not self._closing.is_set():
-            event.wait(LOOK_SECONDS)
+            event.wait(CHECK_SECONDS)
             event.clear()
-            if self._left_alone():
+            if self._ray_is_shutting_down():
                 return
             if busy:
-                time.sleep(GATHER_SECONDS)
+                time.sleep(BATCH_SECONDS)
             if number == 0:
                 client.clean_up(time.monotonic())
             upload = client.collect(number)
             if upload is None:
                 busy = False
                 continue
-            busy = sum(segment.run.length for segment in upload.segments) > MUCH
+            busy = sum(segment.run.length for segment in upload.segments) > BUSY_MESSAGES
             size = sum(len(segment.run.block) for segment in upload.segments)
             try:
                 pushed = self._actors[number].push.remote(upload)
-                seconds = LOST_SECONDS * (1 + size / LOST_BYTES)
-                known = self._await(pushed, number, upload.session, seconds)
+                seconds = CALL_TIMEOUT_SECONDS * (1 + size / TIMEOUT_SCALE_BYTES)
+                known = self._wait_for_push(pushed, number, upload.session, seconds)
                 if client.has_upload(number):
                     event.set()
             except RayError:
@@ -194,14 +194,14 @@ class RayTransport:
             if not known and client.links[number].session == upload.session:
                 client.suspend(number)  # the polling thread begins a new session
 
-    def _await(self, pushed: Any, number: int, session: int, seconds: float) -> bool:
+    def _wait_for_push(self, pushed: Any, number: int, session: int, seconds: float) -> bool:
         """Return whether an upload has arrived; a new session makes it void."""
         deadline = time.monotonic() + seconds
         link = self.client.links[number]
         while link.ready and link.session == session and time.monotonic() < deadline:
             if ray.wait([pushed], timeout=RETRY_SECONDS)[0]:
                 return bool(ray.get(pushed))
-            if self._left_alone():
+            if self._ray_is_shutting_down():
                 break
         return False
 
@@ -209,16 +209,16 @@ class RayTransport:
         actor = self._actors[number]
         client = self.client
         link = client.links[number]
-        patience = LOST_SECONDS
-        while not self._closing.is_set() and not self._left_alone():
+        poll_timeout = CALL_TIMEOUT_SECONDS
+        while not self._closing.is_set() and not self._ray_is_shutting_down():
             try:
                 if not link.ready:
                     answer = actor.hello.remote(client.begin_session(number))
-                    client.activate_session(number, ray.get(answer, timeout=LOST_SECONDS))
+                    client.activate_session(number, ray.get(answer, timeout=CALL_TIMEOUT_SECONDS))
                 answer = actor.poll.remote(client.name, link.session, POLL_SECONDS)
-                download = ray.get(answer, timeout=POLL_SECONDS + patience)
-                patience = LOST_SECONDS
-                if download == SAY_HELLO:
+                download = ray.get(answer, timeout=POLL_SECONDS + poll_timeout)
+                poll_timeout = CALL_TIMEOUT_SECONDS
+                if download == HELLO_REQUIRED:
                     client.suspend(number)
                 elif download is not None:
                     client.deliver(number, download)
@@ -226,21 +226,21 @@ class RayTransport:
                     self.wake(number)
             except RayError as error:
                 if isinstance(error, GetTimeoutError) and link.ready:
-                    patience = min(2 * patience, MOST_PATIENCE)  # a large answer on a slow network
+                    poll_timeout = min(2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS)  # a large answer on a slow network
                 client.suspend(number)
-                if isinstance(error, ActorDiedError) and not self._returns(actor):
-                    self._end(
+                if isinstance(error, ActorDiedError) and not self._wait_for_restart(actor):
+                    self._close_client(
                         f"its actor for shard {number} is gone for good (was the bus closed elsewhere?)"
                     )
                     return
                 self._closing.wait(RETRY_SECONDS)
 
-    def _returns(self, actor: Any) -> bool:
+    def _wait_for_restart(self, actor: Any) -> bool:
         """Return whether an actor that died is being restarted."""
-        deadline = time.monotonic() + RETURN_SECONDS
-        while not self._left_alone() and not self._closing.is_set() and time.monotonic() < deadline:
+        deadline = time.monotonic() + RESTART_SECONDS
+        while not self._ray_is_shutting_down() and not self._closing.is_set() and time.monotonic() < deadline:
             try:
-                ray.get(actor.ask.remote("stats"), timeout=LOST_SECONDS)
+                ray.get(actor.call_shard.remote("stats"), timeout=CALL_TIMEOUT_SECONDS)
                 return True
             except ActorDiedError as error:
                 if "ray.kill" in str(error) or "out of scope" in str(error) or "owner" in str(error):
@@ -250,7 +250,7 @@ class RayTransport:
             self._closing.wait(RETRY_SECONDS)
         return False
 
-    def _left_alone(self) -> bool:
+    def _ray_is_shutting_down(self) -> bool:
         """Return whether `ray.shutdown` has begun; no new call to Ray may start then."""
         return self._connection.ended
 
@@ -271,16 +271,16 @@ class RayTransport:
             event.set()
         if running:
             for actor in self._actors:
-                actor.ask.remote("forget", self.client.name)  # wakes the polls too
+                actor.call_shard.remote("forget", self.client.name)  # wakes the polls too
 
-    def _end(self, why: str) -> None:
+    def _close_client(self, reason: str) -> None:
         if not self._closing.is_set():
             self._closing.set()
-            self.client.close(why)
+            self.client.close(reason)
 
     # -- questions ----
 
-    def _ask(self, numbers: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
+    def _query(self, numbers: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
         """Return the answers to a question that may be asked twice, by shard; without those that did not
         come in time.
         """
@@ -290,13 +290,13 @@ class RayTransport:
     def _gather(self, numbers: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
         links = [self.client.links[number] for number in numbers]
         down = any(link.incarnation and not link.ready for link in links)  # then there is no answer to expect
-        deadline = time.monotonic() + timeout + (0.0 if down else ANSWER_SECONDS)
+        deadline = time.monotonic() + timeout + (0.0 if down else REPLY_SECONDS)
         answers: dict[int, Any] = {}
         missing = list(numbers)
-        while missing and not self._left_alone():
+        while missing and not self._ray_is_shutting_down():
             asked = {number: call(number) for number in missing}
             self._wait_for(list(asked.values()), deadline)
-            if self._left_alone():
+            if self._ray_is_shutting_down():
                 break
             for number, answer in asked.items():
                 try:
@@ -315,16 +315,16 @@ class RayTransport:
         """Wait for all answers, in short steps so that closing the bus ends the wait."""
         while True:
             left = max(deadline - time.monotonic(), 0.0)
-            _, pending = ray.wait(answers, num_returns=len(answers), timeout=min(left, LOOK_SECONDS))
-            if not pending or left <= LOOK_SECONDS or self._closing.is_set():
+            _, pending = ray.wait(answers, num_returns=len(answers), timeout=min(left, CHECK_SECONDS))
+            if not pending or left <= CHECK_SECONDS or self._closing.is_set():
                 return
 
-    def ask(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
+    def call_shard(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
         """Return the answers of all shards, or of one, to a call of a method of theirs, as far as they come
         in time.
         """
         numbers = range(self.num_shards) if shard is None else [shard]
-        answers = self._ask(numbers, lambda n: self._actors[n].ask.remote(method, *arguments), timeout)
+        answers = self._query(numbers, lambda n: self._actors[n].call_shard.remote(method, *arguments), timeout)
         return list(answers.values())
 
     def register(self, number: int, agent_id: str) -> tuple[str, int]:
@@ -334,7 +334,7 @@ class RayTransport:
         session = self.client.links[number].session
         actor = self._actors[number]
         client = self.client.name
-        found = self._ask([number], lambda _: actor.register.remote(client, session, agent_id), LOST_SECONDS)
+        found = self._query([number], lambda _: actor.register.remote(client, session, agent_id), CALL_TIMEOUT_SECONDS)
         return found.get(number, "wait"), session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
@@ -349,7 +349,7 @@ class RayTransport:
             return self._actors[number].read_latest.remote(asked[number], at_least, left)
 
         found: dict[Slot, Latest] = {}
-        for number, values in self._ask(list(asked), read, timeout).items():
+        for number, values in self._query(list(asked), read, timeout).items():
             found.update(zip(asked[number], values, strict=True))
         return found
 
@@ -360,7 +360,7 @@ class RayTransport:
                 f"number: must be of the {self.num_shards} actors of the bus, got {number!r}"
             )
         with self._connection.in_use():
-            if self._left_alone():
+            if self._ray_is_shutting_down():
                 self.client.check_open()
             ray.kill(self._actors[number], no_restart=False)
 
@@ -371,13 +371,13 @@ class RayTransport:
     def close(self) -> None:
         """Say good-bye to the shards and end the threads; who owns the bus ends it for all."""
         with self._connection.in_use():
-            if not self._left_alone():
+            if not self._ray_is_shutting_down():
                 self._stop_threads()
             for thread in self._threads:
                 if thread is not threading.current_thread():
-                    thread.join(POLL_SECONDS + LOST_SECONDS)
-            if self._owner and not self._left_alone():
+                    thread.join(POLL_SECONDS + CALL_TIMEOUT_SECONDS)
+            if self._owner and not self._ray_is_shutting_down():
                 for actor in self._actors:
                     ray.kill(actor, no_restart=True)
-        if self._started_ray and not self._left_alone():
+        if self._started_ray and not self._ray_is_shutting_down():
             ray.shutdown()

@@ -15,7 +15,7 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from camac_dra.coordination.bus.wire import (
-    CARRIED_BYTES,
+    MAX_TRANSFER_BYTES,
     HANDED,
     RETURNED,
     Ack,
@@ -31,7 +31,7 @@ from camac_dra.coordination.bus.wire import (
 CHALLENGE_SECONDS = 2.0  # within which a live host answers a ping
 DEAD_AFTER_SECONDS = 20.0  # of silence; live clients poll every second
 TICK_SECONDS = 0.1
-LEFT_KEPT = 10_000  # agents that were unregistered
+MAX_UNREGISTERED = 10_000  # agents that were unregistered
 GONE = "recipient gone"
 
 
@@ -73,8 +73,8 @@ class Shard:
         self._next_tick = now
         self._sessions: dict[str, _Session] = {}
         self._recipients: dict[str, _Recipient] = {}
-        self._left: dict[str, tuple[str, Offsets]] = {}  # unregistered agents: where, and how far they had come
-        self._heirs: dict[str, str] = {}  # clients that hold the log of a dead one
+        self._unregistered: dict[str, tuple[str, Offsets]] = {}  # unregistered agents: where, and how far they had come
+        self._adopters: dict[str, str] = {}  # clients that hold the log of a dead one
 
     # -- sessions ----
 
@@ -85,14 +85,14 @@ class Shard:
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
         for name, marks in hello.left.items():  # unless it is elsewhere by now, or will be said to be soon
             if self._recipient(name).host is None:
-                self._left.setdefault(name, (client, marks))
+                self._unregistered.setdefault(name, (client, marks))
         for name in hello.names:
             self._recipient(name)
         for name in hello.hosted:
             if self._recipient(name).host is None:
-                self._deliver_to(client, name)
+                self._assign_host(client, name)
             else:
-                self._out(client).fenced.append(name)
+                self._pending_download(client).fenced.append(name)
 
     def knows(self, client: str, session: int) -> bool:
         """Return whether this is the client's session."""
@@ -111,7 +111,7 @@ class Shard:
             return None
         found = session.out
         session.out = Download(session.number)
-        room = CARRIED_BYTES
+        room = MAX_TRANSFER_BYTES
         while session.segments and room > 0:
             found.segments.append(session.segments.popleft())
             room -= len(found.segments[-1].run.block)
@@ -128,7 +128,7 @@ class Shard:
             if now - session.last_seen > DEAD_AFTER_SECONDS:
                 self.forget(client)
         if now >= self._ready_at:
-            for name in self._left.keys() & self._recipients.keys():
+            for name in self._unregistered.keys() & self._recipients.keys():
                 self._request_resend(name)  # this time it all comes back
                 del self._recipients[name]
 
@@ -137,7 +137,7 @@ class Shard:
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
-        self._heirs = {sender_session: heir for sender_session, heir in self._heirs.items() if heir != client}
+        self._adopters = {sender_session: adopter for sender_session, adopter in self._adopters.items() if adopter != client}
         for recipient in self._recipients.values():
             recipient.senders.pop(client, None)
             if recipient.host == client:
@@ -159,36 +159,36 @@ class Shard:
         else:
             status = self._challenge(now, name, recipient)
         if status == "ok":
-            self._deliver_to(client, name)
+            self._assign_host(client, name)
         return status
 
     def _challenge(self, now: float, name: str, recipient: _Recipient) -> str:
         host = recipient.host or ""
         if recipient.challenged is None:
             recipient.challenged = now
-            self._out(host).ping = True
+            self._pending_download(host).ping = True
         elif self._sessions[host].last_seen > recipient.challenged:
             recipient.challenged = None
             return "taken"
         elif now - recipient.challenged > CHALLENGE_SECONDS:
-            self._out(host).fenced.append(name)
+            self._pending_download(host).fenced.append(name)
             return "ok"
         return "wait"
 
-    def _deliver_to(self, client: str, name: str) -> None:
+    def _assign_host(self, client: str, name: str) -> None:
         """Have a client receive for an agent, from what is not settled on."""
         recipient = self._recipient(name)
-        self._recall(name)
+        self._drop_queued(name)
         recipient.host = client
         recipient.challenged = None
-        self.topics.forget_sender(name, but=client)
-        if name in self._left:
-            where, self._out(client).left[name] = self._left.pop(name)
+        self.topics.forget_sender(name, keep_client=client)
+        if name in self._unregistered:
+            where, self._pending_download(client).left[name] = self._unregistered.pop(name)
             if where != client:
-                self._out(where).returned.append(name)
+                self._pending_download(where).returned.append(name)
         self._request_resend(name)
 
-    def _recall(self, name: str) -> None:
+    def _drop_queued(self, name: str) -> None:
         """Take back what is on its way to an agent's host."""
         session = self._sessions.get(self._recipient(name).host or "")
         if session is not None:
@@ -199,22 +199,22 @@ class Shard:
         senders = self._recipients[name].senders
         for client in senders:
             senders[client] = False
-            self._out(client).resend.append(name)
+            self._pending_download(client).resend.append(name)
 
     def unregister(self, client: str, name: str, marks: Offsets) -> None:
         """End an agent's life: what it was not handed, and what is sent to it from now on, is returned."""
         recipient = self._recipient(name)
         if recipient.host in (None, client):
-            self._recall(name)
+            self._drop_queued(name)
             recipient.host = None
             self.topics.forget_sender(name)
-            self._left[name] = client, marks
-            if len(self._left) > LEFT_KEPT:
-                del self._left[next(iter(self._left))]
+            self._unregistered[name] = client, marks
+            if len(self._unregistered) > MAX_UNREGISTERED:
+                del self._unregistered[next(iter(self._unregistered))]
 
     def recipients(self) -> list[str]:
         """Return the names of all agents known here."""
-        return [name for name in self._recipients if name not in self._left]
+        return [name for name in self._recipients if name not in self._unregistered]
 
     def _recipient(self, name: str) -> _Recipient:
         return self._recipients.get(name) or self._recipients.setdefault(name, _Recipient())
@@ -230,21 +230,21 @@ class Shard:
             self._recipient(name)
         for ack in upload.acks:
             if self._recipient(ack.recipient).host == client:
-                self._out(self._heirs.get(ack.sender_session, ack.sender_session)).acks.append(ack)
+                self._pending_download(self._adopters.get(ack.sender_session, ack.sender_session)).acks.append(ack)
         for segment in upload.segments:
             if segment.run.sender_session != client:
-                self._heirs[segment.run.sender_session] = client
-            if segment.recipient in self._left and now >= self._ready_at:
-                self._out(client).acks.append(self._returned(segment))
+                self._adopters[segment.run.sender_session] = client
+            if segment.recipient in self._unregistered and now >= self._ready_at:
+                self._pending_download(client).acks.append(self._reject_undelivered(segment))
             else:
-                self._pass_on(client, segment)
+                self._forward(client, segment)
         for value in upload.values:
             if self._recipient(value.sender).host in (None, client):  # else it speaks elsewhere by now
                 self.topics.put(value)
                 self.published += 1
         return True
 
-    def _pass_on(self, client: str, segment: Segment) -> None:
+    def _forward(self, client: str, segment: Segment) -> None:
         """Give a segment to its recipient's host, unless something before it is missing there."""
         recipient = self._recipient(segment.recipient)
         host = self._sessions.get(recipient.host or "")
@@ -256,15 +256,15 @@ class Shard:
             self.woken.add(recipient.host or "")
         elif client not in recipient.senders:
             recipient.senders[client] = False
-            self._out(client).resend.append(segment.recipient)
+            self._pending_download(client).resend.append(segment.recipient)
 
-    def _returned(self, segment: Segment) -> Ack:
+    def _reject_undelivered(self, segment: Segment) -> Ack:
         """Return an acknowledgement that makes dead letters of what an agent that left was not handed."""
         recipient, run, settled, _ = segment
-        marks = self._left[recipient][1]
-        handed = max(settled, marks[HANDED].get(run.sender_session, 0))
-        rejections = [Rejection(n, why) for sender_session, n, why in marks[RETURNED] if sender_session == run.sender_session]
-        rejections += [Rejection(number, GONE) for number in range(handed + 1, run.last + 1)]
+        marks = self._unregistered[recipient][1]
+        delivered = max(settled, marks[HANDED].get(run.sender_session, 0))
+        rejections = [Rejection(n, reason) for sender_session, n, reason in marks[RETURNED] if sender_session == run.sender_session]
+        rejections += [Rejection(number, GONE) for number in range(delivered + 1, run.last + 1)]
         return Ack(recipient, run.sender_session, run.last, tuple(rejections))
 
     def stats(self) -> dict[str, int]:
@@ -274,7 +274,7 @@ class Shard:
         )
         return {"recipients": len(self.recipients()), "queued": queued, "topics": len(self.topics)}
 
-    def _out(self, client: str) -> Download:
+    def _pending_download(self, client: str) -> Download:
         """Return what a client is told next."""
         session = self._sessions.get(client)
         if session is None:

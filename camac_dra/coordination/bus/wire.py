@@ -21,8 +21,8 @@ Slot: TypeAlias = tuple[str, str]  # (sender, topic)
 Latest: TypeAlias = tuple[int, bytes] | None  # version and message of a topic; None: nothing was published
 Offsets: TypeAlias = dict[str, Any]  # how far a recipient has come, see `Inbox.marks`
 HANDED, RETURNED = "handed", "returned"  # keys of marks
-TOPICS_KEPT = 100_000  # of one sender; the oldest is forgotten first
-CARRIED_BYTES = 4 * 2**20  # after which an upload or a download ends; its last run may exceed it
+MAX_TOPICS = 100_000  # of one sender; the oldest is forgotten first
+MAX_TRANSFER_BYTES = 4 * 2**20  # after which an upload or a download ends; its last run may exceed it
 
 
 class EnvelopeRun(NamedTuple):
@@ -89,7 +89,7 @@ class TopicStore:
         topics = self._senders.setdefault(value.sender, OrderedDict())
         topics[value.topic] = value
         topics.move_to_end(value.topic)
-        if len(topics) > TOPICS_KEPT:
+        if len(topics) > MAX_TOPICS:
             topics.popitem(last=False)
 
     def get(self, slot: Slot) -> TopicValue | None:
@@ -101,7 +101,7 @@ class TopicStore:
         values = map(self.get, slots)
         return [None if value is None else (value.version, value.payload) for value in values]
 
-    def have(self, slots: Sequence[Slot], at_least: int | None) -> bool:
+    def have_version(self, slots: Sequence[Slot], at_least: int | None) -> bool:
         """Return whether each has a version of at least so much."""
         if at_least is None:
             return True
@@ -111,10 +111,10 @@ class TopicStore:
         """Return all of them, oldest first within a sender."""
         return [(sender, topic) for sender, topics in list(self._senders.items()) for topic in list(topics)]
 
-    def forget_sender(self, sender: str, but: str = "") -> None:
+    def forget_sender(self, sender: str, keep_client: str = "") -> None:
         """End all topics of a sender, but those whose newest value is of one client."""
         topics = self._senders.pop(sender, OrderedDict())
-        if kept := OrderedDict((topic, value) for topic, value in topics.items() if value.client == but):
+        if kept := OrderedDict((topic, value) for topic, value in topics.items() if value.client == keep_client):
             self._senders[sender] = kept
 
     def forget_client(self, client: str) -> None:
