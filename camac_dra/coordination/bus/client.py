@@ -99,7 +99,7 @@ class BusClient:
 
     # -- agents ----
 
-    def open_inbox(self, agent_id: str, auto_ack: bool, marks: Offsets, implicit: bool = False) -> Inbox:
+    def open_inbox(self, agent_id: str, auto_ack: bool, offsets: Offsets, implicit: bool = False) -> Inbox:
         """Return the inbox of an agent: a new one, or the one that was opened because somebody received.
 
         Raises:
@@ -109,10 +109,10 @@ class BusClient:
             found = self.inboxes.get(agent_id)
             if found is None:
                 shard = shard_of(agent_id, len(self.links))
-                found = self.inboxes[agent_id] = Inbox(agent_id, shard, auto_ack, marks, implicit)
+                found = self.inboxes[agent_id] = Inbox(agent_id, shard, auto_ack, offsets, implicit)
                 found.restore_offsets(self._unregistered.get(agent_id, NO_OFFSETS))
                 return found
-        if marks != NO_OFFSETS or not (implicit or found.implicit):
+        if offsets != NO_OFFSETS or not (implicit or found.implicit):
             raise DuplicateAgentError(f"agent_id: must be new, got {agent_id!r}, which is registered here")
         if not implicit:
             found.auto_ack = auto_ack
@@ -138,24 +138,24 @@ class BusClient:
     def drop_inbox(self, inbox: Inbox, reason: str) -> Offsets:
         """End the life of an inbox; return how far it had come."""
         with inbox.lock:
-            marks = inbox.close(reason)
+            offsets = inbox.close(reason)
         with self._lock:
             if self.inboxes.get(inbox.agent_id) is inbox:
                 del self.inboxes[inbox.agent_id]
-        return marks
+        return offsets
 
     def unregister(self, agent_id: str) -> Offsets:
         """End an agent's life here; return how far it had come."""
         inbox = self.inboxes.get(agent_id)
         if inbox is None and agent_id not in self.outbox.names:
             raise self._unknown_agent_error(agent_id)
-        marks = NO_OFFSETS if inbox is None else self.drop_inbox(inbox, "it was unregistered")
+        offsets = NO_OFFSETS if inbox is None else self.drop_inbox(inbox, "it was unregistered")
         self.topics.forget_sender(agent_id)
         self.outbox.names.discard(agent_id)
-        self._unregistered[agent_id] = marks
+        self._unregistered[agent_id] = offsets
         if len(self._unregistered) > MAX_UNREGISTERED:
             del self._unregistered[next(iter(self._unregistered))]
-        return marks
+        return offsets
 
     def _unknown_agent_error(self, agent_id: str) -> UnknownAgentError:
         hint = did_you_mean(agent_id, self.inboxes)
@@ -278,10 +278,10 @@ class BusClient:
         with link.lock:
             if download.session != link.session:
                 return
-            for name, marks in download.left.items():
+            for name, offsets in download.left.items():
                 if (inbox := self.inboxes.get(name)) is not None:
                     with inbox.lock:
-                        inbox.restore_offsets(marks)
+                        inbox.restore_offsets(offsets)
             for ack in download.acks:
                 self.outbox.settle(ack)
             self.outbox.resend_unsettled(self.outbox.queue(name) for name in download.resend)
@@ -311,7 +311,7 @@ class BusClient:
             link.ready = False
             names = [name for name in list(self.outbox.names) if self._is_on_shard(shard, name)]
             hosted = [n for n, inbox in list(self.inboxes.items()) if inbox.shard == shard and inbox.hosted]
-            left = {name: marks for name, marks in list(self._unregistered.items()) if self._is_on_shard(shard, name)}
+            left = {name: offsets for name, offsets in list(self._unregistered.items()) if self._is_on_shard(shard, name)}
             return Hello(self.name, link.session, names, hosted, left)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:

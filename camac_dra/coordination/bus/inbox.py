@@ -55,7 +55,7 @@ class Inbox:
     """What has arrived for one agent. Whoever calls holds ``lock``; ``changed`` is notified on arrivals."""
 
     def __init__(
-        self, agent_id: str, shard: int, auto_ack: bool, marks: Offsets, implicit: bool = False
+        self, agent_id: str, shard: int, auto_ack: bool, offsets: Offsets, implicit: bool = False
     ) -> None:
         self.agent_id = agent_id
         self.shard = shard
@@ -73,14 +73,14 @@ class Inbox:
         self._arrived: deque[_ArrivedRun] = deque()
         self._streams: dict[str, _StreamOffsets] = {}
         self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(dict)  # that senders may not know
-        self.restore_offsets(marks)
+        self.restore_offsets(offsets)
 
-    def restore_offsets(self, marks: Offsets) -> None:
+    def restore_offsets(self, offsets: Offsets) -> None:
         """Learn how far an earlier life of the agent had come."""
-        for sender_session, offset in marks[HANDED].items():
+        for sender_session, offset in offsets[HANDED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)
-        for sender_session, number, reason in marks[RETURNED]:
+        for sender_session, number, reason in offsets[RETURNED]:
             self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
@@ -158,7 +158,7 @@ class Inbox:
                 stream.confirmed = limit
                 self.unreported.add(sender_session)
 
-    def marks(self) -> Offsets:
+    def offsets(self) -> Offsets:
         """Return up to which letter each stream was handed over, and what was refused: plain data."""
         delivered = {sender_session: stream.delivered for sender_session, stream in self._streams.items()}
         returned = [
@@ -195,17 +195,17 @@ class Inbox:
         self._arrived.clear()
         self.size = 0
         self.changed.notify_all()
-        return self.marks()
+        return self.offsets()
 
 
-def normalize_offsets(marks: Any) -> Offsets:
+def normalize_offsets(offsets: Any) -> Offsets:
     """Return marks as they are kept, checked; nothing covers nothing."""
-    if not marks and isinstance(marks, Mapping):
+    if not offsets and isinstance(offsets, Mapping):
         return {HANDED: {}, RETURNED: []}
     try:
-        marks = marks_of(marks)
-        delivered = {str(sender_session): int(offset) for sender_session, offset in marks[HANDED].items()}
-        returned = [[str(sender_session), int(number), str(reason)] for sender_session, number, reason in marks[RETURNED]]
+        offsets = marks_of(offsets)
+        delivered = {str(sender_session): int(offset) for sender_session, offset in offsets[HANDED].items()}
+        returned = [[str(sender_session), int(number), str(reason)] for sender_session, number, reason in offsets[RETURNED]]
     except (AttributeError, KeyError, TypeError, ValueError):
-        raise BusArgumentError(f"marks: must be what bus.marks(agent_id) returned, got {marks!r}") from None
+        raise BusArgumentError(f"marks: must be what bus.marks(agent_id) returned, got {offsets!r}") from None
     return {HANDED: delivered, RETURNED: returned}

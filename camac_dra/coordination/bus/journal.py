@@ -258,17 +258,17 @@ class Journal:
             for stream, (first, envelopes) in runs.items()
         ]
         done = [self._settled[index] for index in range(settled)]
-        marks = {(recipient, sender_session): offset for recipient, sender_session, offset in done}
+        offsets = {(recipient, sender_session): offset for recipient, sender_session, offset in done}
         database = self._database
         database.execute("BEGIN")
         database.executemany("INSERT OR REPLACE INTO runs VALUES (?, ?, ?, ?, ?)", rows)
         database.executemany(
             "INSERT OR REPLACE INTO marks VALUES (?, ?, ?)",
-            [(*stream, offset) for stream, offset in marks.items()],
+            [(*stream, offset) for stream, offset in offsets.items()],
         )
         database.executemany(
             "DELETE FROM runs WHERE recipient = ? AND life = ? AND first <= ? AND first + length - 1 <= ?",
-            [(*stream, offset, offset) for stream, offset in marks.items()],
+            [(*stream, offset, offset) for stream, offset in offsets.items()],
         )
         database.execute("COMMIT")
 
@@ -331,8 +331,8 @@ def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
     try:
         columns = tuple(name for _, name, *_ in database.execute("PRAGMA table_info(runs)"))
         if columns == _COLUMNS:
-            marks = database.execute("SELECT * FROM marks").fetchall()
-            return _parse_streams(marks, database.execute("SELECT * FROM runs ORDER BY rowid"))
+            offsets = database.execute("SELECT * FROM marks").fetchall()
+            return _parse_streams(offsets, database.execute("SELECT * FROM runs ORDER BY rowid"))
         if columns in legacy.TABLES:
             return _parse_streams(*legacy.from_tables(database.execute(legacy.TABLES[columns])))
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
@@ -353,9 +353,9 @@ def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
         raise _invalid_file_error(str(error)) from error
 
 
-def _parse_streams(marks: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]) -> list[RecoveredStream]:
+def _parse_streams(offsets: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]) -> list[RecoveredStream]:
     """Return the streams in the rows of the two tables, checked: somebody may have changed them."""
-    settled = {(recipient, sender_session): offset for recipient, sender_session, offset in marks}
+    settled = {(recipient, sender_session): offset for recipient, sender_session, offset in offsets}
     streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)
     for recipient, *row in rows:
         run = EnvelopeRun(*row)

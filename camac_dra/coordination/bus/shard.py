@@ -83,9 +83,9 @@ class Shard:
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
-        for name, marks in hello.left.items():  # unless it is elsewhere by now, or will be said to be soon
+        for name, offsets in hello.left.items():  # unless it is elsewhere by now, or will be said to be soon
             if self._recipient(name).host is None:
-                self._unregistered.setdefault(name, (client, marks))
+                self._unregistered.setdefault(name, (client, offsets))
         for name in hello.names:
             self._recipient(name)
         for name in hello.hosted:
@@ -201,14 +201,14 @@ class Shard:
             senders[client] = False
             self._pending_download(client).resend.append(name)
 
-    def unregister(self, client: str, name: str, marks: Offsets) -> None:
+    def unregister(self, client: str, name: str, offsets: Offsets) -> None:
         """End an agent's life: what it was not handed, and what is sent to it from now on, is returned."""
         recipient = self._recipient(name)
         if recipient.host in (None, client):
             self._drop_queued(name)
             recipient.host = None
             self.topics.forget_sender(name)
-            self._unregistered[name] = client, marks
+            self._unregistered[name] = client, offsets
             if len(self._unregistered) > MAX_UNREGISTERED:
                 del self._unregistered[next(iter(self._unregistered))]
 
@@ -261,9 +261,9 @@ class Shard:
     def _reject_undelivered(self, segment: Segment) -> Ack:
         """Return an acknowledgement that makes dead letters of what an agent that left was not handed."""
         recipient, run, settled, _ = segment
-        marks = self._unregistered[recipient][1]
-        delivered = max(settled, marks[HANDED].get(run.sender_session, 0))
-        rejections = [Rejection(n, reason) for sender_session, n, reason in marks[RETURNED] if sender_session == run.sender_session]
+        offsets = self._unregistered[recipient][1]
+        delivered = max(settled, offsets[HANDED].get(run.sender_session, 0))
+        rejections = [Rejection(n, reason) for sender_session, n, reason in offsets[RETURNED] if sender_session == run.sender_session]
         rejections += [Rejection(number, GONE) for number in range(delivered + 1, run.last + 1)]
         return Ack(recipient, run.sender_session, run.last, tuple(rejections))
 
