@@ -133,7 +133,7 @@ def test_a_restarted_shard_gives_nobody_up_before_all_could_report() -> None:
     assert shard.register(0.5, "two", 1, "r") == "wait"
     greet(shard, "three", 0.6, hosted=["r"])
     said = collect(shard, "one")
-    assert (said.resend, said.acks, said.returned) == (["r"], [], ["r"])
+    assert (said.resend, said.acks, said.moved) == (["r"], [], ["r"])
     assert shard.register(1.5, "two", 1, "r") == "wait", "three is asked first"
 
 

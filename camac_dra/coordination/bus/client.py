@@ -278,7 +278,7 @@ class BusClient:
         with link.lock:
             if download.session != link.session:
                 return
-            for name, offsets in download.left.items():
+            for name, offsets in download.unregistered.items():
                 if (inbox := self.inboxes.get(name)) is not None:
                     with inbox.lock:
                         inbox.restore_offsets(offsets)
@@ -287,7 +287,7 @@ class BusClient:
             self.outbox.resend_unsettled(self.outbox.queue(name) for name in download.resend)
             for segment in download.segments:
                 self._accept(link, segment)
-            for name in download.returned:
+            for name in download.moved:
                 self._unregistered.pop(name, None)
             for name in download.fenced:
                 if (inbox := self.inboxes.get(name)) is not None:
@@ -311,8 +311,8 @@ class BusClient:
             link.ready = False
             names = [name for name in list(self.outbox.names) if self._is_on_shard(shard, name)]
             hosted = [n for n, inbox in list(self.inboxes.items()) if inbox.shard == shard and inbox.hosted]
-            left = {name: offsets for name, offsets in list(self._unregistered.items()) if self._is_on_shard(shard, name)}
-            return Hello(self.name, link.session, names, hosted, left)
+            unregistered = {name: offsets for name, offsets in list(self._unregistered.items()) if self._is_on_shard(shard, name)}
+            return Hello(self.name, link.session, names, hosted, unregistered)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
         """Begin to talk to a shard that has heard ``begin_session``: say everything again."""

@@ -83,7 +83,7 @@ class Shard:
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
-        for name, offsets in hello.left.items():  # unless it is elsewhere by now, or will be said to be soon
+        for name, offsets in hello.unregistered.items():  # unless it is elsewhere by now, or will be said to be soon
             if self._recipient(name).host is None:
                 self._unregistered.setdefault(name, (client, offsets))
         for name in hello.names:
@@ -183,9 +183,9 @@ class Shard:
         recipient.challenged = None
         self.topics.forget_sender(name, keep_client=client)
         if name in self._unregistered:
-            where, self._pending_download(client).left[name] = self._unregistered.pop(name)
+            where, self._pending_download(client).unregistered[name] = self._unregistered.pop(name)
             if where != client:
-                self._pending_download(where).returned.append(name)
+                self._pending_download(where).moved.append(name)
         self._request_resend(name)
 
     def _drop_queued(self, name: str) -> None:

@@ -135,7 +135,7 @@ class Hello:
     session: int
     names: list[str]  # agents that have spoken there
     hosted: list[str]  # agents that it receives for
-    left: dict[str, Offsets]  # agents that it does not receive for any more, and how far they had come
+    unregistered: dict[str, Offsets]  # agents that it does not receive for any more, and how far they had come
 
 
 @dataclass(slots=True)
@@ -158,14 +158,14 @@ class Download:
     """What a shard tells a client."""
 
     session: int
-    left: dict[str, Offsets] = field(default_factory=dict)  # how far earlier lives of its agents had come
+    unregistered: dict[str, Offsets] = field(default_factory=dict)  # how far earlier lives of its agents had come
     acks: list[Ack] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
     resend: list[str] = field(default_factory=list)  # recipients who are to be sent everything again
     fenced: list[str] = field(default_factory=list)  # recipients that another client receives for by now
-    returned: list[str] = field(default_factory=list)  # that left here, and are elsewhere now
+    moved: list[str] = field(default_factory=list)  # that left here, and are elsewhere now
     ping: bool = False
 
     def __bool__(self) -> bool:
-        lists = (self.left, self.acks, self.segments, self.resend, self.fenced, self.returned)
+        lists = (self.unregistered, self.acks, self.segments, self.resend, self.fenced, self.moved)
         return self.ping or any(lists)
