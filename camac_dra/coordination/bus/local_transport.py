@@ -30,12 +30,12 @@ class LocalTransport:
         """Begin to carry for a client."""
         self.client = client
 
-    def wake(self, number: int) -> None:
+    def wake(self, index: int) -> None:
         """Carry where somebody waits for it; else leave it to whoever needs it first (``urge``)."""
         if self.client.waiters:
-            self.pump(number)
+            self.pump(index)
 
-    def pump(self, number: int) -> None:
+    def pump(self, index: int) -> None:
         """Carry everything there is, both ways."""
         self._pump_and_call(lambda shard: None)
 
@@ -79,7 +79,7 @@ class LocalTransport:
         """Return the answer of the shard to a call of a method of its."""
         return [self._pump_and_call(lambda shard: getattr(shard, method)(*arguments))]
 
-    def register(self, number: int, agent_id: str) -> tuple[str, int]:
+    def register(self, index: int, agent_id: str) -> tuple[str, int]:
         """Return the shard's answer to who wants to receive for an agent, and the session."""
         name = self.client.name
         link = self.client.links[0]
@@ -93,9 +93,9 @@ class LocalTransport:
             self._lock.wait_for(lambda: topics.have_version(slots, at_least), timeout)
         return dict(zip(slots, topics.read(slots), strict=True))
 
-    def kill(self, number: int) -> None:
+    def kill(self, index: int) -> None:
         """Raise `BusArgumentError`: there is no actor to kill."""
-        raise BusArgumentError(f"number: must be of the 0 actors of the bus, got {number!r}")
+        raise BusArgumentError(f"number: must be of the 0 actors of the bus, got {index!r}")
 
     def handle(self) -> int:
         """Return what others are told who would like to join."""

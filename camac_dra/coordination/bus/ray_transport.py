@@ -92,16 +92,16 @@ class ShardActor:
     async def read_latest(self, slots: list[Slot], at_least: int | None, seconds: float) -> list[Latest]:
         """Return values, once all have versions of at least so much or time is up."""
         deadline = time.monotonic() + seconds
-        while not self._shard.topics.have_version(slots, at_least) and (left := deadline - time.monotonic()) > 0:
+        while not self._shard.topics.have_version(slots, at_least) and (remaining := deadline - time.monotonic()) > 0:
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._published.wait(), left)
+                await asyncio.wait_for(self._published.wait(), remaining)
         return self._shard.topics.read(slots)
 
     async def call_shard(self, method: str, *arguments: Any) -> Any:
         """Return what another method of the shard returns."""
-        answer = getattr(self._shard, method)(*arguments)
+        reply = getattr(self._shard, method)(*arguments)
         self._wake()
-        return answer
+        return reply
 
     def _wake(self) -> None:
         while self._shard.woken:
@@ -138,34 +138,34 @@ class RayTransport:
     def start(self, client: BusClient) -> None:
         """Begin to carry for a client."""
         self.client = client
-        for number in range(len(self._actors)):
+        for index in range(len(self._actors)):
             for work in (self._poll, self._push):
-                name = f"camac-bus-{work.__name__}-{number}"
-                thread = threading.Thread(target=self._run, args=(work, number), name=name, daemon=True)
+                name = f"camac-bus-{work.__name__}-{index}"
+                thread = threading.Thread(target=self._run, args=(work, index), name=name, daemon=True)
                 thread.start()
                 self._threads.append(thread)
 
-    def wake(self, number: int) -> None:
+    def wake(self, index: int) -> None:
         """Note that there is something to tell a shard."""
-        event = self._events[number]
+        event = self._events[index]
         if not event.is_set():
             event.set()
 
-    def pump(self, number: int) -> None:
+    def pump(self, index: int) -> None:
         """Leave it to the threads, which carry anyway."""
 
     # -- the two threads of a shard ----
 
-    def _run(self, work: Callable[[int], None], number: int) -> None:
+    def _run(self, work: Callable[[int], None], index: int) -> None:
         """Run one of the two loops; after `ray.shutdown`, wake the callers that wait for the bus."""
         with self._connection.in_use():
-            work(number)
+            work(index)
         if self._connection.ended:
             self.client.close(SHUT_DOWN)
 
-    def _push(self, number: int) -> None:
+    def _push(self, index: int) -> None:
         """Push one upload after the other, so that they arrive in order."""
-        event = self._events[number]
+        event = self._events[index]
         client = self.client
         busy = False
         while not self._closing.is_set():
@@ -175,29 +175,29 @@ class RayTransport:
                 return
             if busy:
                 time.sleep(BATCH_SECONDS)
-            if number == 0:
+            if index == 0:
                 client.clean_up(time.monotonic())
-            upload = client.collect(number)
+            upload = client.collect(index)
             if upload is None:
                 busy = False
                 continue
             busy = sum(segment.run.length for segment in upload.segments) > BUSY_MESSAGES
             size = sum(len(segment.run.block) for segment in upload.segments)
             try:
-                pushed = self._actors[number].push.remote(upload)
+                pushed = self._actors[index].push.remote(upload)
                 seconds = CALL_TIMEOUT_SECONDS * (1 + size / TIMEOUT_SCALE_BYTES)
-                known = self._wait_for_push(pushed, number, upload.session, seconds)
-                if client.has_upload(number):
+                known = self._wait_for_push(pushed, index, upload.session, seconds)
+                if client.has_upload(index):
                     event.set()
             except RayError:
                 known = False
-            if not known and client.links[number].session == upload.session:
-                client.suspend(number)  # the polling thread begins a new session
+            if not known and client.links[index].session == upload.session:
+                client.suspend(index)  # the polling thread begins a new session
 
-    def _wait_for_push(self, pushed: Any, number: int, session: int, seconds: float) -> bool:
+    def _wait_for_push(self, pushed: Any, index: int, session: int, seconds: float) -> bool:
         """Return whether an upload has arrived; a new session makes it void."""
         deadline = time.monotonic() + seconds
-        link = self.client.links[number]
+        link = self.client.links[index]
         while link.ready and link.session == session and time.monotonic() < deadline:
             if ray.wait([pushed], timeout=RETRY_SECONDS)[0]:
                 return bool(ray.get(pushed))
@@ -205,32 +205,32 @@ class RayTransport:
                 break
         return False
 
-    def _poll(self, number: int) -> None:
-        actor = self._actors[number]
+    def _poll(self, index: int) -> None:
+        actor = self._actors[index]
         client = self.client
-        link = client.links[number]
+        link = client.links[index]
         poll_timeout = CALL_TIMEOUT_SECONDS
         while not self._closing.is_set() and not self._ray_is_shutting_down():
             try:
                 if not link.ready:
-                    answer = actor.hello.remote(client.begin_session(number))
-                    client.activate_session(number, ray.get(answer, timeout=CALL_TIMEOUT_SECONDS))
-                answer = actor.poll.remote(client.name, link.session, POLL_SECONDS)
-                download = ray.get(answer, timeout=POLL_SECONDS + poll_timeout)
+                    reply = actor.hello.remote(client.begin_session(index))
+                    client.activate_session(index, ray.get(reply, timeout=CALL_TIMEOUT_SECONDS))
+                reply = actor.poll.remote(client.name, link.session, POLL_SECONDS)
+                download = ray.get(reply, timeout=POLL_SECONDS + poll_timeout)
                 poll_timeout = CALL_TIMEOUT_SECONDS
                 if download == HELLO_REQUIRED:
-                    client.suspend(number)
+                    client.suspend(index)
                 elif download is not None:
-                    client.deliver(number, download)
-                if client.has_upload(number):
-                    self.wake(number)
+                    client.deliver(index, download)
+                if client.has_upload(index):
+                    self.wake(index)
             except RayError as error:
                 if isinstance(error, GetTimeoutError) and link.ready:
                     poll_timeout = min(2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS)  # a large answer on a slow network
-                client.suspend(number)
+                client.suspend(index)
                 if isinstance(error, ActorDiedError) and not self._wait_for_restart(actor):
                     self._close_client(
-                        f"its actor for shard {number} is gone for good (was the bus closed elsewhere?)"
+                        f"its actor for shard {index} is gone for good (was the bus closed elsewhere?)"
                     )
                     return
                 self._closing.wait(RETRY_SECONDS)
@@ -280,89 +280,89 @@ class RayTransport:
 
     # -- questions ----
 
-    def _query(self, numbers: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
+    def _query(self, indices: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
         """Return the answers to a question that may be asked twice, by shard; without those that did not
         come in time.
         """
         with self._connection.in_use():  # around the call: dropping an object reference enters Ray too
-            return self._gather(numbers, call, timeout)
+            return self._gather(indices, call, timeout)
 
-    def _gather(self, numbers: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
-        links = [self.client.links[number] for number in numbers]
+    def _gather(self, indices: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
+        links = [self.client.links[index] for index in indices]
         down = any(link.incarnation and not link.ready for link in links)  # then there is no answer to expect
         deadline = time.monotonic() + timeout + (0.0 if down else REPLY_SECONDS)
-        answers: dict[int, Any] = {}
-        missing = list(numbers)
+        replies: dict[int, Any] = {}
+        missing = list(indices)
         while missing and not self._ray_is_shutting_down():
-            asked = {number: call(number) for number in missing}
-            self._wait_for(list(asked.values()), deadline)
+            requests = {index: call(index) for index in missing}
+            self._wait_for(list(requests.values()), deadline)
             if self._ray_is_shutting_down():
                 break
-            for number, answer in asked.items():
+            for index, reply in requests.items():
                 try:
-                    answers[number] = ray.get(answer, timeout=0)
+                    replies[index] = ray.get(reply, timeout=0)
                 except RayError as error:
                     if not isinstance(error, GetTimeoutError):
-                        _log.debug("Shard %d did not answer: %s", number, error)
-            missing = [number for number in missing if number not in answers]
+                        _log.debug("Shard %d did not answer: %s", index, error)
+            missing = [index for index in missing if index not in replies]
             if time.monotonic() + RETRY_SECONDS > deadline or self._closing.is_set():
                 break
             if missing:
                 time.sleep(RETRY_SECONDS)
-        return answers
+        return replies
 
-    def _wait_for(self, answers: list[Any], deadline: float) -> None:
+    def _wait_for(self, replies: list[Any], deadline: float) -> None:
         """Wait for all answers, in short steps so that closing the bus ends the wait."""
         while True:
-            left = max(deadline - time.monotonic(), 0.0)
-            _, pending = ray.wait(answers, num_returns=len(answers), timeout=min(left, CHECK_SECONDS))
-            if not pending or left <= CHECK_SECONDS or self._closing.is_set():
+            remaining = max(deadline - time.monotonic(), 0.0)
+            _, pending = ray.wait(replies, num_returns=len(replies), timeout=min(remaining, CHECK_SECONDS))
+            if not pending or remaining <= CHECK_SECONDS or self._closing.is_set():
                 return
 
     def call_shard(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
         """Return the answers of all shards, or of one, to a call of a method of theirs, as far as they come
         in time.
         """
-        numbers = range(self.num_shards) if shard is None else [shard]
-        answers = self._query(numbers, lambda n: self._actors[n].call_shard.remote(method, *arguments), timeout)
-        return list(answers.values())
+        indices = range(self.num_shards) if shard is None else [shard]
+        replies = self._query(indices, lambda n: self._actors[n].call_shard.remote(method, *arguments), timeout)
+        return list(replies.values())
 
-    def register(self, number: int, agent_id: str) -> tuple[str, int]:
+    def register(self, index: int, agent_id: str) -> tuple[str, int]:
         """Return a shard's answer to who wants to receive for an agent, and the session in which it was
         asked.
         """
-        session = self.client.links[number].session
-        actor = self._actors[number]
+        session = self.client.links[index].session
+        actor = self._actors[index]
         client = self.client.name
-        found = self._query([number], lambda _: actor.register.remote(client, session, agent_id), CALL_TIMEOUT_SECONDS)
-        return found.get(number, "wait"), session
+        found = self._query([index], lambda _: actor.register.remote(client, session, agent_id), CALL_TIMEOUT_SECONDS)
+        return found.get(index, "wait"), session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
         """Return values, once all have versions of at least so much or time is up."""
         deadline = time.monotonic() + timeout
-        asked: dict[int, list[Slot]] = {}
+        requests: dict[int, list[Slot]] = {}
         for slot in slots:
-            asked.setdefault(shard_of(slot[0], self.num_shards), []).append(slot)
+            requests.setdefault(shard_of(slot[0], self.num_shards), []).append(slot)
 
-        def read(number: int) -> Any:
-            left = max(deadline - time.monotonic(), 0.0)
-            return self._actors[number].read_latest.remote(asked[number], at_least, left)
+        def read(index: int) -> Any:
+            remaining = max(deadline - time.monotonic(), 0.0)
+            return self._actors[index].read_latest.remote(requests[index], at_least, remaining)
 
         found: dict[Slot, Latest] = {}
-        for number, values in self._query(list(asked), read, timeout).items():
-            found.update(zip(asked[number], values, strict=True))
+        for index, values in self._query(list(requests), read, timeout).items():
+            found.update(zip(requests[index], values, strict=True))
         return found
 
-    def kill(self, number: int) -> None:
+    def kill(self, index: int) -> None:
         """Kill an actor as a crash would."""
-        if not isinstance(number, int) or not 0 <= number < self.num_shards:
+        if not isinstance(index, int) or not 0 <= index < self.num_shards:
             raise BusArgumentError(
-                f"number: must be of the {self.num_shards} actors of the bus, got {number!r}"
+                f"number: must be of the {self.num_shards} actors of the bus, got {index!r}"
             )
         with self._connection.in_use():
             if self._ray_is_shutting_down():
                 self.client.check_open()
-            ray.kill(self._actors[number], no_restart=False)
+            ray.kill(self._actors[index], no_restart=False)
 
     def handle(self) -> list[Any]:
         """Return what another process needs to reach the bus."""
