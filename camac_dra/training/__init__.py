@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from camac_dra.training.rollout.sampling import EpisodeManager as EpisodeManager
     from camac_dra.training.trainer import Trainer as Trainer
 
-_PLACES = {
+_MODULES = {
     "EpisodeManager": "camac_dra.training.rollout.sampling",
     "ExperienceBuffer": "camac_dra.models.replay_buffer",
     "LearningScheduler": "camac_dra.training.algorithms.optimization",
@@ -28,7 +28,7 @@ _PLACES = {
     "Trainer": "camac_dra.training.trainer",
 }
 
-__all__ = list(_PLACES)
+__all__ = list(_MODULES)
 
 for _gone in (
     "deploy",
@@ -43,6 +43,6 @@ for _gone in (
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _PLACES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_PLACES[name]), name)
+    return getattr(import_module(_MODULES[name]), name)

@@ -92,7 +92,7 @@ class ArrayAlgorithm:
         episodes: measures of the episodes that ended in the last iteration.
         returns: (episodes, N) what each agent was rewarded in these.
         off_policy_lag: mean number of updates between the weights that sampled the last fragments and those
-            that learned from them, at most `Learner.most_lag`.
+            that learned from them, at most `Learner.max_lag`.
         stopping: set where the process is to end soon.
         num_envs: copies of the environment in each process that samples.
         env_runner: what samples in this process, None where others do.
@@ -117,13 +117,13 @@ class ArrayAlgorithm:
         if workers:
             from camac_dra.training.rollout.sampling_processes import SamplingProcesses  # loads Ray
 
-            self.processes = SamplingProcesses(workers, learner.most_lag, *given)
+            self.processes = SamplingProcesses(workers, learner.max_lag, *given)
         self._sampling: Any = self.env_runner or self.processes
         self.send_weights()
         self._outage = OutageTimer(config.training)
-        self._begun_anew = False  # whether sampling began new episodes when the training was resumed
+        self._episodes_were_reset = False  # whether sampling began new episodes when the training was resumed
         # From which state each of the last iterations began that are learned from again.
-        self._begun: deque[dict[str, Any]] = deque(maxlen=0 if workers else learner.learned_again)
+        self._iteration_starts: deque[dict[str, Any]] = deque(maxlen=0 if workers else learner.reused_iterations)
 
     @property
     def team(self) -> Team:
@@ -157,25 +157,25 @@ class ArrayAlgorithm:
         before = self.counters.env_steps
         sampling = None if self.env_runner is None else self.env_runner.get_sampling_state()
         fragments = self._sample()
-        if not fragments or self._undone(last_good, sampling):
+        if not fragments or self._roll_back_if_interrupted(last_good, sampling):
             return {}
         try:
             env_steps = before + sum(fragment.env_steps for fragment in fragments)
             figures = self.learner.learn(fragments, env_steps)
-            self.learner.refuse_wild_weights()
+            self.learner.check_weights_finite()
         except TrainingDivergedError:
             self.learner.set_state(last_good, before)
             raise
-        if self._undone(last_good, sampling, learned=True):
+        if self._roll_back_if_interrupted(last_good, sampling, learned=True):
             return {}
         if fragments[0].done[-1].all():
             own = {name: last_good[name] for name in ("weights", "generator")}
-            self._begun.append({"learner": own, "env_runner": sampling})
+            self._iteration_starts.append({"learner": own, "env_runner": sampling})
         self._count(fragments)
         self.send_weights()
         return {"learners": figures, LAG: self.off_policy_lag}
 
-    def _undone(
+    def _roll_back_if_interrupted(
         self, learner: dict[str, Any], sampling: dict[str, Any] | None, learned: bool = False
     ) -> bool:
         """Go back to where the iteration began, if it was cut short and another session is to make it whole.
@@ -205,7 +205,7 @@ class ArrayAlgorithm:
         return []
 
     def _count(self, fragments: list[Fragment]) -> None:
-        lags = [self.counters.iterations - fragment.weights_number for fragment in fragments]
+        lags = [self.counters.iterations - fragment.weights_version for fragment in fragments]
         self.off_policy_lag = float(np.mean(lags))
         self.episodes = [episode for fragment in fragments for episode in fragment.episodes]
         returns = [fragment.returns for fragment in fragments if fragment.returns is not None]
@@ -217,7 +217,7 @@ class ArrayAlgorithm:
 
     def send_weights(self) -> None:
         """Have the next fragments sampled with the weights of this time."""
-        self._sampling.take_over(self.learner.acting_weights(), self.counters)
+        self._sampling.set_weights(self.learner.acting_weights(), self.counters)
 
     # State
 
@@ -234,7 +234,7 @@ class ArrayAlgorithm:
             "memory": self.learner.get_memory(),
             "env_runner": None if self.env_runner is None else self.env_runner.get_sampling_state(),
             "counters": asdict(self.counters),
-            "begun": list(self._begun),
+            "begun": list(self._iteration_starts),
         }
 
     def set_training_state(self, state: dict[str, Any]) -> None:
@@ -243,22 +243,22 @@ class ArrayAlgorithm:
         env_steps = self.counters.env_steps
         self.learner.set_state(state["learner"], env_steps)
         self.learner.set_memory(state["memory"])
-        self._play_again(state.get("begun", ()))
+        self._resample_reused_iterations(state.get("begun", ()))
         self.send_weights()
         sampling = state["env_runner"]
-        self._begun_anew = self.env_runner is None or sampling is None
-        if self._begun_anew:
-            self._sampling.begin_anew(env_steps)
+        self._episodes_were_reset = self.env_runner is None or sampling is None
+        if self._episodes_were_reset:
+            self._sampling.reset_episodes(env_steps)
         else:
             self.env_runner.set_sampling_state(sampling)
 
-    def _play_again(self, begun: Sequence[dict[str, Any]]) -> None:
+    def _resample_reused_iterations(self, begun: Sequence[dict[str, Any]]) -> None:
         """Sample the last iterations once more for a learner that still learns from them.
 
         What it remembers of them would make checkpoints hundreds of times larger than what they began from.
         """
-        self._begun.clear()
-        if not self._begun.maxlen:
+        self._iteration_starts.clear()
+        if not self._iteration_starts.maxlen:
             return
         now = self.learner.get_state()
         for each in begun:
@@ -266,7 +266,7 @@ class ArrayAlgorithm:
             self.send_weights()
             self.env_runner.set_sampling_state(each["env_runner"])
             self.learner.remember(self.env_runner.sample())
-            self._begun.append(each)
+            self._iteration_starts.append(each)
         self.learner.set_state(now, self.counters.env_steps)
 
     def lost_on_resume(self) -> str | None:
@@ -274,7 +274,7 @@ class ArrayAlgorithm:
         if not self.counters.iterations:
             return None  # there was nothing yet
         lost = self.learner.lost_on_resume()
-        if not self._begun_anew:
+        if not self._episodes_were_reset:
             return lost
         own = "Sampling begins new episodes; only training.num_workers 0 continues the running ones"
         return own if lost is None else f"{own}. {lost}"

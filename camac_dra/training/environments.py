@@ -64,7 +64,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
         mention_unused(config)
     refuse_excess(config, partial(to_train, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere))
     if config.environment.reward_fn is not None:
-        _try_reward(config.environment)
+        _check_reward_fn(config.environment)
     if gpu_elsewhere:
         config = config.with_value("training.num_gpus", 0.0)
     held_out = config.held_out()
@@ -84,7 +84,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     return teams[0]
 
 
-def _try_reward(problem: EnvironmentConfig) -> None:
+def _check_reward_fn(problem: EnvironmentConfig) -> None:
     """Ask the user's function for the rewards of fair shares, so that a broken one shows.
 
     One that fails where nothing is granted, as those that divide by it do, may never be asked for that: it is

@@ -126,17 +126,17 @@ def _number(name: str, value: Any) -> float:
 
 
 LAG = "off_policy_lag"  # updates between the weights that sampled and those that learned, on average
-LOSSES = (  # what learners say of an update, and becomes a curve
+LEARNER_METRICS = (  # what learners say of an update, and becomes a curve
     *("loss", "policy_loss", "value_loss", "entropy", "explained_variance", "kl_from_sampling"),
     *("gradient_norm", "q_value", "td_error", "epsilon", "temperature", "learning_rate"),
     *("value_of_waiting", "value_of_winning"),
 )
 SCHEDULED = ("epsilon", "learning_rate")  # of these: the same for all policies
-MOST_ROWS = 1000  # of the curves, and of the evaluations
-MOST_EPISODES = 10_000  # whose rewards and losses are kept
-MOST_APART = 20  # policies or agents that are written down each by itself; of more, the extremes are
+MAX_ROWS = 1000  # of the curves, and of the evaluations
+MAX_EPISODES = 10_000  # whose rewards and losses are kept
+MAX_BREAKDOWN_SIZE = 20  # policies or agents that are written down each by itself; of more, the extremes are
 Row = dict[str, float]
-Apart = dict[str, Row]  # by quantity, and by policy or agent
+Breakdown = dict[str, Row]  # by quantity, and by policy or agent
 
 
 @dataclass
@@ -167,8 +167,8 @@ class History:
     successes: list[float] = field(default_factory=list)  # success rates of the recent episodes
     curves: dict[str, list[float | None]] = field(default_factory=dict)
     evaluations: list[dict[str, Any]] = field(default_factory=list)
-    by_policy: Apart = field(default_factory=dict)  # latest figures, where there are several policies
-    by_agent: Apart = field(default_factory=dict)  # the same, where there are several agents
+    by_policy: Breakdown = field(default_factory=dict)  # latest figures, where there are several policies
+    by_agent: Breakdown = field(default_factory=dict)  # the same, where there are several agents
     seconds: float = 0.0  # of training, over all sessions
 
     def add_iteration(self, row: Row, episodes: Sequence[Mapping[str, float]]) -> None:
@@ -186,13 +186,13 @@ class History:
             float(episode["success_rate"]) for episode in episodes if "success_rate" in episode
         )
         del self.successes[:-RECENT_EPISODES]
-        del self.episode_rewards[:-MOST_EPISODES], self.episode_losses[:-MOST_EPISODES]
+        del self.episode_rewards[:-MAX_EPISODES], self.episode_losses[:-MAX_EPISODES]
 
     def add_evaluation(self, evaluation: dict[str, Any]) -> None:
         """Add an evaluation: its ``iteration``, its ``score``, and more."""
         self.evaluations.append(evaluation)
-        if len(self.evaluations) > MOST_ROWS:
-            self.evaluations = _thinned(self.evaluations)
+        if len(self.evaluations) > MAX_ROWS:
+            self.evaluations = _downsample(self.evaluations)
 
     def to_metrics(self) -> dict[str, Any]:
         """Return the content of ``metrics.json``: ``training`` and ``evaluation`` as specified, and more."""
@@ -250,19 +250,19 @@ def training_score(row: Row) -> float | None:
 
 def _interval(iterations: int) -> int:
     """Return how many iterations there are from one row of the curves to the next: 1, 2, 4, ..."""
-    return 1 << (max(iterations - 1, 0) // MOST_ROWS).bit_length()
+    return 1 << (max(iterations - 1, 0) // MAX_ROWS).bit_length()
 
 
-def _thinned(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     """Return the best evaluations, the last one, and the first one in each of at most half as many equal
-    parts of the training as there are `MOST_ROWS`.
+    parts of the training as there are `MAX_ROWS`.
 
     Among equally good ones, early stopping counts from the earliest, and the best checkpoint is the latest.
     """
     last = evaluations[-1]
     top = max(evaluation["score"] for evaluation in evaluations)
     best = [evaluation["iteration"] for evaluation in evaluations if evaluation["score"] == top]
-    length = 1 << (2 * last["iteration"] // MOST_ROWS).bit_length()  # parts later merge two by two
+    length = 1 << (2 * last["iteration"] // MAX_ROWS).bit_length()  # parts later merge two by two
     firsts = {
         evaluation["iteration"] // length: evaluation["iteration"] for evaluation in reversed(evaluations)
     }
@@ -270,7 +270,7 @@ def _thinned(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     return [evaluation for evaluation in evaluations if evaluation["iteration"] in kept]
 
 
-def mean_measures(episodes: Iterable[Mapping[str, float]]) -> dict[str, float]:
+def mean_episode_metrics(episodes: Iterable[Mapping[str, float]]) -> dict[str, float]:
     """Return the mean of each measure over the episodes that have it; empty where there are none."""
     columns: dict[str, list[float]] = {}
     for episode in episodes:
@@ -287,13 +287,13 @@ def iteration_row(
         "iteration": counters["iterations"],
         **{k: v for k, v in counters.items() if k != "iterations"},
     }
-    for name, values in learned_by_policy(result).items():
+    for name, values in learner_metrics_by_policy(result).items():
         numbers = list(values.values())
         if np.isfinite(numbers).all():
             row[name] = float(np.mean(numbers))
     if result.get(LAG):  # where sampling does not overlap with learning there is none
         row[LAG] = float(result[LAG])
-    row |= mean_measures(episodes)
+    row |= mean_episode_metrics(episodes)
     _log.debug("Iteration: %s", row)
     return row
 
@@ -301,19 +301,19 @@ def iteration_row(
 # One policy or agent beside the others
 
 
-def learned_by_policy(result: Mapping[str, Any]) -> Apart:
+def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
     """Return what learners said of an iteration: a number for each policy that learned, by quantity."""
     policies = result.get("learners", {})
     found = {
         name: {policy: float(figures[name]) for policy, figures in policies.items() if name in figures}
-        for name in LOSSES
+        for name in LEARNER_METRICS
     }
     return {name: values for name, values in found.items() if values}
 
 
-def policies_apart(result: Mapping[str, Any]) -> Apart:
-    """Return what tells policies apart: all of `learned_by_policy` that is finite and not scheduled."""
-    learned = learned_by_policy(result).items()
+def policies_apart(result: Mapping[str, Any]) -> Breakdown:
+    """Return what tells policies apart: all of `learner_metrics_by_policy` that is finite and not scheduled."""
+    learned = learner_metrics_by_policy(result).items()
     finite = {
         name: {who: value for who, value in values.items() if math.isfinite(value)}
         for name, values in learned
@@ -321,32 +321,32 @@ def policies_apart(result: Mapping[str, Any]) -> Apart:
     return {name: values for name, values in finite.items() if values and name not in SCHEDULED}
 
 
-def agents_apart(agent_ids: Sequence[str], returns: np.ndarray) -> Apart:
+def agents_apart(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
     """Return the mean ``returns`` (episodes, N) of each agent; nothing where no episode is known whole."""
     known = returns[np.isfinite(returns).all(axis=1)]
     return {"reward": dict(zip(agent_ids, known.mean(axis=0).tolist(), strict=True))} if len(known) else {}
 
 
 def extremes(values: Row) -> Row:
-    """Return all values, of more than `MOST_APART` half as many of the least and of the most, in order."""
-    if len(values) <= MOST_APART:
+    """Return all values, of more than `MAX_BREAKDOWN_SIZE` half as many of the least and of the most, in order."""
+    if len(values) <= MAX_BREAKDOWN_SIZE:
         return values
     ranked = sorted(values.items(), key=lambda item: item[1])
-    half = MOST_APART // 2
+    half = MAX_BREAKDOWN_SIZE // 2
     return dict([*ranked[:half], *ranked[-half:]])
 
 
-def curves_apart(kind: str, names: Sequence[str], figures: Apart) -> Row:
+def curves_apart(kind: str, names: Sequence[str], figures: Breakdown) -> Row:
     """Return a point for the curve of each policy or agent (``kind``), such as ``loss_by_policy/agent_3``.
 
-    Of more than `MOST_APART` there are the ``least`` and the ``most`` instead, and ``least_of`` and
+    Of more than `MAX_BREAKDOWN_SIZE` there are the ``least`` and the ``most`` instead, and ``least_of`` and
     ``most_of`` say whose they are, by the place in ``names``, from 0: one that diverges has ``most_of`` to
     itself.
     """
     row: Row = {}
     for quantity, values in figures.items():
         points = values
-        if len(values) > MOST_APART:
+        if len(values) > MAX_BREAKDOWN_SIZE:
             least = min(values, key=values.__getitem__)
             most = max(values, key=values.__getitem__)
             points = {"least": values[least], "most": values[most]}

@@ -24,7 +24,7 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, day_length, po
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.slack import SlackNetwork
-from camac_dra.training.algorithms.hindsight import History, look_back, squared_error
+from camac_dra.training.algorithms.hindsight import History, compute_hindsight, squared_error
 
 LearnerState = dict[str, np.ndarray]
 """Everything that n agents have learned. Every array has the agents as its first axis."""
@@ -141,13 +141,13 @@ class OnlineLearner:
 
     def _fit(self, history: History, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
         """Take gradient steps; return the final loss (n,) of the candidates and of the acting networks."""
-        hindsight = look_back(self._candidate, history)
+        hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
         agents = torch.arange(len(rows))[:, None]
         columns = history.columns.flatten(1, 2)[agents, rows]
         known = hindsight.known.flatten(1)[agents, rows]
         with torch.no_grad():
-            targets = self._shrunk(hindsight.targets.flatten(1, 2)[agents, rows], columns)
+            targets = self._shrink_targets(hindsight.targets.flatten(1, 2)[agents, rows], columns)
 
         def loss_of(network: SlackNetwork, batch: torch.Tensor | slice = slice(None)) -> torch.Tensor:
             return (squared_error(network, columns[:, batch], targets[:, batch]) * known[:, batch]).mean(1)
@@ -160,7 +160,7 @@ class OnlineLearner:
         with torch.no_grad():
             return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
 
-    def _shrunk(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
+    def _shrink_targets(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
         """Return targets (n, rows, K) moved towards the trained network, since a few days can mislead.
 
         Its share fades with time, and at once if it predicts worse than a constant, as after a new tariff.
@@ -203,7 +203,7 @@ class OnlineLearner:
 
     def _is_cheaper(self, trial: History, settled: torch.Tensor) -> torch.Tensor:
         """Return which candidates (n,) would have run the work of the ``settled`` steps for less."""
-        saved = look_back(self.acting, trial).costs - look_back(self._candidate, trial).costs
+        saved = compute_hindsight(self.acting, trial).costs - compute_hindsight(self._candidate, trial).costs
         return saved.where(settled, 0.0).sum((1, 2)) > 0.0
 
     def get_state(self) -> LearnerState:

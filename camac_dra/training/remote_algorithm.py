@@ -24,7 +24,7 @@ from camac_dra.utils.errors import ClusterError, ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left, time_limit
 
-ANSWER_SECONDS = 3600.0  # for one iteration; Ray reports a lost node much sooner
+CALL_SECONDS = 3600.0  # for one iteration; Ray reports a lost node much sooner
 START_SECONDS = 120.0  # to load torch
 STOP_SECONDS = 15.0
 MIRRORED = ("counters", "episodes", "returns", "team", "num_envs")
@@ -92,7 +92,7 @@ class RemoteAlgorithm:
     def _call(self, method: str, *arguments: Any) -> Any:
         asked = self._actor.call.remote(method, arguments, seconds_left(), self.stopping)
         try:
-            result, mirrored, records = ray.get(asked, timeout=ANSWER_SECONDS)
+            result, mirrored, records = ray.get(asked, timeout=CALL_SECONDS)
         except RayTaskError as error:
             raise error.cause from error
         except RayError as error:

@@ -25,18 +25,18 @@ from camac_dra.models.team import SHARED, Team
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
-from camac_dra.training.custom.model import networks_around, up_to_date, upgraded, whole_config
+from camac_dra.training.custom.model import wrap_model, sync_config, upgrade_checkpoint, build_trainer_config
 from camac_dra.training.custom.overrides import (
     check_environment,
     check_model,
-    environment_change,
-    overridden,
+    find_environment_change,
+    overridden_methods,
     warn_of_unused_changes,
 )
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.evaluation.comparison import held_out_measures, selection_seed, validation_episodes
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.metrics import LOSSES, RECENT_EPISODES, MetricsTracker, Row, team_reward
+from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, MetricsTracker, Row, team_reward
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import as_yaml
@@ -95,7 +95,7 @@ class Trainer:
         """
         check_environment(env)
         check_model(model)
-        self.config = whole_config(env, model, config)
+        self.config = build_trainer_config(env, model, config)
         refuse_excess(self.config, to_train)
         self.env = env
         self.model = model
@@ -107,7 +107,7 @@ class Trainer:
         self.episodes = self.env_steps = self._calls = 0
         team = Team.of(SequentialEnvironment(env, 1, 1))  # with the spaces of a subclass
         device = device_of(model)
-        networks = networks_around(model, team, self.config.training.seed)
+        networks = wrap_model(model, team, self.config.training.seed)
         self._policy = JointPolicy([networks], team)
         self._learner = learner_class(self.config.model.type)(self.config, team, {SHARED: networks})
         self._move_to(device)
@@ -115,13 +115,13 @@ class Trainer:
         self._stop: Any = lambda: None
         self._core = env.core  # which the configuration describes
         self._sequential = False  # whether ``env`` itself is played, and not copies
-        self._follow_environment()
+        self._sync_environment()
 
-    def _follow_environment(self) -> None:
+    def _sync_environment(self) -> None:
         """Adopt changes to ``env``, which may happen between any two calls."""
         warn_of_unused_changes(self.env)
-        config = up_to_date(self.config, self.env)
-        change = environment_change(self.env) if self.env.core is self._core else "core"
+        config = sync_config(self.config, self.env)
+        change = find_environment_change(self.env) if self.env.core is self._core else "core"
         if change is not None:
             say_once(
                 f"{type(self.env).__name__} has its own {change}, so the Trainer plays it directly, "
@@ -178,15 +178,15 @@ class Trainer:
         if num_steps is not None:
             length = min(length, check_whole("num_steps", num_steps, 1, ConfigurationError))
         self._warn_of_skipped_methods()
-        self._follow_environment()
+        self._sync_environment()
         self._close()
         try:
             with self._on_learner_device():
-                return self._train(num_episodes, length, self._round(num_episodes, length), num_episodes, 0)
+                return self._train(num_episodes, length, self._episodes_per_round(num_episodes, length), num_episodes, 0)
         finally:
             self._close()
 
-    def _round(self, num_episodes: int, length: int) -> int:
+    def _episodes_per_round(self, num_episodes: int, length: int) -> int:
         """Return the episodes in a round, so that ``num_episodes`` divide evenly into rounds."""
         most = sampled(self.config)[0] * max(1, self.config.training.num_workers)
         if self._sequential:  # a round is then one iteration, with about the steps that copies would make
@@ -198,7 +198,7 @@ class Trainer:
     def _warn_of_skipped_methods(self) -> None:
         """Warn a subclass that expects `train` to call methods which it does not."""
         name = type(self).__name__
-        own = overridden(self, Trainer, ["train_episode", "evaluate", "score"])
+        own = overridden_methods(self, Trainer, ["train_episode", "evaluate", "score"])
         if "train_episode" in own:
             say_once(f"train does not call {name}.train_episode: to use it, call it in a loop of your own")
         if "evaluate" in own and "score" not in own and self.config.training.early_stopping:
@@ -212,7 +212,7 @@ class Trainer:
         """
         total = self.config.training.num_episodes
         length = self.config.environment.max_episode_length
-        self._follow_environment()
+        self._sync_environment()
         with self._on_learner_device():
             played = self._train(1, length, 1, total, min(self.env_steps, total * length))
         return {name: values[-1] for name, values in played.items()}
@@ -241,7 +241,7 @@ class Trainer:
 
     def _make_algorithm(self, length: int, copies: int, total: int) -> ArrayAlgorithm:
         """Return an algorithm that plays rounds of ``copies`` episodes, kept until `_close`."""
-        self._refuse_other_scaling()
+        self._check_scalers_unchanged()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
         self._calls += 1
@@ -291,7 +291,7 @@ class Trainer:
         """Record an iteration and the episodes that ended in it; ``earlier`` steps precede the counters."""
         self.env_steps = earlier + algorithm.counters.env_steps
         self.episodes += len(algorithm.episodes)
-        figures = {name: row[name] for name in LOSSES if name in row and name != "loss"}
+        figures = {name: row[name] for name in LEARNER_METRICS if name in row and name != "loss"}
         for episode in algorithm.episodes:
             rest = {name: value for name, value in episode.items() if name not in ("reward", "earned")}
             rest |= {"credited_rewards": episode["reward"], **figures}
@@ -322,11 +322,11 @@ class Trainer:
                 no such mode.
         """
         check_whole("num_episodes", num_episodes, 1, ConfigurationError)
-        self._refuse_other_scaling()
+        self._check_scalers_unchanged()
         to_play(self.config, num_episodes).refuse_excess(f"num_episodes {num_episodes}")
         seed = self.config.training.evaluation_seed
-        policy = self._policy_in(action_mode)
-        self._follow_environment()
+        policy = self._policy_for(action_mode)
+        self._sync_environment()
         with self._on_learner_device():
             if self._sequential:
                 with held_out_data(self.env.core):
@@ -339,11 +339,11 @@ class Trainer:
 
     def score(self) -> float:
         """Return the validation score that ``early_stopping`` goes by: that of the better action mode."""
-        self._refuse_other_scaling()
-        self._follow_environment()
-        modes = self._policy_in(MOST_LIKELY).action_modes
+        self._check_scalers_unchanged()
+        self._sync_environment()
+        modes = self._policy_for(MOST_LIKELY).action_modes
         with self._on_learner_device():
-            return max(self._score_of(self._policy_in(mode)) for mode in modes)
+            return max(self._score_of(self._policy_for(mode)) for mode in modes)
 
     def _score_of(self, policy: JointPolicy) -> float:
         if not self._sequential:
@@ -353,10 +353,10 @@ class Trainer:
             "avg_reward"
         ]
 
-    def _policy_in(self, action_mode: str) -> JointPolicy:
+    def _policy_for(self, action_mode: str) -> JointPolicy:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
 
-    def _refuse_other_scaling(self) -> None:
+    def _check_scalers_unchanged(self) -> None:
         """Raise `ModelError` where the model scales otherwise since it was given, by what it loaded."""
         model = self.model
         networks = self._policy.actors[0]
@@ -389,7 +389,7 @@ class Trainer:
         checkpoint = Checkpoint(
             weights=learner.pop("weights"),
             optimizers=learner.pop("optimizers"),
-            state={"trainer": counts, "model": self._described(), "learner": learner},
+            state={"trainer": counts, "model": self._model_description(), "learner": learner},
             config=as_yaml(self.config),
             metrics=self.metrics_tracker.to_dict(),
             team=self._learner.team,
@@ -416,14 +416,14 @@ class Trainer:
         if differing := checkpoint.team.differences(self._learner.team):
             raise CheckpointError(f"{path}: belongs to another environment: {'; '.join(differing.values())}")
         state = checkpoint.state
-        own = self._described()
+        own = self._model_description()
         if state.get("model") != own:
             raise CheckpointError(
                 f"{path}: belongs to another model: {state.get('model')}, this one is {own}"
             )
         self._close()
         with fitting(path), self._on_learner_device():  # where the optimiser's state belongs
-            checkpoint = upgraded(checkpoint, self.model, self._learner)
+            checkpoint = upgrade_checkpoint(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])
             self._learner.set_memory(None)
@@ -432,5 +432,5 @@ class Trainer:
             self.env_steps = state["trainer"]["env_steps"]
             self._calls = state["trainer"]["calls"]
 
-    def _described(self) -> dict[str, Any]:
+    def _model_description(self) -> dict[str, Any]:
         return {"class": class_path(type(self.model)), "config": self.model.get_config()}

@@ -46,7 +46,7 @@ def finished(finished_once: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def make() -> Any:
-    """Make small algorithms, see `small_algorithms.making`."""
-    from tests.training.small_algorithms import making  # RLlib takes seconds to load
+    """Make small algorithms, see `small_algorithms.algorithm_factory`."""
+    from tests.training.small_algorithms import algorithm_factory  # RLlib takes seconds to load
 
-    yield from making()
+    yield from algorithm_factory()

@@ -54,7 +54,7 @@ def learner_of(
     return learner_class(kind)(config, Team.of(env, config.training.policies))
 
 
-def making() -> Iterator[Make]:
+def algorithm_factory() -> Iterator[Make]:
     """Yield what makes algorithms, which are stopped afterwards."""
     made: list[ArrayAlgorithm] = []
 

@@ -84,7 +84,7 @@ def test_who_wins_pays_what_the_next_would_have_gained() -> None:
     learner = algorithm.learner
     assert isinstance(learner, Auction)
     paid = learner._paid(fragment)
-    duels = learner._duels(fragment)
+    duels = learner._sample_pairs(fragment)
     policy = learner.policies["shared"]
     seen = torch.from_numpy(fragment.observations[:-1])
     with torch.no_grad():
@@ -110,7 +110,7 @@ def test_who_cannot_have_it_has_no_part_in_the_price() -> None:
     ]
     algorithm = made(problem(constraints={"groups": groups}, resource_limits={"prize": 2.0}))
     fragment = algorithm.env_runner.sample()
-    duels = algorithm.learner._duels(fragment)  # type: ignore[attr-defined]
+    duels = algorithm.learner._sample_pairs(fragment)  # type: ignore[attr-defined]
     algorithm.stop()
     assert (duels[0].reshape(-1, 2, 2).sum(axis=2) == 0.0).all()  # each group has a winner and a loser
     assert (duels[0] != 0.0).all()

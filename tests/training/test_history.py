@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from camac_dra.training.metrics import (
-    MOST_APART,
+    MAX_BREAKDOWN_SIZE,
     RECENT_EPISODES,
     History,
     agents_apart,
@@ -128,6 +128,6 @@ def test_the_one_of_a_thousand_policies_that_diverges_stands_out_and_has_its_nam
     }
     history = History(by_policy=apart)
     written = json.loads(json_bytes(history.to_metrics()))["by_policy"]["loss"]
-    assert len(written) == MOST_APART
+    assert len(written) == MAX_BREAKDOWN_SIZE
     assert list(written.items())[-1] == ("agent_517", 1e6)
     assert History.from_metrics(history.to_metrics()).to_metrics() == history.to_metrics()

@@ -84,7 +84,7 @@ def test_the_look_back_finds_what_playing_again_with_more_in_the_queue_does(even
     learner, fragment = played(config)
     rng = np.random.default_rng(0)
     gain = np.repeat(rng.normal(0.05, 0.05, (STEPS, 2, 3, 2, 1)), LENGTHS + 1, -1)
-    came = learner._look_back(fragment, gain)
+    came = learner._compute_targets(fragment, gain)
     dynamics = learner._dynamics
     constraints = learner._constraints
     mean = config.environment.mean_weight

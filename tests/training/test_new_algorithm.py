@@ -12,7 +12,7 @@ from torch import nn
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.factory import make_actor
-from camac_dra.training.algorithms.learner import Figures, Fragment, Learner
+from camac_dra.training.algorithms.learner import UpdateMetrics, Fragment, Learner
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.schema import model as schema
 from tests.training.small_algorithms import Make
@@ -23,7 +23,7 @@ class CrossEntropy(Learner):
     1999, in one line).
     """
 
-    usual_epochs = 5
+    default_num_epochs = 5
 
     def make_policy(self, generator: torch.Generator) -> Actor:
         return make_actor(self.config, self.team, generator)
@@ -32,7 +32,7 @@ class CrossEntropy(Learner):
     def watch(env: Any) -> np.ndarray:
         return np.abs(env.number - env.target)  # (B, N)
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         (fragment,) = fragments
         distance = np.stack(fragment.seen)  # (T, B, N)
         gained = -np.diff(distance, axis=0, append=distance[-1:])
@@ -43,7 +43,7 @@ class CrossEntropy(Learner):
         }
         return self.update([{"shared": batch}] * self.num_epochs, env_steps)
 
-    def loss(self, name: str, batch: dict[str, torch.Tensor]) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: dict[str, torch.Tensor]) -> tuple[torch.Tensor, UpdateMetrics]:
         policy = self.policies[name]
         log_probs = policy.head.distribution(policy(batch["observations"])).log_prob(batch["actions"])
         return -log_probs.mean(), {}

@@ -93,11 +93,11 @@ def throw_away(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> N
     """Nothing is learned from what was sampled with weights of long ago."""
     weights = algorithm.learner.acting_weights()
     now = algorithm.counters.iterations
-    algorithm.processes.take_over(weights, Counters(now + 1))
+    algorithm.processes.set_weights(weights, Counters(now + 1))
     with caplog.at_level(logging.WARNING):
         assert algorithm.processes.sample() == []
     assert "fragment of sampling process 2: weights 2 updates old, 1 are allowed" in caplog.text
-    assert [each.weights_number for each in algorithm.processes.sample()] == [now + 1] * 2
+    assert [each.weights_version for each in algorithm.processes.sample()] == [now + 1] * 2
     algorithm.set_training_state(algorithm.get_training_state())
     algorithm.train()
 
@@ -114,7 +114,7 @@ def lose_a_fragment(algorithm: ArrayAlgorithm, *, killed: bool) -> None:
     """A fragment on a node that is cut off or lost neither arrives nor fails. It is not waited for."""
     processes = algorithm.processes
     never = ray.remote(num_cpus=0)(lambda: time.sleep(600)).remote()
-    processes._asked = {never if place == 0 else answer: place for answer, place in processes._asked.items()}
+    processes._pending = {never if place == 0 else answer: place for answer, place in processes._pending.items()}
     if killed:
         replace(algorithm)
     else:

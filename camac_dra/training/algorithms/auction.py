@@ -22,7 +22,7 @@ import torch
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, as_tensor
+from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, as_tensor
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
@@ -34,7 +34,7 @@ class Auction(PPO):
     """Has PPO's networks and returns, but what the policy says is a value, and no action to be reinforced."""
 
     whole_episodes = True
-    usual_epochs = 8
+    default_num_epochs = 8
 
     def __init__(self, config: Config, team: Team, policies: Mapping[str, ActorCritic] | None = None) -> None:
         """Take over the networks, or make them.
@@ -75,7 +75,7 @@ class Auction(PPO):
         most = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
         return np.where(most.any(axis=2), most.argmax(axis=2), -1), env.state.last_grant.any(axis=2)
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Let winners pay, and learn from what is left; nothing comes after the end of an episode."""
         for name in self.policies:
             self.initialize_return_scale(name, fragments)  # payments are in the critic's units
@@ -104,19 +104,19 @@ class Auction(PPO):
         return np.where(won & np.isfinite(price), price, 0.0)
 
     def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
-        """Return the rows of those who won, and of as many who lost, see `_duels`, and some of anybody."""
+        """Return the rows of those who won, and of as many who lost, see `_sample_pairs`, and some of anybody."""
         batch = super().batch_of(name, fragments)
         who = self.team.members(name)
         if len(batch["actions"]) < 2:
             return batch
-        won = [self._duels(fragment)[:, :, who][fragment.active[:, :, who]] for fragment in fragments]
+        won = [self._sample_pairs(fragment)[:, :, who][fragment.active[:, :, who]] for fragment in fragments]
         batch["won"] = torch.from_numpy(np.concatenate(won)).to(batch["targets"].device)
         fought = batch["won"].nonzero()[:, 0]
         anybody = torch.randint(len(batch["won"]), (max(2, len(fought) // 2),), generator=self.generator)
         rows = torch.cat([fought, anybody.to(fought.device)])
         return {column: values[rows] for column, values in batch.items()}
 
-    def _duels(self, fragment: Fragment) -> np.ndarray:
+    def _sample_pairs(self, fragment: Fragment) -> np.ndarray:
         """Return a half for who won, minus a half for one of those who lost to it, drawn at random, and 0 for
         all others (T, B, N) float32.
 
@@ -145,7 +145,7 @@ class Auction(PPO):
         )
         return np.where(asked < 0, -1, place * self.config.environment.num_resources + asked), won
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the mean squared error of what comes of winning and of losing."""
         distribution, values = self.policies[name].evaluate(batch)
         worth = distribution.mode()[:, 0]

@@ -25,13 +25,13 @@ from camac_dra.models.distributions import (
 )
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
 from camac_dra.models.value_networks import QNetwork, best_values
-from camac_dra.training.algorithms.learner import Batch, Figures, total_env_steps
+from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.utils.errors import CapabilityError
 
-EPSILON_SHARE = 0.2  # of a training, over which exploration falls where nothing else is said
-GAP_SHARE = 0.9  # of what an action is worse than the best one, that is taken off once more
+EXPLORATION_FRACTION = 0.2  # of a training, over which exploration falls where nothing else is said
+ACTION_GAP_WEIGHT = 0.9  # of what an action is worse than the best one, that is taken off once more
 
 
 class QNetworks(Actor):
@@ -133,10 +133,10 @@ class DQN(ReplayLearner):
         if decay is not None:
             steps = env_steps / (self.sampled(self.config)[0] * max(1, training.num_workers))
             return max(end, start * decay**steps)
-        duration = max(1, round(EPSILON_SHARE * total_env_steps(self.config)))
+        duration = max(1, round(EXPLORATION_FRACTION * total_env_steps(self.config)))
         return LearningScheduler("linear", start, end, duration=duration).value(env_steps)
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the mean Huber loss of the chosen actions' Q-values."""
         networks: QNetworks = self.policies[name]
         targets = self.targets(name, batch)  # (rows,) or (rows, D), real units
@@ -160,7 +160,7 @@ class DQN(ReplayLearner):
         if networks.return_scaler is not None:
             best = networks.return_scaler.to_returns(best)
         targets = batch["rewards"] + (batch["discounts"] * best.t()).t()
-        return targets - GAP_SHARE * self._gap(networks, batch) if networks.head.by_component else targets
+        return targets - ACTION_GAP_WEIGHT * self._gap(networks, batch) if networks.head.by_component else targets
 
     @staticmethod
     def _gap(networks: QNetworks, batch: Batch) -> torch.Tensor:

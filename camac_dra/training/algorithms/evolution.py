@@ -21,13 +21,13 @@ from torch.func import functional_call, vmap
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, Learner
+from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, Learner
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
 # Where nothing else is said: most episodes that a member plays in an iteration, and fewest iterations.
-_EPISODES = 8
-_ITERATIONS = 50
+_MAX_EPISODES_PER_MEMBER = 8
+_MIN_ITERATIONS = 50
 
 
 class Population(Actor):
@@ -76,7 +76,7 @@ class Population(Actor):
 class Evolution(Learner):
     """Lets members of a population play whole episodes, and follows those that rank higher."""
 
-    most_lag = 0  # what was played tells of the members that played it
+    max_lag = 0  # what was played tells of the members that played it
     whole_episodes = True
     on_gpu = False
 
@@ -91,7 +91,7 @@ class Evolution(Learner):
                 "model.type: 'evolution' chooses among levels: where agents see a row per action take choice"
             )
         super().__init__(config, team, policies)
-        self._vary()
+        self._resample_noise()
 
     def make_policy(self, generator: torch.Generator) -> Population:
         """Return the network of one policy, and its population."""
@@ -103,10 +103,10 @@ class Evolution(Learner):
         members = config.training.population or 2
         copies = config.training.num_envs
         if copies is None:
-            copies = members * min(_EPISODES, config.training.num_episodes // (members * _ITERATIONS))
+            copies = members * min(_MAX_EPISODES_PER_MEMBER, config.training.num_episodes // (members * _MIN_ITERATIONS))
         return members * max(1, -(-copies // members)), config.environment.max_episode_length
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Move the weights towards the members that earned more in the same episodes."""
         self.scale_observations(fragments)
         members = 2 * len(next(iter(self.policies.values())).noise)
@@ -119,14 +119,14 @@ class Evolution(Learner):
             ahead = torch.from_numpy(ranks[: members // 2] - ranks[members // 2 :]).float() / members
             batches = [{name: {"direction": ahead @ policy.noise} for name, policy in self.policies.items()}]
         figures = self.update(batches, env_steps)
-        self._vary()
+        self._resample_noise()
         return figures
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return what falls where the weights go the way of the better members."""
         return -(self.policies[name].weights() @ batch["direction"]), {}
 
-    def _vary(self) -> None:
+    def _resample_noise(self) -> None:
         """Draw the members of the next iteration."""
         for policy in self.policies.values():
             policy.noise.normal_(0.0, self.config.training.spread, generator=self.generator)

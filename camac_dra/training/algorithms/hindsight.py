@@ -55,7 +55,7 @@ class Hindsight:
 
 
 @torch.no_grad()
-def look_back(network: SlackNetwork, history: History) -> Hindsight:
+def compute_hindsight(network: SlackNetwork, history: History) -> Hindsight:
     """Replay a network's bids against the recorded prices. Past a gap or the end, its estimates count."""
     columns = history.columns
     prices = history.prices

@@ -33,9 +33,9 @@ from camac_dra.utils.schema.model import ALGORITHMS, SLACK_MARKET
 from camac_dra.utils.time_limit import seconds_left
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
-Figures = dict[str, Any]  # by name: numbers, or tensors ()
+UpdateMetrics = dict[str, Any]  # by name: numbers, or tensors ()
 
-RETURN_MEMORY = 20  # iterations after which returns are forgotten by the units of values
+RETURN_WINDOW = 20  # iterations after which returns are forgotten by the units of values
 TINY_REWARD = 0.1  # rewards below it would drown in the outputs of an untrained critic
 FINAL_SHARE = 0.01  # of the learning rate, where an exponential decay ends
 
@@ -59,7 +59,7 @@ class Fragment:
     seen: tuple[Any, ...] = ()  # (T,) what `Learner.watch` returned
     returns: np.ndarray | None = None  # (D, N) what each agent was rewarded in the episodes that ended
     worker_index: int = 0
-    weights_number: int = 0  # updates that the weights had seen which acted
+    weights_version: int = 0  # updates that the weights had seen which acted
     seconds: float = 0.0  # that sampling took
     forgotten: np.ndarray | None = None  # (T, B, N) bool, whose hidden state was cleared after the step
 
@@ -92,11 +92,11 @@ class Learner(ABC):
         generator: what orders minibatches, and draws whatever a loss draws.
     """
 
-    most_lag: ClassVar[int] = 1  # updates between the weights that sample and those that learn from it first
+    max_lag: ClassVar[int] = 1  # updates between the weights that sample and those that learn from it first
     on_gpu: ClassVar[bool] = True  # whether it can learn on one
     whole_episodes: ClassVar[bool] = False  # whether fragments begin with episodes, and end with them
-    learned_again: ClassVar[int] = 0  # iterations before the present one whose fragments are learned from too
-    usual_epochs: ClassVar[int] = 1  # what ``training.num_epochs`` is where the configuration leaves it open
+    reused_iterations: ClassVar[int] = 0  # iterations before the present one whose fragments are learned from too
+    default_num_epochs: ClassVar[int] = 1  # what ``training.num_epochs`` is where the configuration leaves it open
 
     def __init__(self, config: Config, team: Team, policies: Mapping[str, Any] | None = None) -> None:
         """Take over the networks; None: make them, with weights drawn from ``training.seed``.
@@ -150,7 +150,7 @@ class Learner(ABC):
         """Return the networks of one policy, with weights drawn from ``generator``."""
 
     @abstractmethod
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Learn from new fragments; return figures worth a curve by policy.
 
         ``env_steps`` are those of the training with these fragments. Call `scale_observations` where networks
@@ -161,7 +161,7 @@ class Learner(ABC):
         """Keep what later iterations learn from, where there are some that are ``learned_again``."""
         raise NotImplementedError
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the loss () of a policy on a minibatch, and figures worth a curve."""
         raise NotImplementedError
 
@@ -187,7 +187,7 @@ class Learner(ABC):
     @property
     def num_epochs(self) -> int:
         """How often a row is learned from."""
-        return self.config.training.num_epochs or self.usual_epochs
+        return self.config.training.num_epochs or self.default_num_epochs
 
     def set_schedules(self, env_steps: int) -> None:
         """Bring what changes while training goes on to where it is after so many steps."""
@@ -199,17 +199,17 @@ class Learner(ABC):
         for optimizer in self.optimizers.values():
             optimizer.learning_rate = rate
 
-    def update(self, minibatches: Iterable[dict[str, Batch]], env_steps: int) -> dict[str, Figures]:
+    def update(self, minibatches: Iterable[dict[str, Batch]], env_steps: int) -> dict[str, UpdateMetrics]:
         """Make a step on the `loss` of every minibatch; return the means of all figures by policy.
 
         ``env_steps`` are those of the training after this update. It ends early where the time is over.
         """
-        seen: dict[str, list[Figures]] = {name: [] for name in self.policies}
+        seen: dict[str, list[UpdateMetrics]] = {name: [] for name in self.policies}
         for policy in self.policies.values():
             policy.train()
         for minibatch in minibatches:
             for name, batch in minibatch.items():
-                with of_policy(name):
+                with name_policy_in_errors(name):
                     loss, figures = self.loss(name, batch)
                     norm = self.optimizers[name].step(loss)
                 figures = {"loss": loss, "gradient_norm": norm, **figures}
@@ -228,7 +228,7 @@ class Learner(ABC):
         self.set_schedules(env_steps)
         return means
 
-    def refuse_wild_weights(self) -> None:
+    def check_weights_finite(self) -> None:
         """Raise where the optimiser's last step led out of the finite numbers, which no loss has seen yet."""
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
@@ -246,7 +246,7 @@ class Learner(ABC):
         """
         for name, moments in self._observation_moments.items():
             policy = self.policies[name]
-            with of_policy(name):
+            with name_policy_in_errors(name):
                 for fragment in fragments:
                     seen = as_tensor(fragment.observed_by(self.team.members(name)))
                     moments = moments.add(
@@ -273,7 +273,7 @@ class Learner(ABC):
     def scale_returns(self, name: str, returns: torch.Tensor, layers: Iterable[Sequence[nn.Linear]]) -> None:
         """Have the units of a policy's values follow such returns, see `ReturnScaler.set_moments`."""
         new = RunningMoments.of(returns.reshape(-1, 1))
-        most = RETURN_MEMORY * returns.numel()
+        most = RETURN_WINDOW * returns.numel()
         self._return_moments[name] = self._return_moments[name].merge(new, max_count=most)
         self.policies[name].return_scaler.set_moments(self._return_moments[name], layers)
 
@@ -329,7 +329,7 @@ def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
 
 
 @contextmanager
-def of_policy(name: str) -> Iterator[None]:
+def name_policy_in_errors(name: str) -> Iterator[None]:
     """Say of a divergence in the block which policy it is about."""
     try:
         yield

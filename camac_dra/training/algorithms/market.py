@@ -32,15 +32,15 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.bidding import LENGTHS, BiddingNetwork, served
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, Learner, as_tensor
+from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, Learner, as_tensor
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
-_KEPT = 5  # iterations that are learned from
-_ROWS = 100_000  # of each that are kept: neighbouring steps are alike
-_NEW = 200_000  # rows that teach something new: with many agents those of an episode are alike as well
-_FOLLOW = 0.004  # by which the network that acts follows the one that learns, at each step
-_MORE = 1e-3  # units of the queue
+_BUFFER_ITERATIONS = 5  # iterations that are learned from
+_MAX_STORED_ROWS = 100_000  # of each that are kept: neighbouring steps are alike
+_MAX_NEW_ROWS = 200_000  # rows that teach something new: with many agents those of an episode are alike as well
+_POLYAK_RATE = 0.004  # by which the network that acts follows the one that learns, at each step
+_DELTA = 1e-3  # units of the queue
 
 
 class Bidder(Actor):
@@ -62,7 +62,7 @@ class Market(Learner):
 
     whole_episodes = True
     on_gpu = False
-    learned_again = _KEPT - 1
+    reused_iterations = _BUFFER_ITERATIONS - 1
 
     def __init__(self, config: Config, team: Team, policies: Mapping[str, Bidder] | None = None) -> None:
         """Take over the networks, or make them.
@@ -78,7 +78,7 @@ class Market(Learner):
                 "model.type: 'market' learns what waiting in a queue is worth; environment.dynamics.kind "
                 f"{problem.dynamics.kind!r} has no queues: take actor_critic"
             )
-        self._played: dict[str, deque[Batch]] = {name: deque(maxlen=_KEPT) for name in team.policies}
+        self._buffers: dict[str, deque[Batch]] = {name: deque(maxlen=_BUFFER_ITERATIONS) for name in team.policies}
         super().__init__(config, team, policies)
 
     def make_policy(self, generator: torch.Generator) -> Bidder:
@@ -105,7 +105,7 @@ class Market(Learner):
         """Return the state before every step, which is never changed."""
         return env.state
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Look back on the fragments, and learn from them and the last ones before."""
         rows = 0
         for fragment in fragments:
@@ -114,22 +114,22 @@ class Market(Learner):
             rows += fragment.agent_steps * self._constraints.unit.size
             self.remember(fragment)
         updates = round(
-            min(rows, _NEW) * self.num_epochs / self.config.training.batch_size / len(self.policies)
+            min(rows, _MAX_NEW_ROWS) * self.num_epochs / self.config.training.batch_size / len(self.policies)
         )
         return self.update(self._minibatches(updates), env_steps)
 
     def set_memory(self, memory: dict[str, Any] | None) -> None:
         """Forget what was played: the last episodes are played again, see `remember`."""
-        for parts in self._played.values():
+        for parts in self._buffers.values():
             parts.clear()
 
     def lost_on_resume(self) -> str | None:
         """Say what a training that was just resumed begins without, None where nothing is missing."""
-        if any(self._played.values()):
+        if any(self._buffers.values()):
             return None
         return "The last episodes are not in the checkpoint: at first, it learns from the new ones only"
 
-    def _measure(self, fragment: Fragment) -> None:
+    def _calibrate_queue_unit(self, fragment: Fragment) -> None:
         """Choose the unit of queues without a limit, before anything is learned: most are shorter than 8."""
         if self.config.environment.backlog_limit is not None or any(
             policy.learned.has_learned for policy in self.policies.values()
@@ -144,17 +144,17 @@ class Market(Learner):
 
     def remember(self, fragment: Fragment) -> None:
         """Keep some rows of what every policy's agents saw, and of what came of waiting."""
-        self._measure(fragment)
+        self._calibrate_queue_unit(fragment)
         seen = {name: self._seen(name, fragment) for name in self.policies}
         gain = np.zeros((*fragment.rewards.shape, self._constraints.unit.size, LENGTHS + 1))
         for name, (_, gains) in seen.items():
             gain[:, :, self.team.members(name)] = gains
-        came = self._look_back(fragment, gain)  # (T, B, N, R, L + 1)
+        came = self._compute_targets(fragment, gain)  # (T, B, N, R, L + 1)
         mean_weight = self.config.environment.mean_weight
         for name, (looked, _) in seen.items():
             who = self.team.members(name)
             rows = torch.from_numpy(np.flatnonzero(fragment.active[:, :, who]))
-            rows = rows[torch.randperm(len(rows), generator=self.generator)[: _ROWS // looked.shape[1]]]
+            rows = rows[torch.randperm(len(rows), generator=self.generator)[: _MAX_STORED_ROWS // looked.shape[1]]]
             weights = np.stack([state.weights[:, who] for state in fragment.seen]) / mean_weight  # (T, B, n)
             mine = torch.from_numpy(came[:, :, who]).flatten(0, 2)[rows].float()  # (rows, R, L + 1)
             weight = torch.from_numpy(weights).flatten()[rows].float()
@@ -163,7 +163,7 @@ class Market(Learner):
                 for network in (self.policies[name].torso, self.policies[name].learned):
                     network.scaler.mean.copy_(looked.mean((0, 1)))
                     network.scaler.scale.copy_(1.0 / (looked.flatten(0, 1).std(0) + 1e-2))
-            self._played[name].append({"seen": looked, "came": mine, "weight": weight[:, None, None]})
+            self._buffers[name].append({"seen": looked, "came": mine, "weight": weight[:, None, None]})
 
     @torch.no_grad()
     def _seen(self, name: str, fragment: Fragment) -> tuple[torch.Tensor, np.ndarray]:
@@ -181,7 +181,7 @@ class Market(Learner):
             gains.append(network.gain(now, network.waiting(looked)))
         return torch.cat(looks), torch.stack(gains).unflatten(1, x.shape[1:3]).double().numpy()
 
-    def _look_back(self, fragment: Fragment, gain: np.ndarray) -> np.ndarray:
+    def _compute_targets(self, fragment: Fragment, gain: np.ndarray) -> np.ndarray:
         """Return what came of one more unit that waited after each step, at each length of the queue, where
         agents gained that much by being served, both (T, B, N, R, L + 1), in mean weights.
         """
@@ -190,8 +190,8 @@ class Market(Learner):
         for t in reversed(range(len(gain))):
             state = fragment.seen[t]
             paid = self._paid(fragment, t)
-            came[t] = self._tried(state, paid, None, ahead)
-            ahead = self._tried(state, paid, gain[t], ahead)
+            came[t] = self._marginal_values(state, paid, None, ahead)
+            ahead = self._marginal_values(state, paid, gain[t], ahead)
         return came
 
     def _paid(self, fragment: Fragment, t: int) -> np.ndarray:
@@ -200,7 +200,7 @@ class Market(Learner):
         demand = demand_of(fragment.actions[t], state.offer.most, state.pending)
         return cleared(demand, state.capacity, self._constraints.groups)[1]
 
-    def _tried(
+    def _marginal_values(
         self, state: EnvironmentState, paid: np.ndarray, gain: np.ndarray | None, ahead: np.ndarray
     ) -> np.ndarray:
         """Return what comes of one more unit at each length of the queue (B, N, R, L + 1).
@@ -212,8 +212,8 @@ class Market(Learner):
         copies = len(state.weights)
         unit = float(next(iter(self.policies.values())).learned.queue_unit)
         size = unit * self._constraints.fair_share  # (N, R)
-        more = np.maximum(np.arange(LENGTHS + 1.0), _MORE)
-        lengths = np.concatenate([more - _MORE, more])  # (2 L + 2,)
+        more = np.maximum(np.arange(LENGTHS + 1.0), _DELTA)
+        lengths = np.concatenate([more - _DELTA, more])  # (2 L + 2,)
         waiting = lengths[:, None, None, None] * np.broadcast_to(size, (copies, *size.shape))  # (.., B, N, R)
         shape = waiting.shape
         number = len(lengths)
@@ -243,14 +243,14 @@ class Market(Learner):
         (less, worth), (fewer, left) = value.reshape(2, -1, *shape[1:]), rest.reshape(2, -1, *shape[1:])
         found = (
             (worth - less) + (left - fewer) * np.moveaxis(at_length(ahead, np.moveaxis(left, 0, -1)), -1, 0)
-        ) / _MORE
+        ) / _DELTA
         return np.moveaxis(found, 0, -1)
 
     def _minibatches(self, updates: int) -> Iterator[dict[str, Any]]:
         """Yield so many random draws of what is remembered."""
         played = {
             name: {key: torch.cat([part[key] for part in parts]) for key in parts[0]}
-            for name, parts in self._played.items()
+            for name, parts in self._buffers.items()
             if parts
         }
         for _ in range(updates if played else 0):
@@ -261,7 +261,7 @@ class Market(Learner):
                 draws[name] = {key: column[rows] for key, column in columns.items()}
             yield draws
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the mean squared error of what waiting is worth."""
         values = self.policies[name].learned.waiting(batch["seen"]) * batch["weight"]
         return (values - batch["came"]).square().mean(), {"value_of_waiting": values.mean()}
@@ -269,4 +269,4 @@ class Market(Learner):
     def after_step(self) -> None:
         """Let what acts follow what learns."""
         for bidder in self.policies.values():
-            bidder.follow(_FOLLOW)
+            bidder.follow(_POLYAK_RATE)

@@ -19,18 +19,18 @@ from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stacked
 from camac_dra.training.algorithms.learner import (
     Batch,
-    Figures,
+    UpdateMetrics,
     Fragment,
     Learner,
     as_tensor,
-    of_policy,
+    name_policy_in_errors,
     total_env_steps,
 )
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.utils.errors import TrainingDivergedError
 
 VALUE_WEIGHT = 0.5  # of the value loss beside that of the policy
-MIN_SPREAD = 1e-4  # reward units: advantages that vary less are noise, and are not blown up
+MIN_ADVANTAGE_STD = 1e-4  # reward units: advantages that vary less are noise, and are not blown up
 
 
 class ActorCritic(Actor):
@@ -48,14 +48,14 @@ class ActorCritic(Actor):
         actor: Actor,
         value: Any,
         return_scaler: ReturnScaler | None = None,
-        sees_everybody: bool = False,
+        centralized_critic: bool = False,
     ) -> None:
         super().__init__(actor.head, actor.input_shape, actor.torso, actor.output, actor.observation_scaler)
         self.log_std = actor.log_std
         self.value = value
         self.return_scaler = return_scaler
-        self.sees_everybody = sees_everybody
-        self.reads_features = self.memory_size > 0 and not sees_everybody
+        self.centralized_critic = centralized_critic
+        self.critic_uses_hidden_state = self.memory_size > 0 and not centralized_critic
 
     def evaluate(self, batch: Batch) -> tuple[ActionDistribution, torch.Tensor]:
         """Return the distributions of actions, and the values (rows,) or, where action components are
@@ -79,7 +79,7 @@ class ActorCritic(Actor):
         inputs = self.from_features(features)  # (O, rows)
         if masks is not None:
             inputs = inputs.masked_fill(~masks.t(), IMPOSSIBLE)
-        values = self.values(features if self.reads_features else x, joint)
+        values = self.values(features if self.critic_uses_hidden_state else x, joint)
         return self.head.distribution(inputs), values
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
@@ -88,12 +88,12 @@ class ActorCritic(Actor):
         ``joint`` is (rows, N * F), everybody's own scaled row, for a critic that sees them.
         """
         if joint is not None:
-            x = torch.cat([own_rows(x, self.input_shape), joint], dim=1)
+            x = torch.cat([self_features(x, self.input_shape), joint], dim=1)
         outputs = self.value(x)
         return outputs if self.head.by_component else outputs[:, 0]
 
 
-def own_rows(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
+def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
     """Return what agents see of themselves (..., F) in scaled observations (..., *input_shape)."""
     return x[..., 0, :-1] if len(input_shape) == 2 else x
 
@@ -101,7 +101,7 @@ def own_rows(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
 class PPO(Learner):
     """Estimates values and advantages of new fragments, and makes several epochs of minibatches of them."""
 
-    usual_epochs = 4
+    default_num_epochs = 4
     clips = True  # the surrogate; else it is the plain policy gradient
     entropy_coeff: float
 
@@ -116,11 +116,11 @@ class PPO(Learner):
         scaler = ReturnScaler() if training.normalize_returns else None
         return ActorCritic(actor, critic, scaler, training.critic == "centralized")
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Turn fragments into a batch, make epochs of minibatches of it, and renew the normalisers."""
         batches = {}
         for name in self.policies:
-            with of_policy(name):
+            with name_policy_in_errors(name):
                 batches[name] = self.batch_of(name, fragments)
         batches = {name: batch for name, batch in batches.items() if len(counted(batch, "actions")) > 1}
         figures = {}
@@ -145,7 +145,7 @@ class PPO(Learner):
         model = self.config.model
         training = self.config.training
         self.initialize_return_scale(name, fragments)
-        scaler = self._team_scaler() if policy.sees_everybody else None
+        scaler = self._team_scaler() if policy.centralized_critic else None
         parts = [columns_of(f, policy, who, model.gamma, training.gae_lambda, scaler) for f in fragments]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
         advantages = counted(batch, "advantages")
@@ -154,7 +154,7 @@ class PPO(Learner):
             return batch
         mean = advantages.mean(0)  # () or (C,)
         spread = float((advantages - mean).double().square().mean().sqrt())
-        min_spread = MIN_SPREAD * self.reward_unit(name, fragments)
+        min_spread = MIN_ADVANTAGE_STD * self.reward_unit(name, fragments)
         batch["advantages"] = (batch["advantages"] - mean) / max(min_spread, spread)
         if policy.return_scaler is not None:
             self.scale_returns(name, returns, [[policy.value.output]])
@@ -167,7 +167,7 @@ class PPO(Learner):
         scalers = [policy.observation_scaler for policy in policies]
         return None if scalers[0] is None else stacked(scalers)
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the loss () of a policy and its critic on a minibatch, and figures worth a curve.
 
         Where each of C action components is credited by itself, log-probabilities, values, advantages and
@@ -216,7 +216,7 @@ class PPO(Learner):
 class PolicyGradient(PPO):
     """The plain gradient, one epoch: with ``training.gae_lambda`` 1 it is REINFORCE with a baseline."""
 
-    usual_epochs = 1
+    default_num_epochs = 1
     clips = False
 
 
@@ -244,7 +244,7 @@ def columns_of(
     active = fragment.active[:, :, who]  # (T, B, n)
     x, joint = _seen(policy, fragment.observations, who, team_scaler)  # (T + 1, B, n, ...)
     finals, final_joint = _seen(policy, fragment.final_observations[None], who, team_scaler)  # (1, D, n, ...)
-    after, ended = _remembered(policy, fragment, x, finals, who) if policy.reads_features else (x, finals)
+    after, ended = _hidden_states(policy, fragment, x, finals, who) if policy.critic_uses_hidden_state else (x, finals)
     values = _returns(policy, after, joint)
     final_values = _returns(policy, ended, final_joint)[0]
     advantages = generalized_advantages(
@@ -298,15 +298,15 @@ def _seen(
     (T, B, n, N * F).
     """
     given = as_tensor(observations, policy.device)
-    if not policy.sees_everybody:
+    if not policy.centralized_critic:
         given = given[:, :, who]
     if team_scaler is None:
         x = policy.scaled(given.flatten(0, 2)).unflatten(0, given.shape[:3])
     else:
         x = team_scaler(given.reshape(*given.shape[:3], *policy.input_shape))
-    if not policy.sees_everybody:
+    if not policy.centralized_critic:
         return x, None
-    joint = own_rows(x, policy.input_shape).flatten(2)
+    joint = self_features(x, policy.input_shape).flatten(2)
     x = x[:, :, who]
     return x, joint[:, :, None].expand(-1, -1, x.shape[2], -1)
 
@@ -327,7 +327,7 @@ def _starts(fragment: Fragment, who: slice | np.ndarray) -> np.ndarray:
 
 
 @torch.no_grad()
-def _remembered(
+def _hidden_states(
     policy: ActorCritic, fragment: Fragment, x: torch.Tensor, finals: torch.Tensor, who: slice | np.ndarray
 ) -> tuple[torch.Tensor, torch.Tensor]:
     """Return what is remembered after observations (T + 1, B, n, M), and after the last ones of episodes

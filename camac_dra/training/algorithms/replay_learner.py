@@ -16,10 +16,10 @@ from camac_dra.models.replay_buffer import COLUMNS, ExperienceBuffer, Transition
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import (
     Batch,
-    Figures,
+    UpdateMetrics,
     Fragment,
     Learner,
-    of_policy,
+    name_policy_in_errors,
     total_env_steps,
 )
 from camac_dra.utils.errors import CheckpointError, ExperienceError, TrainingDivergedError
@@ -27,11 +27,11 @@ from camac_dra.utils.schema import Config
 
 # A short training learns from each row more often, up to so many times, until it makes so many updates. It is
 # also cut into so many iterations, so that its agents soon do what they learned, of so many steps at least.
-FEWEST_UPDATES = 400
-MOST_EPOCHS = 8
-FEWEST_ITERATIONS = 80
-SHORTEST_FRAGMENT = 10
-SOFT_STEP = 0.01  # of a target network that moves at every update
+MIN_UPDATES = 400
+MAX_EPOCHS = 8
+MIN_ITERATIONS = 80
+MIN_FRAGMENT_LENGTH = 10
+SOFT_UPDATE_RATE = 0.01  # of a target network that moves at every update
 
 
 class ReplayLearner(Learner):
@@ -50,7 +50,7 @@ class ReplayLearner(Learner):
         super().__init__(config, team, policies)
         self.updates = 0
         self.buffers = {name: self._make_buffer(number) for number, name in enumerate(self.policies)}
-        self._owed = 0.0  # updates
+        self._update_debt = 0.0  # updates
 
     def _make_buffer(self, number: int) -> ExperienceBuffer:
         training = self.config.training
@@ -66,10 +66,10 @@ class ReplayLearner(Learner):
     def value_layers(network: Any) -> list[list[nn.Linear]]:
         """Return, of ``valued`` or its target, the layers that add up to a value, for each value it has."""
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Remember the fragments, and learn from what is remembered."""
         for name in self.buffers:
-            with of_policy(name):
+            with name_policy_in_errors(name):
                 for fragment in fragments:
                     _check_finite(fragment, self.team.members(name))
             self.initialize_return_scale(name, fragments)
@@ -82,11 +82,11 @@ class ReplayLearner(Learner):
                 buffer.extend(new)
                 rows += len(new)
         self.scale_observations(fragments)
-        updates = self._due(rows)
+        updates = self._updates_due(rows)
         if not updates:
             self.set_schedules(env_steps)
             return {}
-        self._renew_units()
+        self._update_return_scale()
         return self.update(self._replay(updates), env_steps)
 
     @property
@@ -94,25 +94,25 @@ class ReplayLearner(Learner):
         """How often a row is learned from."""
         training = self.config.training
         rows = total_env_steps(self.config) * len(self.team.agent_ids) / len(self.buffers)
-        needed = math.ceil(FEWEST_UPDATES * training.batch_size / rows)
-        return training.num_epochs or min(needed, MOST_EPOCHS)
+        needed = math.ceil(MIN_UPDATES * training.batch_size / rows)
+        return training.num_epochs or min(needed, MAX_EPOCHS)
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
         """Return the copies of the environment in a sampling process, and the steps of each in a fragment."""
         copies, steps = super().sampled(config)
         if config.training.fragment_length is None:
-            iterations = FEWEST_ITERATIONS * copies * max(1, config.training.num_workers)
-            steps = min(steps, max(SHORTEST_FRAGMENT, total_env_steps(config) // iterations))
+            iterations = MIN_ITERATIONS * copies * max(1, config.training.num_workers)
+            steps = min(steps, max(MIN_FRAGMENT_LENGTH, total_env_steps(config) // iterations))
         return copies, steps
 
-    def _due(self, rows: int) -> int:
+    def _updates_due(self, rows: int) -> int:
         """Return the updates to make after so many new rows; what is left over is owed."""
         if not any(map(len, self.buffers.values())):
             return 0
-        self._owed += rows * self.num_epochs / (self.config.training.batch_size * len(self.buffers))
-        updates = max(1, int(self._owed))
-        self._owed -= updates
+        self._update_debt += rows * self.num_epochs / (self.config.training.batch_size * len(self.buffers))
+        updates = max(1, int(self._update_debt))
+        self._update_debt -= updates
         return updates
 
     def _draw(self, name: str) -> Batch:
@@ -128,7 +128,7 @@ class ReplayLearner(Learner):
         for _ in range(updates):
             yield {name: self._draw(name) for name in filled}
 
-    def _renew_units(self) -> None:
+    def _update_return_scale(self) -> None:
         """Adopt a batch of targets into the units of the values, keeping what both networks predict (PopArt,
         van Hasselt et al. 2016).
         """
@@ -145,7 +145,7 @@ class ReplayLearner(Learner):
         frequency = self.config.model.target_update_freq
         rate = self.config.model.target_update_rate
         if self.updates % frequency == 0:
-            self.update_targets(rate or (SOFT_STEP if frequency == 1 else 1.0))
+            self.update_targets(rate or (SOFT_UPDATE_RATE if frequency == 1 else 1.0))
 
     @torch.no_grad()
     def update_targets(self, rate: float) -> None:
@@ -155,12 +155,12 @@ class ReplayLearner(Learner):
 
     def get_state(self) -> dict[str, Any]:
         """Return all but what is remembered: copies, plain values and tensors."""
-        return {**super().get_state(), "updates": self.updates, "owed": self._owed}
+        return {**super().get_state(), "updates": self.updates, "owed": self._update_debt}
 
     def set_state(self, state: dict[str, Any], env_steps: int) -> None:
         """Continue exactly from what ``get_state`` returned, at ``env_steps`` of the schedules."""
         super().set_state(state, env_steps)
-        self.updates, self._owed = int(state["updates"]), float(state["owed"])
+        self.updates, self._update_debt = int(state["updates"]), float(state["owed"])
 
     def get_memory(self) -> dict[str, Any] | None:
         """Return what is remembered with ``checkpoint_replay``: continuing is exact with it only."""
@@ -209,7 +209,7 @@ def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: floa
     """
     observations = fragment.observations[:, :, who]  # (T + 1, B, m, *shape)
     shape = observations.shape[3:]
-    after, successors = _followers(fragment, who)
+    after, successors = _successors(fragment, who)
     rows = np.flatnonzero(fragment.active[:, :, who])
     earned = fragment.rewards[:, :, who].reshape(-1, *fragment.rewards.shape[3:])  # (rows,) or (rows, C)
     last = rows
@@ -240,7 +240,7 @@ def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: floa
     )
 
 
-def _followers(fragment: Fragment, who: slice | np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _successors(fragment: Fragment, who: slice | np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return what follows each row (T * B * m,): the observation, and the row of the next decision.
 
     Observations are counted through all times, copies and agents, and then through the last ones of episodes;

@@ -19,7 +19,7 @@ from camac_dra.models.factory import make_actor
 from camac_dra.models.scaling import ReturnScaler
 from camac_dra.models.team import Team
 from camac_dra.models.value_networks import ValueNetwork
-from camac_dra.training.algorithms.learner import Batch, Figures
+from camac_dra.training.algorithms.learner import Batch, UpdateMetrics
 from camac_dra.training.algorithms.replay_learner import ReplayLearner
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ModelConfig
@@ -84,7 +84,7 @@ class SAC(ReplayLearner):
         """Draw actions (rows, D) for scaled observations, with log-probabilities (rows,) and gradients."""
         return networks.head.distribution(networks.from_features(networks.torso(x))).sample(self.generator)
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the losses of both critics, policy and temperature together."""
         networks: SACNetworks = self.policies[name]
         x = networks.scaled(batch["states"])

@@ -14,8 +14,8 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork
-from camac_dra.training.algorithms.hindsight import History, look_back, squared_error
-from camac_dra.training.algorithms.learner import Batch, Figures, Fragment, Learner, as_tensor
+from camac_dra.training.algorithms.hindsight import History, compute_hindsight, squared_error
+from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, Learner, as_tensor
 from camac_dra.utils.schema import Config
 
 _MINIBATCHES = 20  # per epoch; it does not grow with the agents, who all see much the same prices
@@ -29,7 +29,7 @@ class SlackMarket(Learner):
 
     whole_episodes = True
     on_gpu = False
-    usual_epochs = 3
+    default_num_epochs = 3
 
     def make_policy(self, generator: torch.Generator) -> Actor:
         """Return the bidding network."""
@@ -42,7 +42,7 @@ class SlackMarket(Learner):
         fitting = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
         return config.training.num_envs or fitting, problem.max_episode_length
 
-    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, Figures]:
+    def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Fit every policy to the episodes that its agents finished."""
         finished = [fragment for fragment in fragments if fragment.done[-1].all()]
         sequences = {name: self._sequences(name, finished) for name in self.policies if finished}
@@ -52,7 +52,7 @@ class SlackMarket(Learner):
                 self.policies[name].torso.price_scale.fill_(tariff if tariff > 0.0 else 1.0)
         return self.update(self._minibatches(sequences), env_steps)
 
-    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, Figures]:
+    def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return the mean squared error of the waiting costs."""
         error = squared_error(self.policies[name].torso, batch["columns"][None], batch["targets"][None])
         return error.mean(), {"waiting_cost": batch["targets"].mean()}
@@ -87,7 +87,7 @@ class SlackMarket(Learner):
         count = max(1, _MAX_ROWS // observed.shape[1])
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
         history = History.of(observed[None, chosen])
-        hindsight = look_back(self.policies[name].torso, history)
+        hindsight = compute_hindsight(self.policies[name].torso, history)
         columns = history.columns[hindsight.known]
         # Cheap hours move with the seasons, so the network should not rely on the exact time of day.
         angles = _MAX_CLOCK_SHIFT * (2.0 * torch.rand(len(columns), generator=self.generator) - 1.0)

@@ -19,7 +19,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import Learner
-from camac_dra.training.custom.overrides import core_change
+from camac_dra.training.custom.overrides import find_core_change
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.schema import Config
@@ -39,7 +39,7 @@ class SequentialAlgorithm(ArrayAlgorithm):
 
     def train(self) -> dict[str, Any]:
         """Play a new round and learn from it; see `ArrayAlgorithm.train`."""
-        self.env_runner.begin_anew(self.counters.iterations)
+        self.env_runner.reset_episodes(self.counters.iterations)
         with self._credit.recording():
             result = super().train()
         self.counters.env_steps -= self._env.idle_steps
@@ -128,7 +128,7 @@ def held_out_data(core: VectorEnvironment) -> Iterator[None]:
     held_out = core.config.held_out()
     if held_out == core.config:
         yield
-    elif change := core_change(core):
+    elif change := find_core_change(core):
         say_once(
             f"evaluate plays the training data, because held-out episodes would lack the changed {change}"
         )

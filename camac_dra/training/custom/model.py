@@ -33,7 +33,7 @@ from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
 from camac_dra.utils.schema.topology import EdgeConfig
 
 
-def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> Config:
+def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> Config:
     """Return the checked configuration with the environment's section and the model's type.
 
     Raises:
@@ -50,7 +50,7 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
     problem = env.core.config
     if given.get("environment"):  # a file may name a section and say nothing there
         said = environment_section(given["environment"])
-        _refuse_another(problem, said, said.model_fields_set - {"agreement"})
+        _check_same_environment(problem, said, said.model_fields_set - {"agreement"})
     # Describe the model itself, so that `load_policy` can make it again of a checkpoint.
     made_of = model.get_config()
     layers = ("hidden_sizes", "activation", "dueling")
@@ -64,7 +64,7 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
         }
         described = {"type": class_path(type(model)), "options": options}
     asked = whole.get("model") or {}
-    _mention_other_layers(
+    _warn_of_ignored_layers(
         model, {name: asked[name] for name in layers if name in described and name in asked}
     )
     whole["model"] = {**asked, "recurrent_size": None, **described, **_learning_rate(model, asked)}
@@ -83,16 +83,16 @@ def whole_config(env: Environment, model: BaseModel, config: Mapping[str, Any] |
         raise ConfigurationError("training.trainer: must be 'own' with a Trainer, got 'rllib'")
     theirs = environment_section(checked)
     alone = {"agreement"} if problem.agreement is None else set()
-    _refuse_another(problem, theirs, type(problem).model_fields.keys() - alone)
+    _check_same_environment(problem, theirs, type(problem).model_fields.keys() - alone)
     if env.core.agreement is not None and theirs.agreement is None:
         raise ConfigurationError(
             "coordination.protocol must name the protocol by which env agrees, got 'none' with a "
             f"{type(env.core.agreement).__name__}"
         )
-    return up_to_date(checked, env)
+    return sync_config(checked, env)
 
 
-def up_to_date(config: Config, env: Environment) -> Config:
+def sync_config(config: Config, env: Environment) -> Config:
     """Return the configuration with the mechanism and the edges that ``env`` was given since it was made."""
     mechanism = env.core.config.mechanism
     if mechanism != config.environment.mechanism:
@@ -124,7 +124,7 @@ def _learning_rate(model: BaseModel, asked: Mapping[str, Any]) -> dict[str, floa
     return {}
 
 
-def _mention_other_layers(model: BaseModel, asked: Mapping[str, Any]) -> None:
+def _warn_of_ignored_layers(model: BaseModel, asked: Mapping[str, Any]) -> None:
     """Say which layers somebody asked for that the model does not have."""
     made_of = model.get_config()
     usual = ModelConfig()
@@ -136,7 +136,7 @@ def _mention_other_layers(model: BaseModel, asked: Mapping[str, Any]) -> None:
             )
 
 
-def _refuse_another(problem: EnvironmentConfig, other: EnvironmentConfig, names: Iterable[str]) -> None:
+def _check_same_environment(problem: EnvironmentConfig, other: EnvironmentConfig, names: Iterable[str]) -> None:
     """Raise `ConfigurationError` where another problem is not that of the environment, in these settings."""
     here = problem.model_dump(include=set(names))
     theirs = other.model_dump(include=set(names))
@@ -149,7 +149,7 @@ def _refuse_another(problem: EnvironmentConfig, other: EnvironmentConfig, names:
         )
 
 
-def networks_around(model: BaseModel, team: Team, seed: int) -> Actor:
+def wrap_model(model: BaseModel, team: Team, seed: int) -> Actor:
     """Return what an algorithm trains, made of the model itself: what it learns is there at once.
 
     A `DQNAgent` and a `PolicyNetwork` bring all that is needed; any other model sees observations as they
@@ -177,7 +177,7 @@ def networks_around(model: BaseModel, team: Team, seed: int) -> Actor:
     return ActorCritic(actor, critic_of(ModelTorso(copy_to_cpu(model), scores), output))
 
 
-def upgraded(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:
+def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:
     """Return a `Trainer`'s checkpoint in the layout of the learner's networks.
 
     Up to version 3, a `PolicyNetwork` was trained without its subclass's ``forward``. Such weights are

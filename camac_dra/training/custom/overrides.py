@@ -28,7 +28,7 @@ _EPISODE_METHODS = {
     name: getattr(Environment, name)
     for name in ("step", "reset", "advance", "observations", "infos", "_rows", "_keep", "_by_agent")
 }
-_NEEDED = (
+_REQUIRED_ATTRIBUTES = (
     "step",
     "reset",
     "core",
@@ -41,7 +41,7 @@ _NEEDED = (
 _PROBE_ROWS = 64
 
 
-def overridden(instance: Any, base: type, names: Iterable[str]) -> list[str]:
+def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[str]:
     """Return the methods among ``names`` that a subclass of ``base``, or the instance itself, replaces."""
     return [name for name in names if _function(instance, name) is not getattr(base, name)]
 
@@ -55,7 +55,7 @@ def _function(instance: Any, name: str) -> Any:
 
 def check_environment(env: Any) -> None:
     """Raise `ConfigurationError` unless ``env`` is an `Environment`, or a wrapper that forwards to one."""
-    if missing := [name for name in _NEEDED if not hasattr(env, name)]:
+    if missing := [name for name in _REQUIRED_ATTRIBUTES if not hasattr(env, name)]:
         raise ConfigurationError(
             "env must be an Environment, or a wrapper that forwards attributes to one with __getattr__, got "
             f"a {type(env).__name__} without {missing[0]!r}; for a PettingZoo environment, start a run with "
@@ -63,7 +63,7 @@ def check_environment(env: Any) -> None:
         )
 
 
-def environment_change(env: Environment) -> str | None:
+def find_environment_change(env: Environment) -> str | None:
     """Return the name of something in ``env`` that copies made of its configuration would lack, or None."""
     inner = getattr(env.step, "__self__", env)  # a wrapper that leaves step alone hands out the inner one's
     for name, function in _EPISODE_METHODS.items():
@@ -72,10 +72,10 @@ def environment_change(env: Environment) -> str | None:
     core = env.core
     if env.observation_space != core.single_observation_space or env.action_space != core.single_action_space:
         return "spaces"
-    return core_change(core)
+    return find_core_change(core)
 
 
-def core_change(core: VectorEnvironment) -> str | None:
+def find_core_change(core: VectorEnvironment) -> str | None:
     """Return the name of something in a core that its configuration does not describe, or None."""
     config = core.config
     configured = Constraints.from_config(config)
@@ -108,7 +108,7 @@ def warn_of_unused_changes(env: Environment) -> None:
     if not isinstance(env, Environment):
         return
     name = type(env).__name__
-    if overridden(env, Environment, ["step_requests"]) and not overridden(env, Environment, ["step"]):
+    if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(env, Environment, ["step"]):
         say_once(f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step")
     problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
     records = {
@@ -134,7 +134,7 @@ def changes_outputs(model: BaseModel) -> bool:
     base = _built_in(model)
     if base is None:
         return False
-    if isinstance(model, DQNAgent) and overridden(model.online, QNetwork, ["forward"]):
+    if isinstance(model, DQNAgent) and overridden_methods(model.online, QNetwork, ["forward"]):
         return True
     if not has_own_forward(model, base):
         return False
@@ -168,7 +168,7 @@ def check_model(model: BaseModel) -> None:
             "others: put your layers into online.torso and target.torso, or derive from BaseModel, whose "
             "forward is trained by PPO"
         )
-    if methods := overridden(model, base, skipped):
+    if methods := overridden_methods(model, base, skipped):
         say_once(
             f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it acts and learns with "
             "the model's layers, as the configuration says. To use your code, write your own loop around "

@@ -201,13 +201,13 @@ class EnvRunner:
         self.env_seed = int(env_seed)
         self._generator.manual_seed(int(action_seed))
 
-    def begin_anew(self, env_steps: int) -> None:
+    def reset_episodes(self, env_steps: int) -> None:
         """Begin new episodes after so many steps of the training, with draws that it did not see before."""
         self._draw_seeds(env_steps)
         self._episodes.begin(self.env_seed)
         self.policy.reset()
 
-    def take_over(self, weights: dict[str, Any], counters: Counters) -> None:
+    def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
         """Act with what `Learner.acting_weights` returned when the training had come so far.
 
         Who gets its first weights in the middle of a training was restarted, and begins other episodes than
@@ -216,24 +216,24 @@ class EnvRunner:
         for name, actor in zip(self._team.policies, self.policy.actors, strict=True):
             actor.load_acting_weights(weights[name])
         if self.worker_index and self._updates < 0 < counters.iterations:
-            self.begin_anew(counters.env_steps)
+            self.reset_episodes(counters.env_steps)
         self._updates = counters.iterations
 
     def sample(self, acting: tuple[dict[str, Any], Counters] | None = None) -> Fragment:
         """Step all copies as often as the learner wants, fewer times where time is up; return what happened.
 
-        ``acting`` is what to `take_over` before.
+        ``acting`` is what to `set_weights` before.
         """
         began = time.monotonic()
         if acting is not None:
-            self.take_over(*acting)
+            self.set_weights(*acting)
         if self._cut and self._learner.whole_episodes:
             self._episodes.begin()
             self.policy.reset()
         fragment = self._episodes.play(self.policy, self._steps, self._generator, self._learner.watch)
         self._cut = len(fragment.done) < self._steps  # since time was up
         fragment.worker_index = self.worker_index
-        fragment.weights_number = self._updates
+        fragment.weights_version = self._updates
         fragment.seconds = time.monotonic() - began
         return fragment
 
