@@ -24,7 +24,7 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, day_length, po
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.slack import SlackNetwork
-from camac_dra.training.algorithms.hindsight import History, compute_hindsight, squared_error
+from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
 
 LearnerState = dict[str, np.ndarray]
 """Everything that n agents have learned. Every array has the agents as its first axis."""
@@ -125,7 +125,7 @@ class OnlineLearner:
 
         ``pause`` is called between short pieces of work, and may block to give way to a decision.
         """
-        history = History.of(torch.from_numpy(np.stack(self._history.copy(), axis=2)))
+        history = ObservationHistory.of(torch.from_numpy(np.stack(self._history.copy(), axis=2)))
         loss, acting_loss = self._fit(history, pause)
         self._reset_diverged()
         pause()
@@ -139,7 +139,7 @@ class OnlineLearner:
         self._accepted += accepted.numpy()
         return Update(loss.numpy(), accepted.numpy())
 
-    def _fit(self, history: History, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
+    def _fit(self, history: ObservationHistory, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
         """Take gradient steps; return the final loss (n,) of the candidates and of the acting networks."""
         hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
@@ -192,7 +192,7 @@ class OnlineLearner:
                 for name in _MOMENTS:
                     self._optimizer.state[part][name][diverged] = 0.0
 
-    def _is_conclusive(self, trial: History, settled: torch.Tensor) -> torch.Tensor:
+    def _is_conclusive(self, trial: ObservationHistory, settled: torch.Tensor) -> torch.Tensor:
         """Return for which agents (n,) a replay at recorded prices says anything about new bids.
 
         One with few ``settled`` steps (n, R, T) does not. Nor does one of a nearly full pool: there, new
@@ -201,7 +201,7 @@ class OnlineLearner:
         load = pool_load(trial.columns).where(trial.valid, 0.0).sum(2) / trial.valid.sum(2).clamp(min=1)
         return (load.amax(1) <= _MAX_LOAD) & (settled.sum(2).amin(1) >= self._min_settled)
 
-    def _is_cheaper(self, trial: History, settled: torch.Tensor) -> torch.Tensor:
+    def _is_cheaper(self, trial: ObservationHistory, settled: torch.Tensor) -> torch.Tensor:
         """Return which candidates (n,) would have run the work of the ``settled`` steps for less."""
         saved = compute_hindsight(self.acting, trial).costs - compute_hindsight(self._candidate, trial).costs
         return saved.where(settled, 0.0).sum((1, 2)) > 0.0

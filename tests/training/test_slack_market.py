@@ -15,7 +15,7 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.algorithms.hindsight import History, compute_hindsight
+from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight
 from camac_dra.training.algorithms.slack_market import shift_clock
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.experiment import Experiment
@@ -80,7 +80,7 @@ def test_no_work_waits_for_an_unknown_price() -> None:
 def test_hindsight_follows_the_bids_through_the_prices() -> None:
     """With a slack of 1 work runs below 4, with a slack of 2 below 2. The prices are 3, 5, 3, 12 and 1."""
     observed = columns_of([3.0, 4.0, 3.0, 12.0, 1.0, 0.0], PREMIUM=[0.0, 0.0, 1.0, 0.0, 0.0, 0.0])
-    found = compute_hindsight(network_of(3, 4.0, 2.0), History.of(observed[None, None]))
+    found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert found.known[0, 0].tolist() == [True, True, True, True, False]
     assert found.targets[0, 0, :4, 0].tolist() == pytest.approx([5.0, 3.0, 10.0, 1.0])  # late costs 10
     assert found.targets[0, 0, :4, 1].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0])
@@ -89,7 +89,7 @@ def test_hindsight_follows_the_bids_through_the_prices() -> None:
 
 def test_holding_costs_add_up() -> None:
     observed = columns_of([5.0, 5.0, 1.0, 0.0], HOLDING_COST=0.25)
-    found = compute_hindsight(network_of(3, 4.0, 2.0), History.of(observed[None, None]))
+    found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert found.targets[0, 0, 0].tolist() == pytest.approx([5.25, 1.5])
 
 
@@ -98,7 +98,7 @@ def test_no_target_rests_on_a_faulty_step(fault: dict[str, float]) -> None:
     observed = columns_of([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
     for name, value in fault.items():
         observed[2, Column[name]] = value
-    found = compute_hindsight(network_of(3, 4.0, 2.0), History.of(observed[None, None]))
+    found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert found.known[0, 0].tolist() == [True, False, False, True, False]
     assert found.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # beyond it, the estimate
 
@@ -109,7 +109,7 @@ def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
     assert len(network.knots) <= 16
     tariffs = [3.0] * 300
     tariffs[100] = 1.0
-    found = compute_hindsight(network, History.of(columns_of(tariffs, 200)[None, None]))
+    found = compute_hindsight(network, ObservationHistory.of(columns_of(tariffs, 200)[None, None]))
     assert found.targets[0, 0, 0].tolist() == pytest.approx(np.where(network.knots >= 100, 1.0, 3.0))
 
 

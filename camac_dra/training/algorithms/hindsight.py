@@ -19,7 +19,7 @@ from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 
 @dataclass(frozen=True)
-class History:
+class ObservationHistory:
     """Consecutive observations without their queues, and the price that each step turned out to have."""
 
     columns: torch.Tensor  # (n, Q, T, C), zero in steps that are not valid
@@ -27,7 +27,7 @@ class History:
     valid: torch.Tensor  # (n, Q, T) bool, false for gaps, unknown prices and faulty readings
 
     @classmethod
-    def of(cls, observed: torch.Tensor) -> History:
+    def of(cls, observed: torch.Tensor) -> ObservationHistory:
         """Return the history in T + 1 observed columns (n, Q, T + 1, C); a row of NaN marks a gap."""
         columns = observed[:, :, :-1]
         prices = columns[..., Column.TARIFF] + observed[:, :, 1:, Column.PREMIUM]
@@ -35,9 +35,9 @@ class History:
         valid = (columns.sum(-1) + prices).isfinite() & plausible & (columns[..., Column.PRICE_KNOWN] > 0.0)
         return cls(columns.where(valid[..., None], 0.0), prices.where(valid, 0.0), valid)
 
-    def last(self, steps: int) -> History:
+    def last(self, steps: int) -> ObservationHistory:
         """Return the last steps."""
-        return History(self.columns[:, :, -steps:], self.prices[:, :, -steps:], self.valid[:, :, -steps:])
+        return ObservationHistory(self.columns[:, :, -steps:], self.prices[:, :, -steps:], self.valid[:, :, -steps:])
 
     def settled(self, patience: int) -> torch.Tensor:
         """Return in which steps (n, Q, T) new work met only recorded prices until its deadline."""
@@ -55,7 +55,7 @@ class Hindsight:
 
 
 @torch.no_grad()
-def compute_hindsight(network: SlackNetwork, history: History) -> Hindsight:
+def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hindsight:
     """Replay a network's bids against the recorded prices. Past a gap or the end, its estimates count."""
     columns = history.columns
     prices = history.prices

@@ -14,7 +14,7 @@ from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork
-from camac_dra.training.algorithms.hindsight import History, compute_hindsight, squared_error
+from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
 from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, Learner, as_tensor
 from camac_dra.utils.schema import Config
 
@@ -86,7 +86,7 @@ class SlackMarket(Learner):
         """Return columns and targets from a random subset of the sequences (Q, T + 1, C)."""
         count = max(1, _MAX_ROWS // observed.shape[1])
         chosen = torch.randperm(len(observed), generator=self.generator)[:count]
-        history = History.of(observed[None, chosen])
+        history = ObservationHistory.of(observed[None, chosen])
         hindsight = compute_hindsight(self.policies[name].torso, history)
         columns = history.columns[hindsight.known]
         # Cheap hours move with the seasons, so the network should not rely on the exact time of day.
