@@ -161,7 +161,7 @@ class ArrayAlgorithm:
             return {}
         try:
             env_steps = before + sum(fragment.env_steps for fragment in fragments)
-            figures = self.learner.learn(fragments, env_steps)
+            metrics = self.learner.learn(fragments, env_steps)
             self.learner.check_weights_finite()
         except TrainingDivergedError:
             self.learner.set_state(last_good, before)
@@ -173,7 +173,7 @@ class ArrayAlgorithm:
             self._iteration_starts.append({"learner": own, "env_runner": sampling})
         self._count(fragments)
         self.send_weights()
-        return {"learners": figures, LAG: self.off_policy_lag}
+        return {"learners": metrics, LAG: self.off_policy_lag}
 
     def _roll_back_if_interrupted(
         self, learner: dict[str, Any], sampling: dict[str, Any] | None, learned: bool = False

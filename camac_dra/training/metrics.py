@@ -305,7 +305,7 @@ def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
     """Return what learners said of an iteration: a number for each policy that learned, by quantity."""
     policies = result.get("learners", {})
     found = {
-        name: {policy: float(figures[name]) for policy, figures in policies.items() if name in figures}
+        name: {policy: float(metrics[name]) for policy, metrics in policies.items() if name in metrics}
         for name in LEARNER_METRICS
     }
     return {name: values for name, values in found.items() if values}
@@ -315,7 +315,7 @@ def policies_apart(result: Mapping[str, Any]) -> Breakdown:
     """Return what tells policies apart: all of `learner_metrics_by_policy` that is finite and not scheduled."""
     learned = learner_metrics_by_policy(result).items()
     finite = {
-        name: {who: value for who, value in values.items() if math.isfinite(value)}
+        name: {agents: value for agents, value in values.items() if math.isfinite(value)}
         for name, values in learned
     }
     return {name: values for name, values in finite.items() if values and name not in SCHEDULED}
@@ -336,7 +336,7 @@ def extremes(values: Row) -> Row:
     return dict([*ranked[:half], *ranked[-half:]])
 
 
-def curves_apart(kind: str, names: Sequence[str], figures: Breakdown) -> Row:
+def curves_apart(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
     """Return a point for the curve of each policy or agent (``kind``), such as ``loss_by_policy/agent_3``.
 
     Of more than `MAX_BREAKDOWN_SIZE` there are the ``least`` and the ``most`` instead, and ``least_of`` and
@@ -344,7 +344,7 @@ def curves_apart(kind: str, names: Sequence[str], figures: Breakdown) -> Row:
     itself.
     """
     row: Row = {}
-    for quantity, values in figures.items():
+    for quantity, values in metrics.items():
         points = values
         if len(values) > MAX_BREAKDOWN_SIZE:
             least = min(values, key=values.__getitem__)

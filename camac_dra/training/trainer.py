@@ -291,10 +291,10 @@ class Trainer:
         """Record an iteration and the episodes that ended in it; ``earlier`` steps precede the counters."""
         self.env_steps = earlier + algorithm.counters.env_steps
         self.episodes += len(algorithm.episodes)
-        figures = {name: row[name] for name in LEARNER_METRICS if name in row and name != "loss"}
+        metrics = {name: row[name] for name in LEARNER_METRICS if name in row and name != "loss"}
         for episode in algorithm.episodes:
             rest = {name: value for name, value in episode.items() if name not in ("reward", "earned")}
-            rest |= {"credited_rewards": episode["reward"], **figures}
+            rest |= {"credited_rewards": episode["reward"], **metrics}
             own = {"episode_rewards": team_reward(episode), "episode_losses": row.get("loss", np.nan)}
             for section, numbers in (("training/", own), ("curves/", rest)):
                 for name, value in numbers.items():

@@ -147,12 +147,12 @@ def test_an_update_that_diverges_is_rolled_back(
 
     def poisoned(name: str, batch: dict[str, torch.Tensor]) -> tuple[torch.Tensor, dict[str, Any]]:
         calls.append(1)
-        loss, figures = original(name, batch)
+        loss, metrics = original(name, batch)
         if len(calls) < 4:  # some minibatches have changed the weights by then
-            return loss, figures
+            return loss, metrics
         weight = next(algorithm.learner.policies[name].parameters()).flatten()[0]
         root = (weight - weight.detach()).sqrt()  # 0, with an infinite slope
-        return (loss * torch.inf if what == "loss" else loss + root), figures
+        return (loss * torch.inf if what == "loss" else loss + root), metrics
 
     monkeypatch.setattr(algorithm.learner, "loss", poisoned)
     with pytest.raises(TrainingDivergedError, match=f"the {what} must be finite"):

@@ -132,9 +132,9 @@ def test_who_is_never_there_learns_nothing() -> None:
     algorithm = made(problem().with_value("training.policies", "per_agent"))
     fragment = algorithm.env_runner.sample()
     fragment.active[:, :, 0] = False
-    figures = algorithm.learner.learn([fragment], fragment.env_steps)
+    metrics = algorithm.learner.learn([fragment], fragment.env_steps)
     algorithm.stop()
-    assert set(figures) == {"agent_1", "agent_2", "agent_3"}
+    assert set(metrics) == {"agent_1", "agent_2", "agent_3"}
 
 
 def test_where_nobody_wins_all_it_is_refused() -> None:

@@ -97,8 +97,8 @@ def test_losses_are_means_over_policies_and_what_is_not_finite_is_left_out() -> 
 
 
 def learned(losses: list[float]) -> dict[str, Any]:
-    figures = {f"agent_{i}": {"loss": loss, "epsilon": 0.1} for i, loss in enumerate(losses)}
-    return {"learners": figures}
+    metrics = {f"agent_{i}": {"loss": loss, "epsilon": 0.1} for i, loss in enumerate(losses)}
+    return {"learners": metrics}
 
 
 def test_each_policy_and_each_agent_has_a_curve() -> None:

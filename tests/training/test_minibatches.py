@@ -43,6 +43,6 @@ def test_figures_are_means_over_minibatches() -> None:
     seen: list[Any] = []
     original = learner.loss
     learner.loss = lambda *arguments: seen.append(original(*arguments)) or seen[-1]  # type: ignore
-    figures = learner.update(minibatches({"shared": batch}, 2, 32, g), 96)["shared"]
+    metrics = learner.update(minibatches({"shared": batch}, 2, 32, g), 96)["shared"]
     assert len(seen) == 6
-    assert figures["loss"] == pytest.approx(sum(loss.item() for loss, _ in seen) / 6, rel=1e-5)
+    assert metrics["loss"] == pytest.approx(sum(loss.item() for loss, _ in seen) / 6, rel=1e-5)

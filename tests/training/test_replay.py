@@ -131,9 +131,9 @@ def test_targets_and_loss_by_hand() -> None:
         }
         target = 1.0 + 0.5 * best
         assert learner.targets("shared", batch).tolist() == [target, -1.0]
-        loss, figures = learner.loss("shared", batch)
+        loss, metrics = learner.loss("shared", batch)
         assert loss.item() == pytest.approx(((target - 2.0 - 0.5) + 0.5) / 2)  # Huber's
-        assert figures["td_error"].item() == pytest.approx((target - 2.0 + 1.0) / 2)
+        assert metrics["td_error"].item() == pytest.approx((target - 2.0 + 1.0) / 2)
         possible = {**batch, "next_masks": torch.tensor([[True, False, False], [True, True, True]])}
         assert learner.targets("shared", possible).tolist() == [1.0 + 0.5 * 10.0, -1.0]
 

@@ -90,12 +90,12 @@ class Auction(PPO):
         """Return what winners pay (T, B, N): what winning was worth to the best of those who lost to them."""
         worth = np.zeros(fragment.rewards.shape, np.float32)
         for name, policy in self.policies.items():
-            who = self.team.members(name)
+            agents = self.team.members(name)
             scaler = policy.return_scaler
-            x = as_tensor(fragment.observations[:-1, :, who], policy.device)
+            x = as_tensor(fragment.observations[:-1, :, agents], policy.device)
             bids = policy.head.distribution(policy(x.flatten(0, 2))).mode()[:, 0]
             gain = scaler.to_returns(bids) - scaler.to_returns(torch.zeros_like(bids))
-            worth[:, :, who] = gain.unflatten(0, x.shape[:3]).cpu().numpy()
+            worth[:, :, agents] = gain.unflatten(0, x.shape[:3]).cpu().numpy()
         contest, won = self._contests(fragment)
         highest = np.full(contest.max() + 2, -np.inf, np.float32)  # of each contest; the last one is none
         lost = (contest >= 0) & ~won
@@ -106,10 +106,10 @@ class Auction(PPO):
     def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return the rows of those who won, and of as many who lost, see `_sample_pairs`, and some of anybody."""
         batch = super().batch_of(name, fragments)
-        who = self.team.members(name)
+        agents = self.team.members(name)
         if len(batch["actions"]) < 2:
             return batch
-        won = [self._sample_pairs(fragment)[:, :, who][fragment.active[:, :, who]] for fragment in fragments]
+        won = [self._sample_pairs(fragment)[:, :, agents][fragment.active[:, :, agents]] for fragment in fragments]
         batch["won"] = torch.from_numpy(np.concatenate(won)).to(batch["targets"].device)
         fought = batch["won"].nonzero()[:, 0]
         anybody = torch.randint(len(batch["won"]), (max(2, len(fought) // 2),), generator=self.generator)

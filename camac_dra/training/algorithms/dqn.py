@@ -146,8 +146,8 @@ class DQN(ReplayLearner):
         actions = batch["actions"].reshape(len(q), -1, 1)  # (rows, D, 1)
         chosen = networks.credited(q.gather(-1, actions))  # as the targets
         error = (targets - chosen.detach()).abs().mean()
-        figures = {"q_value": chosen.mean(), "td_error": error, "epsilon": self.epsilon}
-        return functional.smooth_l1_loss(chosen, targets), figures
+        metrics = {"q_value": chosen.mean(), "td_error": error, "epsilon": self.epsilon}
+        return functional.smooth_l1_loss(chosen, targets), metrics
 
     @torch.no_grad()
     def targets(self, name: str, batch: Batch) -> torch.Tensor:

@@ -118,9 +118,9 @@ class Evolution(Learner):
             ranks = rankdata(np.concatenate(earned, axis=1), axis=0).mean(axis=1)  # (M,)
             ahead = torch.from_numpy(ranks[: members // 2] - ranks[members // 2 :]).float() / members
             batches = [{name: {"direction": ahead @ policy.noise} for name, policy in self.policies.items()}]
-        figures = self.update(batches, env_steps)
+        metrics = self.update(batches, env_steps)
         self._resample_noise()
-        return figures
+        return metrics
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
         """Return what falls where the weights go the way of the better members."""

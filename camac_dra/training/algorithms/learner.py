@@ -73,10 +73,10 @@ class Fragment:
         """Rows that belong into a batch."""
         return int(np.count_nonzero(self.active))
 
-    def observed_by(self, who: slice | np.ndarray) -> np.ndarray:
+    def observed_by(self, agents: slice | np.ndarray) -> np.ndarray:
         """Return the observations (rows, *shape) of these agents' decisions."""
-        observations = self.observations[:-1, :, who]
-        active = self.active[:, :, who]
+        observations = self.observations[:-1, :, agents]
+        active = self.active[:, :, agents]
         return observations.reshape(-1, *observations.shape[3:]) if active.all() else observations[active]
 
 
@@ -210,10 +210,10 @@ class Learner(ABC):
         for minibatch in minibatches:
             for name, batch in minibatch.items():
                 with name_policy_in_errors(name):
-                    loss, figures = self.loss(name, batch)
+                    loss, metrics = self.loss(name, batch)
                     norm = self.optimizers[name].step(loss)
-                figures = {"loss": loss, "gradient_norm": norm, **figures}
-                seen[name].append({k: v.detach() if torch.is_tensor(v) else v for k, v in figures.items()})
+                metrics = {"loss": loss, "gradient_norm": norm, **metrics}
+                seen[name].append({k: v.detach() if torch.is_tensor(v) else v for k, v in metrics.items()})
             self.after_step()
             if seconds_left() <= 0.0:
                 break
@@ -257,8 +257,8 @@ class Learner(ABC):
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
         """Return the size of a policy's largest reward if that is tiny but not 0, else 1."""
-        who = self.team.members(name)
-        largest = max(float(np.abs(fragment.rewards[:, :, who]).max(initial=0.0)) for fragment in fragments)
+        agents = self.team.members(name)
+        largest = max(float(np.abs(fragment.rewards[:, :, agents]).max(initial=0.0)) for fragment in fragments)
         return largest if 0.0 < largest < TINY_REWARD else 1.0
 
     def initialize_return_scale(self, name: str, fragments: list[Fragment]) -> None:

@@ -152,11 +152,11 @@ class Market(Learner):
         came = self._compute_targets(fragment, gain)  # (T, B, N, R, L + 1)
         mean_weight = self.config.environment.mean_weight
         for name, (looked, _) in seen.items():
-            who = self.team.members(name)
-            rows = torch.from_numpy(np.flatnonzero(fragment.active[:, :, who]))
+            agents = self.team.members(name)
+            rows = torch.from_numpy(np.flatnonzero(fragment.active[:, :, agents]))
             rows = rows[torch.randperm(len(rows), generator=self.generator)[: _MAX_STORED_ROWS // looked.shape[1]]]
-            weights = np.stack([state.weights[:, who] for state in fragment.seen]) / mean_weight  # (T, B, n)
-            mine = torch.from_numpy(came[:, :, who]).flatten(0, 2)[rows].float()  # (rows, R, L + 1)
+            weights = np.stack([state.weights[:, agents] for state in fragment.seen]) / mean_weight  # (T, B, n)
+            mine = torch.from_numpy(came[:, :, agents]).flatten(0, 2)[rows].float()  # (rows, R, L + 1)
             weight = torch.from_numpy(weights).flatten()[rows].float()
             looked = looked[rows]  # (rows, R, S)
             if not self.policies[name].learned.has_learned:

@@ -123,14 +123,14 @@ class PPO(Learner):
             with name_policy_in_errors(name):
                 batches[name] = self.batch_of(name, fragments)
         batches = {name: batch for name, batch in batches.items() if len(counted(batch, "actions")) > 1}
-        figures = {}
+        metrics = {}
         if batches:
             size = self.config.training.batch_size
             if "memory" in next(iter(batches.values())):
                 size = max(1, size // len(fragments[0].rewards))  # sequences
-            figures = self.update(minibatches(batches, self.num_epochs, size, self.generator), env_steps)
+            metrics = self.update(minibatches(batches, self.num_epochs, size, self.generator), env_steps)
         self.scale_observations(fragments)
-        return figures
+        return metrics
 
     def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return the columns of one policy: what its agents saw (scaled) and did, with advantages and value
@@ -141,12 +141,12 @@ class PPO(Learner):
         Targets are in the critic's own units, which follow the returns (PopArt).
         """
         policy: ActorCritic = self.policies[name]
-        who = self.team.members(name)
+        agents = self.team.members(name)
         model = self.config.model
         training = self.config.training
         self.initialize_return_scale(name, fragments)
         scaler = self._team_scaler() if policy.centralized_critic else None
-        parts = [columns_of(f, policy, who, model.gamma, training.gae_lambda, scaler) for f in fragments]
+        parts = [columns_of(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
         advantages = counted(batch, "advantages")
         returns = counted(batch, "targets")
@@ -194,7 +194,7 @@ class PPO(Learner):
         loss = policy_loss + VALUE_WEIGHT * value_loss - self.entropy_coeff * entropy
         with torch.no_grad():
             unexplained, spread = torch.stack([error, targets]).flatten(1).var(1)
-            figures = {
+            metrics = {
                 "policy_loss": policy_loss,
                 "value_loss": value_loss,
                 "entropy": entropy,
@@ -202,7 +202,7 @@ class PPO(Learner):
                 "kl_from_sampling": (ratio - 1.0 - log_ratio).sum() / len(actions),
                 "explained_variance": 1.0 - unexplained / spread.clamp(min=1e-8),
             }
-        return loss, figures
+        return loss, metrics
 
     def set_schedules(self, env_steps: int) -> None:
         """Bring learning rate and entropy bonus to where they are after so many steps."""
@@ -226,7 +226,7 @@ class PolicyGradient(PPO):
 def columns_of(
     fragment: Fragment,
     policy: ActorCritic,
-    who: slice | np.ndarray,
+    agents: slice | np.ndarray,
     gamma: float,
     gae_lambda: float,
     team_scaler: ObservationScaler | None = None,
@@ -241,17 +241,17 @@ def columns_of(
     Raises:
         TrainingDivergedError: rewards, observations or values are not finite.
     """
-    active = fragment.active[:, :, who]  # (T, B, n)
-    x, joint = _seen(policy, fragment.observations, who, team_scaler)  # (T + 1, B, n, ...)
-    finals, final_joint = _seen(policy, fragment.final_observations[None], who, team_scaler)  # (1, D, n, ...)
-    after, ended = _hidden_states(policy, fragment, x, finals, who) if policy.critic_uses_hidden_state else (x, finals)
+    active = fragment.active[:, :, agents]  # (T, B, n)
+    x, joint = _seen(policy, fragment.observations, agents, team_scaler)  # (T + 1, B, n, ...)
+    finals, final_joint = _seen(policy, fragment.final_observations[None], agents, team_scaler)  # (1, D, n, ...)
+    after, ended = _hidden_states(policy, fragment, x, finals, agents) if policy.critic_uses_hidden_state else (x, finals)
     values = _returns(policy, after, joint)
     final_values = _returns(policy, ended, final_joint)[0]
     advantages = generalized_advantages(
-        fragment.rewards[:, :, who],
+        fragment.rewards[:, :, agents],
         values,
         final_values,
-        fragment.terminated[:, :, who],
+        fragment.terminated[:, :, agents],
         fragment.done,
         active,
         gamma=gamma,
@@ -263,22 +263,22 @@ def columns_of(
             "were not changed"
         )
     arrays = {
-        "actions": fragment.actions[:, :, who],
-        "log_probs": fragment.log_probs[:, :, who],
+        "actions": fragment.actions[:, :, agents],
+        "log_probs": fragment.log_probs[:, :, agents],
         "advantages": advantages,
         "targets": advantages + values[:-1],
     }
     if fragment.masks is not None:
-        arrays["masks"] = fragment.masks[:-1, :, who]
+        arrays["masks"] = fragment.masks[:-1, :, agents]
     if policy.memory_size:
-        arrays |= {"starts": _starts(fragment, who)[:-1], "active": active}
+        arrays |= {"starts": _starts(fragment, agents)[:-1], "active": active}
     columns = {name: as_tensor(array, policy.device) for name, array in arrays.items()}
     columns["observations"] = x[:-1]
     if joint is not None:
         columns["joint"] = joint[:-1]
     if fragment.memory is not None:
         sequences = {name: column.flatten(1, 2).transpose(0, 1) for name, column in columns.items()}
-        return {**sequences, "memory": as_tensor(fragment.memory[:, who], policy.device).flatten(0, 1)}
+        return {**sequences, "memory": as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)}
     rows = slice(None) if active.all() else np.flatnonzero(active)
     return {name: column.flatten(0, 2)[rows] for name, column in columns.items()}
 
@@ -291,7 +291,7 @@ def counted(batch: Batch, name: str) -> torch.Tensor:
 def _seen(
     policy: ActorCritic,
     observations: np.ndarray,
-    who: slice | np.ndarray,
+    agents: slice | np.ndarray,
     team_scaler: ObservationScaler | None,
 ) -> tuple[torch.Tensor, torch.Tensor | None]:
     """Return scaled observations (T, B, n, ...) and, for a critic that sees everybody, all own rows
@@ -299,7 +299,7 @@ def _seen(
     """
     given = as_tensor(observations, policy.device)
     if not policy.centralized_critic:
-        given = given[:, :, who]
+        given = given[:, :, agents]
     if team_scaler is None:
         x = policy.scaled(given.flatten(0, 2)).unflatten(0, given.shape[:3])
     else:
@@ -307,7 +307,7 @@ def _seen(
     if not policy.centralized_critic:
         return x, None
     joint = self_features(x, policy.input_shape).flatten(2)
-    x = x[:, :, who]
+    x = x[:, :, agents]
     return x, joint[:, :, None].expand(-1, -1, x.shape[2], -1)
 
 
@@ -319,23 +319,23 @@ def _returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor | None) -
     return returns.unflatten(0, x.shape[:3]).cpu().numpy()
 
 
-def _starts(fragment: Fragment, who: slice | np.ndarray) -> np.ndarray:
+def _starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
     """Return where the hidden state starts anew (T + 1, B, n); before the first step it is the fragment's."""
     assert fragment.forgotten is not None
-    forgotten = fragment.forgotten[:, :, who]
+    forgotten = fragment.forgotten[:, :, agents]
     return np.concatenate([np.zeros_like(forgotten[:1]), forgotten])
 
 
 @torch.no_grad()
 def _hidden_states(
-    policy: ActorCritic, fragment: Fragment, x: torch.Tensor, finals: torch.Tensor, who: slice | np.ndarray
+    policy: ActorCritic, fragment: Fragment, x: torch.Tensor, finals: torch.Tensor, agents: slice | np.ndarray
 ) -> tuple[torch.Tensor, torch.Tensor]:
     """Return what is remembered after observations (T + 1, B, n, M), and after the last ones of episodes
     (1, D, n, M).
     """
     assert fragment.memory is not None
-    memory = as_tensor(fragment.memory[:, who], policy.device).flatten(0, 1)  # (B * n, M)
-    starts = as_tensor(_starts(fragment, who), policy.device)
+    memory = as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)  # (B * n, M)
+    starts = as_tensor(_starts(fragment, agents), policy.device)
     memories = policy.torso.sequence(x.flatten(1, 2), memory, starts.flatten(1, 2)).unflatten(1, x.shape[1:3])
     before = memories[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
     _, ended = policy.torso.remember(finals.flatten(0, 2), before.flatten(0, 1))

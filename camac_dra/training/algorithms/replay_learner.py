@@ -189,10 +189,10 @@ class ReplayLearner(Learner):
         )
 
 
-def _check_finite(fragment: Fragment, who: slice | np.ndarray) -> None:
+def _check_finite(fragment: Fragment, agents: slice | np.ndarray) -> None:
     """Refuse rewards and observations of some agents that are not finite, before any is remembered."""
-    rewards = fragment.rewards[:, :, who][fragment.active[:, :, who]]
-    arrays = {"rewards": rewards, "observations": fragment.observations[:, :, who]}
+    rewards = fragment.rewards[:, :, agents][fragment.active[:, :, agents]]
+    arrays = {"rewards": rewards, "observations": fragment.observations[:, :, agents]}
     names = [name for name, array in arrays.items() if not all_finite(array)]
     if names:
         raise TrainingDivergedError(
@@ -201,17 +201,17 @@ def _check_finite(fragment: Fragment, who: slice | np.ndarray) -> None:
         )
 
 
-def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: float) -> Transitions:
+def transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, gamma: float) -> Transitions:
     """Return the active rows of the agents ``who`` as transitions over ``n`` steps (Sutton 1988).
 
     Where the episode or the fragment ends before, they are over fewer steps, and what follows is valued from
     there. Steps in which an agent takes no part are passed over, as if no time had gone by.
     """
-    observations = fragment.observations[:, :, who]  # (T + 1, B, m, *shape)
+    observations = fragment.observations[:, :, agents]  # (T + 1, B, m, *shape)
     shape = observations.shape[3:]
-    after, successors = _successors(fragment, who)
-    rows = np.flatnonzero(fragment.active[:, :, who])
-    earned = fragment.rewards[:, :, who].reshape(-1, *fragment.rewards.shape[3:])  # (rows,) or (rows, C)
+    after, successors = _successors(fragment, agents)
+    rows = np.flatnonzero(fragment.active[:, :, agents])
+    earned = fragment.rewards[:, :, agents].reshape(-1, *fragment.rewards.shape[3:])  # (rows,) or (rows, C)
     last = rows
     rewards = earned[rows].astype(np.float64)
     discounts = np.full(len(rows), gamma)
@@ -220,19 +220,19 @@ def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: floa
         last = np.where(follows, successors[last], last)
         rewards += (np.where(follows, discounts, 0.0) * earned[last].T).T
         discounts = np.where(follows, discounts * gamma, discounts)
-    ended = fragment.terminated[:, :, who].reshape(-1)[last]
-    finals = fragment.final_observations[:, who].reshape(-1, *shape)
+    ended = fragment.terminated[:, :, agents].reshape(-1)[last]
+    finals = fragment.final_observations[:, agents].reshape(-1, *shape)
     masks = None
     if fragment.masks is not None:
-        known = fragment.masks[:, :, who].reshape(-1, fragment.masks.shape[-1])
+        known = fragment.masks[:, :, agents].reshape(-1, fragment.masks.shape[-1])
         at_ends = np.ones((len(finals), known.shape[1]), bool)
         if fragment.final_masks is not None:
-            at_ends = fragment.final_masks[:, who].reshape(at_ends.shape)
+            at_ends = fragment.final_masks[:, agents].reshape(at_ends.shape)
         masks = np.concatenate([known, at_ends])[after[last]]
     flat = observations.reshape(-1, *shape)
     return Transitions(
         states=flat.take(rows, axis=0),
-        actions=fragment.actions[:, :, who].reshape(-1, *fragment.actions.shape[3:])[rows],
+        actions=fragment.actions[:, :, agents].reshape(-1, *fragment.actions.shape[3:])[rows],
         rewards=rewards.astype(np.float32),
         next_states=np.concatenate([flat, finals]).take(after[last], axis=0),
         discounts=np.where(ended, 0.0, discounts).astype(np.float32),
@@ -240,13 +240,13 @@ def transitions(fragment: Fragment, who: slice | np.ndarray, n: int, gamma: floa
     )
 
 
-def _successors(fragment: Fragment, who: slice | np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+def _successors(fragment: Fragment, agents: slice | np.ndarray) -> tuple[np.ndarray, np.ndarray]:
     """Return what follows each row (T * B * m,): the observation, and the row of the next decision.
 
     Observations are counted through all times, copies and agents, and then through the last ones of episodes;
     where the episode or the fragment ends there is no next decision, -1.
     """
-    active, terminated = fragment.active[:, :, who], fragment.terminated[:, :, who]  # (T, B, m)
+    active, terminated = fragment.active[:, :, agents], fragment.terminated[:, :, agents]  # (T, B, m)
     steps, copies, agents = active.shape
     numbers = np.arange((steps + 1) * copies * agents).reshape(steps + 1, copies, agents)
     finals = numbers.size + np.arange(int(fragment.done.sum()) * agents).reshape(-1, agents)  # (D, m)

@@ -103,14 +103,14 @@ class SAC(ReplayLearner):
 
         surplus = log_probs.detach().mean() + self.target_entropy
         temperature_loss = -(networks.log_temperature * surplus).sum()
-        figures = {
+        metrics = {
             "policy_loss": policy_loss,
             "entropy": -log_probs.mean(),
             "temperature": temperature,
             "q_value": values[0].mean(),
             "td_error": (targets - values.detach()).abs().mean(),
         }
-        return critic_loss + policy_loss + temperature_loss, figures
+        return critic_loss + policy_loss + temperature_loss, metrics
 
     @torch.no_grad()
     def targets(self, name: str, batch: Batch) -> torch.Tensor:
