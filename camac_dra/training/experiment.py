@@ -23,8 +23,8 @@ from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_c
 from camac_dra.models.team import Team
 from camac_dra.training.environments import prove
 from camac_dra.training.evaluation.comparison import Comparison, best_rule, judge, selection_seed
-from camac_dra.training.evaluation.foreign import ForeignVerdict
 from camac_dra.training.evaluation.overview import write_reference
+from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.rivals import Rivals
 from camac_dra.training.runs.run_directory import (
     COMPARISON,
@@ -204,7 +204,7 @@ class Experiment:
         *,
         learning: RequestPolicy | None = None,
         rivals: Rivals | None = None,
-    ) -> Comparison | ForeignVerdict:
+    ) -> ComparisonResult:
         """Compare the best policy with heuristics and the optimum, or in somebody else's environment with
         random actions and the baselines, and write the result into the run's folder.
 

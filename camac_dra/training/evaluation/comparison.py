@@ -11,6 +11,7 @@ from typing import Any
 from rich.table import Table
 
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
+from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
@@ -22,7 +23,8 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     summarise,
 )
-from camac_dra.training.evaluation.foreign import ForeignVerdict, foreign_measures, judge_foreign
+from camac_dra.training.evaluation.foreign import judge_foreign, play_policy
+from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals, usual_rivals
 from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
@@ -30,7 +32,6 @@ from camac_dra.training.online_learning import LearningPolicy, learns_online
 from camac_dra.utils import shell
 from camac_dra.utils.config.requirements import refuse_excess, to_judge
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
-from camac_dra.utils.reporting.progress import table_of
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import duration, refuse_late, time_limit
 
@@ -48,7 +49,7 @@ WORDS = (
 
 
 @dataclass(frozen=True)
-class Comparison:
+class Comparison(ComparisonResult):
     """Methods side by side on the same episodes; the first one is the one that it is about."""
 
     rows: dict[str, Row]  # by name, in the order in which they were given
@@ -96,10 +97,11 @@ class Comparison:
         if self.savings is not None:
             unknown = [] if self.reference.optimum is not None else [_about_the_optimum(self.reference)]
             return savings_table(self.savings, self.run, self.seed, [*unknown, *remarks(self)])
-        headings, rows = self.cells()
-        title = f"{self.num_episodes} held-out episodes, seed {self.seed}"
-        caption = "\n".join([*_conclusion(self), notes(self)])
-        return table_of(headings, rows, rows[0][0], title=title, caption=caption)
+        return super().table()
+
+    def caption(self) -> str:
+        """Return the text below the table: the conclusion about trained agents, then the notes."""
+        return "\n".join([*_conclusion(self), notes(self)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return headings, and a row of cells for each policy.
@@ -158,7 +160,7 @@ def judge(
     *,
     learning: RequestPolicy | None = None,
     rivals: Rivals | None = None,
-) -> Comparison | ForeignVerdict:
+) -> ComparisonResult:
     """Play the held-out episodes of a configuration with the policy and with what it is compared with.
 
     In the allocation problem these are the ``heuristics`` and the optimum, in somebody else's environment
@@ -230,16 +232,27 @@ def heuristics_for(config: Config, names: str | None = None) -> list[str]:
     return chosen
 
 
-def held_out_measures(config: Config, policy: JointPolicy) -> dict[str, Any]:
+def evaluate_and_score(
+    policy: RequestPolicy, config: Config, num_episodes: int, seed: int
+) -> tuple[dict[str, float], float]:
+    """Return a policy's mean metrics in any environment, and the metric that training maximises."""
+    if config.environment.factory is None:
+        metrics = evaluate(policy, config, num_episodes, seed).means()
+        return metrics, metrics[objective(config)]
+    assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
+    metrics = play_policy(policy, ForeignFactory.of(config.environment), num_episodes, seed).means()
+    return metrics, metrics["return_per_agent"]
+
+
+def held_out_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
     """Return ``avg_reward`` and ``std_reward`` over episodes, ``score``, and means of all measures.
 
     The best policy is chosen by the score, so neither seed nor data are those of the comparison at the end:
     the highest of many scores on one set of episodes is too high for them. The days or traces are the
     training's own; the comparison has those that were kept apart.
     """
-    if config.environment.factory is not None:
-        return foreign_measures(config, policy, selection_seed(config))
-    return validation_measures(config, policy)
+    metrics, score = evaluate_and_score(policy, config, validation_episodes(config), selection_seed(config))
+    return {**metrics, "score": score}
 
 
 def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
@@ -255,12 +268,6 @@ def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
     best = max(by_mode, key=lambda mode: by_mode[mode]["score"])
     scores = {f"score_{mode}": measures["score"] for mode, measures in by_mode.items()}
     return {**by_mode[best], "action_mode": best, **(scores if len(scores) > 1 else {})}
-
-
-def validation_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
-    """Return `held_out_measures` of any policy in the allocation problem."""
-    result = evaluate(policy, config, validation_episodes(config), selection_seed(config))
-    return {**result.means(), "score": float(result.episodes[objective(config)].mean())}
 
 
 def validation_episodes(config: Config) -> int:

@@ -14,18 +14,17 @@ from typing import Any
 
 import numpy as np
 from gymnasium import spaces
-from rich.table import Table
 
 from camac_dra.environment.foreign import ForeignFactory, ForeignVectorEnvironment, draw_seed, group_of
 from camac_dra.environment.foreign.spaces import possible_actions
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.acting import JointPolicy, mode_notes
+from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
 from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
-from camac_dra.utils.reporting.progress import table_of
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
-from camac_dra.utils.schema import Config, EnvironmentConfig
+from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.model import MOST_LIKELY
 
 # Takes the environment as its author made it and what each agent observes, and also their infos if it has an
@@ -197,40 +196,31 @@ def _sample(space: Any) -> Any:
         return (1.0 - share) * space.low + share * space.high
 
 
-def foreign_measures(config: Config, policy: JointPolicy, seed: int) -> dict[str, Any]:
-    """Return the means of `Played` over ``evaluation_episodes`` episodes; ``return_per_agent`` is the
-    ``score``.
-    """
-    factory = ForeignFactory.of(config.environment)
-    episodes = config.training.evaluation_episodes
-    means = play_policy(policy, factory, episodes, seed).means()
-    return {**means, "score": means["return_per_agent"]}
-
-
 RANDOM = "random"
 NOTES = "Returns are undiscounted and of the agents that took part; team is their sum."
 _BOOTSTRAP_SEED = 0
 
 
 @dataclass(frozen=True)
-class ForeignVerdict:
+class ForeignVerdict(ComparisonResult):
     """How a trained policy fares beside others on the same episodes; the trained one comes first."""
 
     rows: list[Played]
+    num_episodes: int
     seed: int
     action_mode: str = MOST_LIKELY  # of the trained policy
 
     def evaluation(self) -> dict[str, Any]:
         """Return the ``evaluation`` part of ``metrics.json``."""
         trained = self.rows[0]
-        return {**trained.means(), "success_rate": None, "episodes": len(trained.steps), "seed": self.seed}
+        return {**trained.means(), "success_rate": None, "episodes": self.num_episodes, "seed": self.seed}
 
     def to_dict(self) -> dict[str, Any]:
         """Return the comparison as plain values, for JSON."""
         import pandas as pd
 
         return {
-            "num_episodes": len(self.rows[0].steps),
+            "num_episodes": self.num_episodes,
             "seed": self.seed,
             "action_mode": self.action_mode,
             "rows": [
@@ -245,12 +235,7 @@ class ForeignVerdict:
             ],
         }
 
-    def table(self) -> Table:
-        """Return the comparison for people."""
-        title = f"{len(self.rows[0].steps)} held-out episodes, seed {self.seed}"
-        return table_of(*self.cells(), self.rows[0].name, title=title, caption=self.notes())
-
-    def notes(self) -> str:
+    def caption(self) -> str:
         """Return the text under the table."""
         return "\n".join([NOTES, *mode_notes(self.action_mode)])
 
@@ -281,7 +266,7 @@ def judge_foreign(
     """
     others = play_baselines(problem, episodes, seed)
     trained = play_policy(policy, ForeignFactory.of(problem), episodes, seed)
-    return ForeignVerdict([trained, *others], seed, policy.action_mode)
+    return ForeignVerdict([trained, *others], episodes, seed, policy.action_mode)
 
 
 def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[Played]:

@@ -12,7 +12,7 @@ from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.heuristics import make_heuristic
-from camac_dra.training.evaluation.comparison import validation_episodes, validation_measures
+from camac_dra.training.evaluation.comparison import held_out_measures, validation_episodes
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.progress import EventWriter
@@ -55,7 +55,7 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
 def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
     """Return a policy's points on the curves; none if the time limit in force ends first."""
     with suppress(OutOfTimeError):
-        return overview_scalars(validation_measures(config, policy))
+        return overview_scalars(held_out_measures(config, policy))
     return {}
 
 

@@ -32,6 +32,7 @@ from camac_dra.training.evaluation.comparison import (
 )
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.foreign import ForeignVerdict, mean_interval
+from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
 from camac_dra.utils.config.config_loader import as_yaml
@@ -97,7 +98,7 @@ def play_once(policy: RequestPolicy, config: EnvironmentConfig | Config, seed: i
 def page_of(
     config: Config,
     policy: RequestPolicy,
-    verdict: Comparison | ForeignVerdict,
+    verdict: ComparisonResult,
     title: str,
     scores: Sequence[tuple[int, float]] = (),
     again: Sequence[str] = (),
@@ -120,6 +121,7 @@ def page_of(
     settings = as_yaml(config, changed_only=True)
     if isinstance(verdict, ForeignVerdict):
         return Page([_foreign(verdict, title, [*_learning(scores)])], (), commands, settings)
+    assert isinstance(verdict, Comparison)
     problem = config.environment.held_out()
     row = verdict.rows[policy.name]
     rival = best_rule(verdict)
@@ -290,11 +292,14 @@ def _foreign(verdict: ForeignVerdict, title: str, sections: Sequence[Section]) -
     table = Table("Earned in a test run", headings, rows, trained.name, dots=dots)
     more = "more, " if theirs > mine else ""
     return Finding(
-        f"{title}: {len(trained.steps)} test runs, which training never saw",
+        f"{title}: {verdict.num_episodes} test runs, which training never saw",
         [f"Trained agents earn {mine:.4g}.", f"With {best.name} it is {more}{theirs:.4g}."],
         f"The trained agents earn {mine:.4g} each per episode, with {best.name} it is {theirs:.4g}.",
         [_ONE],
-        sections=[Section("Who decides, and how well", verdict.notes().splitlines(), table=table), *sections],
+        sections=[
+            Section("Who decides, and how well", verdict.caption().splitlines(), table=table),
+            *sections,
+        ],
     )
 
 

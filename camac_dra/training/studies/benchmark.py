@@ -25,13 +25,11 @@ from typing import Any
 from ray import tune
 from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 
-from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.environments import prove
-from camac_dra.training.evaluation.comparison import heuristics_for, judge
-from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.foreign import play_baselines, play_policy
+from camac_dra.training.evaluation.comparison import evaluate_and_score, heuristics_for, judge
+from camac_dra.training.evaluation.foreign import play_baselines
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.runs.run_directory import CONFIG, hold, kept_settings, refuse_other_settings
 from camac_dra.training.studies.shared_folder import SharedFolder
@@ -292,10 +290,7 @@ def _train(config: Config) -> dict[str, Any]:
         training = config.training
         episodes = training.evaluation_episodes
         seed = training.evaluation_seed
-        if config.environment.factory is None:
-            measures = evaluate(policy, config.held_out(), episodes, seed).means()
-        else:
-            measures = play_policy(policy, ForeignFactory.of(config.environment), episodes, seed).means()
+        measures, _ = evaluate_and_score(policy, config.held_out(), episodes, seed)
     return {
         "status": status.value,
         "episodes": counters.episodes,

@@ -1,0 +1,43 @@
+"""The interface shared by comparisons on the allocation problem and on third-party environments."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import Any
+
+from rich.table import Table
+
+from camac_dra.utils.reporting.progress import table_of
+
+
+class ComparisonResult(ABC):
+    """The results of several policies on the same held-out episodes, the evaluated policy first.
+
+    Subclasses keep their own row types: the allocation problem has named metrics and a share of the optimum,
+    while a third-party environment has only per-agent returns.
+    """
+
+    num_episodes: int
+    seed: int
+
+    @abstractmethod
+    def evaluation(self) -> dict[str, Any]:
+        """Return the ``evaluation`` section of ``metrics.json``."""
+
+    @abstractmethod
+    def to_dict(self) -> dict[str, Any]:
+        """Return the comparison as JSON-serialisable values."""
+
+    @abstractmethod
+    def cells(self) -> tuple[list[str], list[list[str]]]:
+        """Return the table's column headings and one row of cells per policy."""
+
+    @abstractmethod
+    def caption(self) -> str:
+        """Return the text below the table."""
+
+    def table(self) -> Table:
+        """Return the comparison as a terminal table, with the evaluated policy highlighted."""
+        headings, rows = self.cells()
+        title = f"{self.num_episodes} held-out episodes, seed {self.seed}"
+        return table_of(headings, rows, rows[0][0], title=title, caption=self.caption())
