@@ -199,12 +199,20 @@ def test_a_broken_kubeconfig_is_explained(tmp_path: Path, monkeypatch, text: str
         Api("")
 
 
+def test_insecure_skip_tls_verify_connects_without_a_warning(kubernetes, log_in: Any, recwarn) -> None:
+    log_in({"token": kubernetes.token}, **{"certificate-authority": None, "insecure-skip-tls-verify": True})
+    assert lists_namespaces()
+    assert not recwarn.list
+
+
 def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, log_in: Any) -> None:
     seen = []
+    logins = []
     port = int(kubernetes.url.rpartition(":")[2])
 
     def tunnel(request: Request) -> None:
         seen.append((request.command, request.path, request.headers["Authorization"]))
+        logins.append(request.headers["Proxy-Authorization"])
         request.reply(b"")
         with socket.create_connection(("127.0.0.1", port)) as server:
             other = {server: request.connection, request.connection: server}
@@ -212,9 +220,10 @@ def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, 
                 other[ready[0]].sendall(data)
 
     with serving(tunnel) as proxy:
-        log_in({"token": kubernetes.token}, **{"proxy-url": proxy})
+        log_in({"token": kubernetes.token}, **{"proxy-url": proxy.replace("//", "//me:p%40ss@")})
         assert lists_namespaces()
     assert seen == [("CONNECT", f"127.0.0.1:{port}", None)]
+    assert logins == ["Basic bWU6cEBzcw=="]
 
 
 @pytest.mark.parametrize("answer", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
@@ -239,7 +248,7 @@ def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: Control
             forward(kubernetes, request)
 
     others = set(children_of(os.getpid()))
-    monkeypatch.setattr(http_client, "PAUSES", (0.0, 0.0))
+    monkeypatch.setattr(http_client, "RETRY", http_client.RETRY.new(total=2, backoff_factor=0.0))
     monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
     with serving(answer) as url:
         plant = KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)
@@ -348,7 +357,7 @@ def test_a_pod_is_checked_again_if_the_server_failed_the_first_time(kubernetes, 
         else:
             forward(kubernetes, request)
 
-    monkeypatch.setattr(http_client, "PAUSES", ())
+    monkeypatch.setattr(http_client, "RETRY", http_client.RETRY.new(total=0))
     with full_namespace(kubernetes, answer, monkeypatch) as team:
         failures += [503] * 3
         eventually(lambda: team.miscount() and team.try_pod("extra", 1))

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import gzip
 import os
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from email.utils import formatdate
 from types import SimpleNamespace
 from typing import Any
@@ -99,7 +103,7 @@ def test_addresses_that_lead_nowhere() -> None:
         pass
     for url, message in [
         (closed, "/state: must answer with JSON, got ConnectionRefusedError"),
-        ("http://a b", "must answer with JSON, got InvalidURL"),
+        ("http://a b", "must answer with JSON, got (InvalidURL|LocationParseError)"),
         ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1:port'"),
         (closed.replace("//", "//me:secret@"), "^127.0.0.1: the address must have no user name"),
     ]:
@@ -152,6 +156,91 @@ def test_a_connection_that_the_server_has_closed_is_replaced() -> None:
         client = Client(url)
         assert [client.request("GET", "/").status for _ in range(3)] == [200] * 3
         client.close()
+
+
+def reply_and_keep_alive(request: Request, body: Any) -> None:
+    request.protocol_version = "HTTP/1.1"
+    request.close_connection = False
+    request.reply(body)
+
+
+@pytest.mark.parametrize(("status", "expected"), [(503, [0.0, 0.2, 0.4, 0.8]), (413, [0.0]), (307, [0.0])])
+def test_only_busy_statuses_are_retried(monkeypatch, status: int, expected: list[float]) -> None:
+    paths = []
+    pauses = []
+
+    def respond(request: Request) -> None:
+        paths.append(request.path)
+        request.reply({}, status, Retry_After="soon", Location="/elsewhere")
+
+    monkeypatch.setattr(http_client, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append))
+    with serving(respond) as url, closing(Client(url)) as client:
+        assert client.request("POST", "/grants", {}, "secret").status == status
+    assert pauses == expected
+    assert paths == ["/grants"] * len(expected)
+
+
+@pytest.mark.parametrize(("pooled", "expected_posts"), [(False, 1), (True, 2)])
+def test_unanswered_post_is_repeated_only_on_a_pooled_connection(pooled: bool, expected_posts: int) -> None:
+    posts = []
+
+    def respond(request: Request) -> None:
+        if request.command == "GET":
+            reply_and_keep_alive(request, {})
+        else:
+            posts.append(request.body)
+            request.close_connection = True
+
+    with serving(respond) as url, closing(Client(url)) as client:
+        if pooled:
+            client.request("GET", "/")
+        with pytest.raises(PlantError, match="got RemoteDisconnected"):
+            client.request("POST", "/", {})
+    assert len(posts) == expected_posts
+
+
+def test_connection_is_reused_until_the_client_is_closed() -> None:
+    with serving(lambda request: reply_and_keep_alive(request, request.client_address[1])) as url:
+        with closing(Client(url)) as client:
+            ports = [client.request("GET", "/").json() for _ in range(2)]
+            client.close()
+            assert ports[0] == ports[1] != client.request("GET", "/").json()
+
+
+def test_close_does_not_disturb_requests_in_other_threads() -> None:
+    def request_and_close(index: int) -> int:
+        with closing(client):
+            return client.request("POST", "/", index).json()
+
+    with serving(lambda request: reply_and_keep_alive(request, request.body)) as url:
+        client = Client(url)
+        with ThreadPoolExecutor(8) as threads:
+            assert list(threads.map(request_and_close, range(64))) == list(range(64))
+
+
+def test_compressed_body_is_never_expanded(monkeypatch: pytest.MonkeyPatch) -> None:
+    compressed = gzip.compress(b" " * 100_000)
+    lines = []
+    monkeypatch.setattr(http_client, "MOST_BYTES", 1000)
+    with serving(lambda request: request.reply(compressed, Content_Encoding="gzip")) as url:
+        with closing(Client(url)) as client:
+            assert client.request("GET", "/").body == compressed
+            client.request("GET", "/", each_line=lines.append)
+    assert b"".join(lines) == compressed
+
+
+def test_streamed_lines_are_delivered_as_they_arrive() -> None:
+    lines = []
+    delivered = threading.Event()
+
+    def respond(request: Request) -> None:
+        request.wfile.write(b"HTTP/1.0 200 OK\r\n\r\nfirst\nsec")
+        if delivered.wait(5.0):
+            request.wfile.write(b"ond\n")
+
+    with serving(respond) as url, closing(Client(url)) as client:
+        client.request("GET", "/", each_line=lambda line: (lines.append(line), delivered.set()))
+    assert lines == [b"first\n", b"second\n"]
 
 
 def test_the_token_goes_to_loopback_and_not_to_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,10 +1,13 @@
-"""JSON over HTTP for plants: every request has a deadline, every answer a size limit, and no redirect is
-followed, so grants and tokens go only where the user said.
+"""A JSON client for plants, built on urllib3.
+
+Every request has a total deadline and every response a size limit. Redirects are never followed, so grants
+and tokens reach only the configured server.
 """
 
 from __future__ import annotations
 
 import contextlib
+import io
 import ipaddress
 import json
 import os
@@ -13,23 +16,27 @@ import ssl
 import threading
 import time
 from base64 import b64encode
-from collections import deque
 from collections.abc import Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
-from email.utils import mktime_tz, parsedate_tz
 from functools import partial
-from http.client import HTTPConnection, HTTPException, IncompleteRead
+from http.client import HTTPException
 from typing import Any
 from urllib.parse import SplitResult, unquote, urlsplit
 from urllib.request import getproxies, proxy_bypass
 
+from urllib3 import BaseHTTPResponse, HTTPConnectionPool, PoolManager, ProxyManager, Retry
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.exceptions import ClosedPoolError, HTTPError, InvalidHeader, MaxRetryError
+
 from camac_dra.utils.errors import PlantError
 
-TIMEOUT = 10.0  # seconds for a request, retries included
-MOST_BYTES = 2**26  # of an answer
-BUSY = (429, 500, 502, 503, 504)  # statuses that are worth a retry
-PAUSES = (0.2, 0.4, 0.8)  # seconds before each retry, unless Retry-After asks for more
-LONGEST_PAUSE = 120.0  # seconds: a longer Retry-After is cut to this
+TIMEOUT = 10.0  # seconds per request, including retries
+MOST_BYTES = 2**26  # per response
+RETRY = Retry(total=3, status_forcelist=(429, 500, 502, 503, 504), allowed_methods=None, backoff_factor=0.2)
+LONGEST_PAUSE = 120.0  # seconds: the cap on Retry-After
+_POOL_SIZE = 64  # idle connections to keep; more than any plant has threads
+_TRANSPORT_ERRORS = (HTTPError, HTTPException, OSError, ValueError)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,8 +91,9 @@ class Client:
         self._proxy = _parsed(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
         if self._proxy is not None and self._proxy.scheme != "http":
             raise PlantError(f"the proxy for {self.url} must start with http://, got {self._proxy.scheme}://")
-        self._idle: deque[HTTPConnection] = deque()
-        self._refusal: tuple[float, Answer] | None = None  # the last Retry-After: when it ends, who sent it
+        self._pool: HTTPConnectionPool | None = None  # created on first use
+        self._pool_lock = threading.Lock()
+        self._backoff: tuple[float, Answer] | None = None  # the last Retry-After: its end and its response
 
     def request(
         self,
@@ -96,16 +104,17 @@ class Client:
         kind: str = "application/json",
         each_line: Callable[[bytes], None] | None = None,
     ) -> Answer:
-        """Return the answer, whatever its status. The request must be safe to repeat.
+        """Send a request and return the response, whatever its status. The request must be idempotent.
 
-        `BUSY` statuses are retried. Until a Retry-After has passed nothing is sent: the call waits, or
-        returns that answer again if the wait would outlast its deadline.
+        The statuses in `RETRY` are retried. Nothing is sent while a Retry-After is in force: the call waits,
+        or returns the response that set it if the wait would outlast the deadline. A connection error is
+        retried once if the connection came from the pool, and never if it was new.
 
         Args:
-            each_line: is given the lines of an answer with status 200 as they arrive; its body is then empty.
+            each_line: called with each line of a 200 response as it arrives; the returned body is then empty.
 
         Raises:
-            PlantError: there is no complete answer within `TIMEOUT` seconds and `MOST_BYTES`.
+            PlantError: no complete response arrived within `TIMEOUT` seconds and `MOST_BYTES`.
         """
         headers = {"Content-Type": kind, "Accept": "application/json", "User-Agent": "camac-dra"}
         if not (token.isascii() and token.isprintable()):  # http.client would quote it in its error
@@ -113,111 +122,194 @@ class Client:
         if token:
             headers["Authorization"] = f"Bearer {token}"
         data = None if body is None else json.dumps(body).encode()
-        deadline = time.monotonic() + TIMEOUT
-        for pause in (0.0, *PAUSES):
+        request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, each_line)
+        # `RETRY` is applied here because urlopen would sleep past the deadline, drain bodies of any size,
+        # and forget Retry-After between requests.
+        retry = RETRY
+        pause = 0.0
+        while True:
             start = time.monotonic() + pause
-            if (refusal := self._refusal) is not None and (start := max(start, refusal[0])) >= deadline:
-                return refusal[1]
+            if (backoff := self._backoff) and (start := max(start, backoff[0])) >= request.deadline:
+                return backoff[1]
             time.sleep(max(0.0, start - time.monotonic()))
-            answer = self._send(_Request(method, path, data, headers, deadline, each_line))
-            if answer.status not in BUSY:
-                break
-            self._refusal = time.monotonic() + answer.retry_after, answer
-        return answer
+            response = self._send(request)
+            if not retry.is_retry(method, response.status):
+                return response
+            self._backoff = time.monotonic() + response.retry_after, response
+            try:
+                retry = retry.increment(method, path)
+            except MaxRetryError:
+                return response
+            pause = max(retry.get_backoff_time(), retry.backoff_factor)  # urllib3's first backoff is 0
 
     def close(self) -> None:
-        """Close idle connections; a later request opens a new one."""
-        while (connection := self._reused()) is not None:
-            connection.close()
-
-    def _reused(self) -> HTTPConnection | None:
-        try:
-            return self._idle.pop()
-        except IndexError:
-            return None
+        """Close idle connections. A later request opens a new one."""
+        with self._pool_lock:
+            pool, self._pool = self._pool, None
+        if pool is not None:
+            pool.close()
 
     def _send(self, request: _Request) -> Answer:
+        """Send a request, and repeat it once if its pooled connection turns out to be stale."""
+        attempt = _Attempt(request.deadline)
         try:
-            if (connection := self._reused()) is not None:
-                with contextlib.suppress(ConnectionError, ssl.SSLError):  # the server may have closed it
-                    return self._exchange(connection, request)
-            return self._exchange(self._connection(), request)
-        except (OSError, ValueError, HTTPException) as error:
-            self.close()  # the others are probably broken too
+            try:
+                return self._exchange(request, attempt)
+            except _TRANSPORT_ERRORS as error:
+                if not (attempt.reused and isinstance(_root_cause(error), ConnectionError | ssl.SSLError)):
+                    raise
+            self.close()
+            return self._exchange(request, _Attempt(request.deadline))
+        except _TRANSPORT_ERRORS as error:
+            self.close()  # the other connections are probably broken too
+            cause = _root_cause(error)
             via = f" through the proxy {self._proxy.hostname}" if self._proxy else ""
             raise PlantError(
-                f"{self._shown(request.path)}: must answer with JSON{via}, "
-                f"got {type(error).__name__}: {error}"
+                f"{self._display_url(request.path)}: must answer with JSON{via}, "
+                f"got {type(cause).__name__}: {cause}"
             ) from None
 
-    def _connection(self) -> HTTPConnection:
-        """Return a connection that is not open yet."""
-        host = str(self._target.hostname)
-        port = self._target.port or (443 if self._tls else 80)
-        if self._proxy is None:
-            return HTTPConnection(host, port, TIMEOUT)
-        connection = HTTPConnection(str(self._proxy.hostname), self._proxy.port or 80, TIMEOUT)
-        if self._tls is not None:
-            connection.set_tunnel(host, port, _login(self._proxy))
-        return connection
-
-    def _connect(self, connection: HTTPConnection) -> socket.socket:
-        connection.connect()
-        if self._tls is not None:
-            connection.sock = self._tls.wrap_socket(connection.sock, server_hostname=self._server_name)
-        return connection.sock
-
-    def _exchange(self, connection: HTTPConnection, request: _Request) -> Answer:
-        """Send one request and read its answer; the connection ends up closed or idle."""
-        path = request.path
-        target = self._target.path + path
-        headers = {**request.headers, "Host": self._target.netloc}
-        if self._proxy is not None and self._tls is None:
-            target = self.url + path
-            headers = {**headers, **_login(self._proxy)}
-        with contextlib.ExitStack() as on_error:
-            on_error.callback(connection.close)
-            with _Deadline(connection.sock or self._connect(connection), request.deadline):
-                connection.request(request.method, target, request.data, headers)
-                with connection.getresponse() as response:
-                    if request.each_line is not None and response.status == 200:
-                        for line in iter(partial(response.readline, MOST_BYTES), b""):
-                            request.each_line(line)
-                    body = response.read(MOST_BYTES + 1)
+    def _exchange(self, request: _Request, attempt: _Attempt) -> Answer:
+        """Send one request and read its response. The connection ends up closed or back in the pool."""
+        url = self._display_url(request.path)
+        with attempt, contextlib.closing(self._urlopen(request)) as response:
+            if request.each_line is not None and response.status == 200:
+                stream = io.BufferedReader(_ResponseStream(response))
+                for line in iter(partial(stream.readline, MOST_BYTES), b""):
+                    request.each_line(line)
+            body = response.read(MOST_BYTES + 1)
             if len(body) > MOST_BYTES:
-                raise PlantError(f"{self._shown(path)}: must answer with at most {MOST_BYTES} bytes")
-            if response.length:
-                raise IncompleteRead(body, response.length)
-            on_error.pop_all()
-        self._idle.append(connection)
-        pause = _seconds(response.getheader("Retry-After", ""))
-        return Answer(self._shown(path), response.status, response.reason, body, pause)
+                raise PlantError(f"{url}: must answer with at most {MOST_BYTES} bytes")
+            response.read(1)  # urllib3 detects a truncated body only on the read after the last byte
+        retry_after = _parse_retry_after(response.headers.get("Retry-After", ""))
+        return Answer(url, response.status, response.reason or "", body, retry_after)
 
-    def _shown(self, path: str) -> str:
+    def _urlopen(self, request: _Request) -> BaseHTTPResponse:
+        """Send a request and return the response with its body unread."""
+        forwarded = self._proxy is not None and self._tls is None
+        while True:
+            with contextlib.suppress(ClosedPoolError):  # another thread called `close`; nothing was sent
+                return self._get_pool().urlopen(
+                    request.method,
+                    (self.url if forwarded else self._target.path) + request.path,
+                    body=request.data,
+                    headers={**request.headers, "Host": self._target.netloc},
+                    retries=False,
+                    redirect=False,
+                    assert_same_host=False,
+                    preload_content=False,
+                    decode_content=False,  # never decompress, so a small body cannot outgrow the size limit
+                )
+
+    def _get_pool(self) -> HTTPConnectionPool:
+        with self._pool_lock:
+            if self._pool is None:
+                self._pool = self._create_pool()
+            return self._pool
+
+    def _create_pool(self) -> HTTPConnectionPool:
+        options: dict[str, Any] = {
+            "maxsize": _POOL_SIZE,
+            "timeout": TIMEOUT,
+            "socket_options": HTTPConnection.default_socket_options,  # TCP_NODELAY, also through a proxy
+        }
+        if self._tls is not None:
+            options |= {"ssl_context": self._tls, "server_hostname": self._server_name}
+        if self._proxy is None:
+            manager = PoolManager(**options)
+        else:
+            address = f"http://{_url_host(self._proxy)}:{self._proxy.port or 80}"  # without credentials
+            manager = ProxyManager(address, proxy_headers=_proxy_auth_headers(self._proxy), **options)
+        pool = manager.connection_from_host(_url_host(self._target), self._target.port, self._target.scheme)
+        pool.ConnectionCls = _Connection if self._tls is None else _TlsConnection
+        return pool
+
+    def _display_url(self, path: str) -> str:
         return self.url + path.partition("?")[0]
 
 
-class _Deadline:
-    """Shuts a socket down at a deadline: its own timeout starts anew with every byte that trickles in."""
+class _Attempt:
+    """One try at a request. Shuts the socket down at the deadline, and then raises `TimeoutError`.
 
-    def __init__(self, connected: socket.socket, deadline: float) -> None:
-        self._socket = connected
-        self._passed = False
-        self._timer = threading.Timer(deadline - time.monotonic(), self._cut)
+    urllib3's timeouts apply to each read, so they never expire while a server trickles bytes.
+
+    Attributes:
+        reused: whether the connection had served an earlier request.
+    """
+
+    current: ContextVar[_Attempt] = ContextVar("attempt")  # urlopen cannot pass arguments to a connection
+
+    def __init__(self, deadline: float) -> None:
+        self.reused = False
+        self._deadline = deadline
+        self._expired = False
+        self._timer: threading.Timer | None = None
+
+    def watch(self, connection: _Connection) -> None:
+        """Start enforcing the deadline on an open connection."""
+        remaining = self._deadline - time.monotonic()
+        self._timer = threading.Timer(remaining, self._expire, (connection, connection.sock))
         self._timer.daemon = True
-
-    def _cut(self) -> None:
-        self._passed = True
-        with contextlib.suppress(OSError):
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)  # below TLS, which is not thread-safe
-
-    def __enter__(self) -> None:
         self._timer.start()
 
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+    def _expire(self, connection: _Connection, sock: socket.socket) -> None:
+        self._expired = True
+        if connection.attempt is self:  # urllib3 hands it to the next request once the body has been read
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(sock, socket.SHUT_RDWR)  # below TLS, which is not thread-safe
+
+    def __enter__(self) -> None:
+        self._token = self.current.set(self)
+
+    def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        self.current.reset(self._token)
+        if self._timer is None:
+            return
         self._timer.cancel()
-        if self._passed or kind is TimeoutError:
+        if self._expired or (error is not None and isinstance(_root_cause(error), TimeoutError)):
             raise TimeoutError(f"no whole answer within {TIMEOUT:g} s")
+
+
+class _Connection(HTTPConnection):
+    """A connection that puts its socket under the deadline of the current `_Attempt`."""
+
+    attempt: _Attempt | None = None  # the latest one on the open socket
+
+    def connect(self) -> None:
+        self.attempt = None
+        super().connect()
+
+    def request(self, *args: Any, **kwargs: Any) -> None:  # type: ignore[override]
+        if self.is_closed:
+            self.connect()
+        attempt = _Attempt.current.get()
+        attempt.reused = self.attempt is not None
+        self.attempt = attempt
+        attempt.watch(self)
+        super().request(*args, **kwargs)
+
+
+class _TlsConnection(_Connection, HTTPSConnection):
+    """A `_Connection` over TLS. The caller's context alone decides how the server is verified."""
+
+    def connect(self) -> None:
+        super().connect()
+        self.is_verified = True  # or urllib3 warns about a kubeconfig's explicit insecure-skip-tls-verify
+
+
+class _ResponseStream(io.RawIOBase):
+    """A response body that returns bytes as they arrive; the response's own `readinto` fills the buffer."""
+
+    def __init__(self, response: BaseHTTPResponse) -> None:
+        self._response = response
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        data = self._response.read1(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
 
 
 def plant_token() -> str:
@@ -250,19 +342,32 @@ def _parsed(url: str, what: str) -> SplitResult:
     raise PlantError(f"{what} must look like http://HOST:PORT/PATH, got {url.rpartition('@')[2]!r}")
 
 
-def _login(proxy: SplitResult) -> dict[str, str]:
-    """Return the header for the user name and password in a proxy's address, if it has them."""
+def _url_host(url: SplitResult) -> str:
+    """Return the host name, in brackets if it is an IPv6 address."""
+    host = str(url.hostname)
+    return f"[{host}]" if ":" in host else host
+
+
+def _proxy_auth_headers(proxy: SplitResult) -> dict[str, str]:
+    """Return the Proxy-Authorization header for the credentials in a proxy URL, if it has any."""
     if proxy.username is None:
         return {}
     pair = f"{unquote(proxy.username)}:{unquote(proxy.password or '')}"
-    return {"Proxy-Authorization": f"Basic {b64encode(pair.encode()).decode()}"}
+    return {"Proxy-Authorization": f"Basic {b64encode(pair.encode()).decode()}"}  # UTF-8, unlike make_headers
 
 
-def _seconds(retry_after: str) -> float:
-    """Return the pause that a Retry-After header asks for, as seconds or as a date; 0 if it is neither."""
+def _parse_retry_after(header: str) -> float:
+    """Return the delay in seconds that a Retry-After header requests, or 0 if it is missing or invalid."""
     try:
-        date = parsedate_tz(retry_after)
-        seconds = int(retry_after) if date is None else mktime_tz(date) - time.time()
-    except (ValueError, OverflowError):
+        return min(RETRY.parse_retry_after(header), LONGEST_PAUSE)
+    except (InvalidHeader, ValueError, OverflowError):
         return 0.0
-    return min(max(seconds, 0.0), LONGEST_PAUSE)
+
+
+def _root_cause(error: BaseException) -> BaseException:
+    """Return the socket, TLS or protocol error that urllib3 has wrapped, or else ``error`` itself."""
+    if isinstance(error, HTTPError):
+        for inner in (*error.args, error.__cause__):
+            if isinstance(inner, BaseException):
+                return _root_cause(inner)
+    return error
