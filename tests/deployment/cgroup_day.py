@@ -18,7 +18,7 @@ from tests.deployment.plant_day import PATIENCE, Day, Streaks
 
 ROOT = Path("/sys/fs/cgroup")
 CAPACITY = {"cpu": 0.6, "memory": 0.25}  # cores, GiB
-LEAST = {"cpu": 0.01, "memory": 2.0**-5}  # the smallest limits
+MIN_LIMITS = {"cpu": 0.01, "memory": 2.0**-5}  # the smallest limits
 BUSY = "while :; do :; done"
 WORK = {
     "search": BUSY,
@@ -118,7 +118,7 @@ class Teams:
                 self._toggle(team)
         limits = self.limits()
         for team, (_, cpu, _) in zip(self.teams, limits, strict=True):
-            self.shut_out.note(team, team in self._working and _cores(cpu) <= LEAST["cpu"], decisions)
+            self.shut_out.note(team, team in self._working and _cores(cpu) <= MIN_LIMITS["cpu"], decisions)
         if decisions is None:
             self._window = None
         elif limits == self.limits():  # otherwise they were read in the middle of a change
@@ -139,7 +139,7 @@ class Teams:
         }
         found.looks += 1
         found.limits_over = max(
-            found.limits_over, *((sums[name] - CAPACITY[name]) / LEAST[name] for name in sums)
+            found.limits_over, *((sums[name] - CAPACITY[name]) / MIN_LIMITS[name] for name in sums)
         )
         found.memory_used = max(found.memory_used, int((folder / "memory.current").read_text()) / 2**30)
         now = time.monotonic()

@@ -281,5 +281,5 @@ def test_real_cache_is_no_demand_but_real_memory_is(tmp_path: Path) -> None:
 
         eventually(has_its_memory, 200.0)
         plant.close()
-        assert cgroups._table(made.folder / "search" / "memory.events")["high"] > 0, "it filled its limit"
+        assert cgroups._read_stats(made.folder / "search" / "memory.events")["high"] > 0, "it filled its limit"
         assert most < 0.1

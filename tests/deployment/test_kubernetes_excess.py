@@ -177,7 +177,7 @@ def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, mo
         return f"a pod above its quota was evicted in {team.name}" in plant.incidents()
 
     def lagging(cluster: api.Api) -> dict[str, Any]:
-        found = quotas.our_quotas(cluster)
+        found = quotas.read_managed_quotas(cluster)
         unenforced = found[search.name].objects["camac-dra"] | {"status": {}}
         return found | {search.name: quotas.Quota({"camac-dra": unenforced})}
 

@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 
 from camac_dra.deployment.plants import WebPlant, http_client
-from camac_dra.deployment.plants.http_client import Client, proxy_for
+from camac_dra.deployment.plants.http_client import HttpClient, find_proxy
 from camac_dra.utils.errors import PlantError
 from tests.coordination.small_plants import Request, problem, serving
 
@@ -141,7 +141,7 @@ def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> N
     seen = []
     later = formatdate(time.time() + 100.0, usegmt=True) if as_date else "100"
     with serving(lambda request: (seen.append(1), request.reply({}, 429, Retry_After=later))) as url:
-        client = Client(url)
+        client = HttpClient(url)
         assert [client.request("GET", "/").status for _ in range(3)] == [429] * 3
         client.close()
     assert len(seen) == 1
@@ -153,7 +153,7 @@ def test_a_connection_that_the_server_has_closed_is_replaced() -> None:
         request.reply({})
 
     with serving(answer) as url:
-        client = Client(url)
+        client = HttpClient(url)
         assert [client.request("GET", "/").status for _ in range(3)] == [200] * 3
         client.close()
 
@@ -174,7 +174,7 @@ def test_only_busy_statuses_are_retried(monkeypatch, status: int, expected: list
         request.reply({}, status, Retry_After="soon", Location="/elsewhere")
 
     monkeypatch.setattr(http_client, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append))
-    with serving(respond) as url, closing(Client(url)) as client:
+    with serving(respond) as url, closing(HttpClient(url)) as client:
         assert client.request("POST", "/grants", {}, "secret").status == status
     assert pauses == expected
     assert paths == ["/grants"] * len(expected)
@@ -191,7 +191,7 @@ def test_unanswered_post_is_repeated_only_on_a_pooled_connection(pooled: bool, e
             posts.append(request.body)
             request.close_connection = True
 
-    with serving(respond) as url, closing(Client(url)) as client:
+    with serving(respond) as url, closing(HttpClient(url)) as client:
         if pooled:
             client.request("GET", "/")
         with pytest.raises(PlantError, match="got RemoteDisconnected"):
@@ -201,7 +201,7 @@ def test_unanswered_post_is_repeated_only_on_a_pooled_connection(pooled: bool, e
 
 def test_connection_is_reused_until_the_client_is_closed() -> None:
     with serving(lambda request: reply_and_keep_alive(request, request.client_address[1])) as url:
-        with closing(Client(url)) as client:
+        with closing(HttpClient(url)) as client:
             ports = [client.request("GET", "/").json() for _ in range(2)]
             client.close()
             assert ports[0] == ports[1] != client.request("GET", "/").json()
@@ -213,7 +213,7 @@ def test_close_does_not_disturb_requests_in_other_threads() -> None:
             return client.request("POST", "/", index).json()
 
     with serving(lambda request: reply_and_keep_alive(request, request.body)) as url:
-        client = Client(url)
+        client = HttpClient(url)
         with ThreadPoolExecutor(8) as threads:
             assert list(threads.map(request_and_close, range(64))) == list(range(64))
 
@@ -223,9 +223,9 @@ def test_compressed_body_is_never_expanded(monkeypatch: pytest.MonkeyPatch) -> N
     lines = []
     monkeypatch.setattr(http_client, "MOST_BYTES", 1000)
     with serving(lambda request: request.reply(compressed, Content_Encoding="gzip")) as url:
-        with closing(Client(url)) as client:
+        with closing(HttpClient(url)) as client:
             assert client.request("GET", "/").body == compressed
-            client.request("GET", "/", each_line=lines.append)
+            client.request("GET", "/", on_line=lines.append)
     assert b"".join(lines) == compressed
 
 
@@ -238,8 +238,8 @@ def test_streamed_lines_are_delivered_as_they_arrive() -> None:
         if delivered.wait(5.0):
             request.wfile.write(b"ond\n")
 
-    with serving(respond) as url, closing(Client(url)) as client:
-        client.request("GET", "/", each_line=lambda line: (lines.append(line), delivered.set()))
+    with serving(respond) as url, closing(HttpClient(url)) as client:
+        client.request("GET", "/", on_line=lambda line: (lines.append(line), delivered.set()))
     assert lines == [b"first\n", b"second\n"]
 
 
@@ -271,7 +271,7 @@ def test_a_proxy_gets_the_whole_address_and_its_own_login() -> None:
     with serving(print) as closed:
         pass
     with serving(answer) as proxy:
-        client = Client(closed, proxy=proxy.replace("//", "//me:p%40ss@"))
+        client = HttpClient(closed, proxy=proxy.replace("//", "//me:p%40ss@"))
         client.request("GET", "/state")
         client.close()
     assert seen == [(f"{closed}/state", "Basic bWU6cEBzcw==")]
@@ -293,7 +293,7 @@ def test_which_addresses_have_a_proxy(monkeypatch: pytest.MonkeyPatch, url: str,
     monkeypatch.setenv("http_proxy", "http://plain.example")
     monkeypatch.setenv("HTTPS_PROXY", "http://secure.example")
     monkeypatch.setenv("NO_PROXY", "inside.example, 10.0.0.0/8")
-    assert proxy_for(url) == proxy
+    assert find_proxy(url) == proxy
 
 
 @pytest.mark.parametrize(("price", "shown"), [(0.5, [0.5, 0.5]), ({"gpu": -2}, [0.0, -2.0])])

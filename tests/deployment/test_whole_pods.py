@@ -7,24 +7,24 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
-from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Waiting
-from camac_dra.deployment.plants.kubernetes.whole_pods import quotas_for
+from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, WaitingPods
+from camac_dra.deployment.plants.kubernetes.whole_pods import compute_quotas
 
 
 def space(held: object, *waiting: tuple[object, int]) -> Namespace:
     """Return a namespace that holds so much, and waits for pods: their size, and how many."""
     amounts = np.array(held, float, ndmin=1)
-    pods = [Waiting(np.array(pod, float, ndmin=1), count, "controller") for pod, count in waiting]
+    pods = [WaitingPods(np.array(pod, float, ndmin=1), count, "controller") for pod, count in waiting]
     largest = np.max([np.minimum(amounts, 10.0), *(one.pod for one in pods)], axis=0)
     return Namespace("team", amounts, largest, np.full_like(amounts, UNLIMITED), "Active", pods)
 
 
 def quotas(
-    capacity: float, grants: list[float], *spaces: Namespace, turn: int = 0, allowed: float = UNLIMITED
+    capacity: float, grants: list[float], *namespaces: Namespace, turn: int = 0, allowed: float = UNLIMITED
 ) -> list[float]:
-    pool = Capacity(np.ones((1, len(spaces))), np.array([[capacity]]))
+    pool = Capacity(np.ones((1, len(namespaces))), np.array([[capacity]]))
     amounts = np.array(grants, float)[:, None]
-    return quotas_for(amounts, spaces, pool, np.full_like(amounts, allowed), turn)[:, 0].tolist()
+    return compute_quotas(amounts, namespaces, pool, np.full_like(amounts, allowed), turn)[:, 0].tolist()
 
 
 def test_grants_are_rounded_down_and_then_up_while_there_is_room() -> None:
@@ -52,17 +52,17 @@ def test_room_is_saved_up_for_a_large_pod() -> None:
 
 
 def test_spare_room_goes_to_silent_namespaces_in_turn() -> None:
-    spaces = space(20), space(0), space(0)
-    seen = np.array([quotas(70, [20, 0, 0], *spaces, turn=turn) for turn in range(12)])
+    namespaces = space(20), space(0), space(0)
+    seen = np.array([quotas(70, [20, 0, 0], *namespaces, turn=turn) for turn in range(12)])
     assert seen.min(axis=0).tolist() == [30, 10, 10]
     assert seen.max(axis=0).tolist() == [50, 30, 30]
 
 
 def test_controllers_cannot_take_all_spare_room_without_a_grant() -> None:
-    spaces = space(20), space(0), space(0)
-    for one in spaces:
+    namespaces = space(20), space(0), space(0)
+    for one in namespaces:
         one.has_controllers = True
-    seen = np.array([quotas(120, [20, 0, 0], *spaces, turn=turn) for turn in range(12)])
+    seen = np.array([quotas(120, [20, 0, 0], *namespaces, turn=turn) for turn in range(12)])
     assert seen.max(axis=0).tolist() == [40, 40, 40]
 
 
@@ -74,12 +74,12 @@ teams = st.tuples(
 
 @given(st.lists(teams, min_size=1, max_size=4), amounts, st.integers(0, 5))
 def test_no_new_pod_can_exceed_a_capacity_and_nobody_is_shut_out(drawn, rack: list[int], turn: int) -> None:
-    spaces = [space(held, *waiting) for held, _, waiting, _ in drawn]
+    namespaces = [space(held, *waiting) for held, _, waiting, _ in drawn]
     membership = np.array([[1] * len(drawn), [in_rack for *_, in_rack in drawn]], float)
     capacity = np.array([[10, 10], rack], float)
-    held = np.array([one.held for one in spaces])
+    held = np.array([one.held for one in namespaces])
     grants = np.array([grant for _, grant, _, _ in drawn], float)
-    found = quotas_for(grants, spaces, Capacity(membership, capacity), np.full_like(held, UNLIMITED), turn)
+    found = compute_quotas(grants, namespaces, Capacity(membership, capacity), np.full_like(held, UNLIMITED), turn)
     assert (found >= 0.0).all()
     for row, quota in enumerate(found):
         worst = np.maximum(found, held)
@@ -88,11 +88,11 @@ def test_no_new_pod_can_exceed_a_capacity_and_nobody_is_shut_out(drawn, rack: li
     free = capacity - membership @ held
     starving = [
         (row, one.pod)
-        for row, team in enumerate(spaces)
+        for row, team in enumerate(namespaces)
         for one in team.waiting
         if one.pod.any() and not team.held.any() and (one.pod <= free[membership[:, row] > 0].clip(0)).all()
     ]
     if starving:  # it goes first, unless another one that lacks a resource took the room
         assert any(
-            ((found[row] > 0.0) & (held[row] == 0.0)).any() for row, team in enumerate(spaces) if team.waiting
+            ((found[row] > 0.0) & (held[row] == 0.0)).any() for row, team in enumerate(namespaces) if team.waiting
         )

@@ -35,10 +35,10 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 PERIOD = 100_000  # microseconds over which processor time is counted
 GIB = 2**30
 FILES = {"cpu": "cpu.max", "memory": "memory.high"}
-LEAST = {"cpu": 0.01, "memory": 2.0**-5}  # the kernel's minimum; 32 MiB, so that a process can start
+MIN_LIMITS = {"cpu": 0.01, "memory": 2.0**-5}  # the kernel's minimum; 32 MiB, so that a process can start
 HEADROOM = 0.1  # of the working set: memory that is asked for on top, for growth and cache
-BLIND_STALL = 0.25  # assumed share of time stalled on memory, where the kernel does not report pressure
-NOTE = "user.camac-dra"  # the extended attribute: {"run": ..., "before": {file: text}}
+DEFAULT_STALL = 0.25  # assumed share of time stalled on memory, where the kernel does not report pressure
+XATTR = "user.camac-dra"  # the extended attribute: {"run": ..., "before": {file: text}}
 
 
 class _Counters(NamedTuple):
@@ -68,22 +68,22 @@ class CgroupPlant(MeasuredPlant):
         self._resources = config.resource_ids
         _check(self._groups, self._resources, interval)
         self._files = [FILES[name] for name in self._resources]
-        self._least = np.array([LEAST[name] for name in self._resources])  # (R,)
+        self._min_limits = np.array([MIN_LIMITS[name] for name in self._resources])  # (R,)
         self._run = uuid.uuid4().hex
         self._guard: Guard | None = None
         self._lock, self._closed = threading.Lock(), False  # `close` may come from another thread
-        self._read_earlier_limits()
-        self._seen = time.monotonic()
-        self._counted = np.array([self._count(one) for one in self._groups])
+        self._read_original_limits()
+        self._measured_at = time.monotonic()
+        self._counters = np.array([self._read_counters(one) for one in self._groups])
         super().__init__(config, interval)
 
     def measure(self) -> Measurement:
         """Return what groups used and would have used since the last call; a missing group used nothing."""
         now = time.monotonic()
-        counted = np.array([self._count(group) for group in self._groups])
-        rates = np.maximum(counted - self._counted, 0.0) / max(now - self._seen, 1e-3)  # (N, 5)
-        self._seen = now
-        self._counted = counted
+        counted = np.array([self._read_counters(group) for group in self._groups])
+        rates = np.maximum(counted - self._counters, 0.0) / max(now - self._measured_at, 1e-3)  # (N, 5)
+        self._measured_at = now
+        self._counters = counted
         cores, throttled, waited, stalled, hits = rates.T
         used = {"cpu": cores}
         demand = {"cpu": cores + np.fmax(throttled, waited)}
@@ -91,12 +91,12 @@ class CgroupPlant(MeasuredPlant):
             # Cache fills any limit, so demand starts from the working set, and grows only while the limit
             # stalls the group.
             working = used["memory"] = np.array([_working_set(group) for group in self._groups])
-            stall = np.nan_to_num(stalled, nan=BLIND_STALL).clip(max=1.0) * (hits > 0.0)
+            stall = np.nan_to_num(stalled, nan=DEFAULT_STALL).clip(max=1.0) * (hits > 0.0)
             demand["memory"] = working * (1.0 + HEADROOM + stall)
         there = np.array([group.exists() for group in self._groups])
-        wanted = np.maximum(np.column_stack([demand[name] for name in self._resources]), self._least)
+        wanted = np.maximum(np.column_stack([demand[name] for name in self._resources]), self._min_limits)
         return Measurement(
-            np.minimum(wanted, self._most) * there[:, None],
+            np.minimum(wanted, self._upper_bounds) * there[:, None],
             used=np.column_stack([used[name] for name in self._resources]),
         )
 
@@ -113,13 +113,13 @@ class CgroupPlant(MeasuredPlant):
         with self._lock:
             if self._closed:
                 raise PlantError("the plant is closed")
-            self._take_charge()
+            self._take_ownership()
             there = np.array([[group.exists()] for group in self._groups])
-            targets = np.minimum(np.maximum(grants, self._least), self._most) * there
+            targets = np.minimum(np.maximum(grants, self._min_limits), self._upper_bounds) * there
             limits = np.array([[_limit(group / file) for file in self._files] for group in self._groups])
             lowered = np.minimum(limits, targets)
             self._set(lowered, limits)
-            self._set(self._raised(lowered, targets, limits >= self._most), lowered)
+            self._set(self._raise_limits(lowered, targets, limits >= self._upper_bounds), lowered)
 
     def close(self) -> None:
         """Put the earlier limits back, if any were changed."""
@@ -129,35 +129,35 @@ class CgroupPlant(MeasuredPlant):
         if guard is not None:
             guard.finish()
 
-    def _read_earlier_limits(self) -> None:
+    def _read_original_limits(self) -> None:
         """Find the limits from before any `deploy`: a killed one has left them in its note."""
         self._before = {
             str(group): {file: _read(group / file) or "max" for file in self._files} | _note(group)[1]
             for group in self._groups
         }
-        self._most = np.array(
+        self._upper_bounds = np.array(
             [[_amount(one[file], file) for file in self._files] for one in self._before.values()]
         )
-        for row, column in np.argwhere(self._most < UNLIMITED):
+        for row, column in np.argwhere(self._upper_bounds < UNLIMITED):
             path = self._groups[row] / self._files[column]
-            amount = self._most[row, column]
+            amount = self._upper_bounds[row, column]
             say_once(f"{path} already limits {self._resources[column]} to {amount:g}: grants stay below that")
 
-    def _take_charge(self) -> None:
+    def _take_ownership(self) -> None:
         """Start the guard, and note the earlier limits on each group before they are changed."""
         first = self._guard is None
         if first:
             self.check_writable()
-            self._read_earlier_limits()
+            self._read_original_limits()
             self._guard = Guard(restore, self._before, self._run)
         for group in filter(Path.exists, self._groups):
             run = _note(group)[0]
             if run and run != self._run and not first:
                 raise PlantError(f"{group}: must be limited by one `deploy` only, but another has taken over")
             if run != self._run:
-                _leave_note(group, self._run, self._before[str(group)])
+                _save_limits(group, self._run, self._before[str(group)])
 
-    def _raised(self, limits: np.ndarray, targets: np.ndarray, new: np.ndarray) -> np.ndarray:
+    def _raise_limits(self, limits: np.ndarray, targets: np.ndarray, new: np.ndarray) -> np.ndarray:
         """Return limits (N, R) as close to the targets as fits beside the memory that groups still hold.
 
         Without swap, a group can keep more than its limit. A limit that is ``new`` starts from what is held.
@@ -165,7 +165,7 @@ class CgroupPlant(MeasuredPlant):
         held = np.zeros_like(limits)
         if "memory" in self._resources:
             held[:, self._resources.index("memory")] = [*map(_working_set, self._groups)]
-        safe = np.where(new, np.minimum(limits, np.maximum(held, self._least)), limits)
+        safe = np.where(new, np.minimum(limits, np.maximum(held, self._min_limits)), limits)
         capacity = Capacity(self.env.constraints.membership, self.env.constraints.capacity)
         return capacity.raised(safe, targets, np.maximum(safe, held), range(len(limits)))
 
@@ -177,14 +177,14 @@ class CgroupPlant(MeasuredPlant):
             text = f"{round(amount * PERIOD)} {PERIOD}" if file == "cpu.max" else str(round(amount * GIB))
             _write(self._groups[row] / file, text)
 
-    def _count(self, group: Path) -> _Counters:
+    def _read_counters(self, group: Path) -> _Counters:
         counted = _Counters()
         if "cpu" in self._resources:
-            stat = _table(group / "cpu.stat")
+            stat = _read_stats(group / "cpu.stat")
             used, throttled = (1e-6 * stat.get(name, 0) for name in ("usage_usec", "throttled_usec"))
             counted = _Counters(used, throttled, _pressure(group / "cpu.pressure"))
         if "memory" in self._resources:
-            hits = _table(group / "memory.events").get("high", 0)
+            hits = _read_stats(group / "memory.events").get("high", 0)
             counted = counted._replace(stalled=_pressure(group / "memory.pressure"), hits=hits)
         return counted
 
@@ -207,7 +207,7 @@ def restore(before: Mapping[str, Mapping[str, str]], run: str = "") -> None:
             errors.append(error)
             continue
         with contextlib.suppress(OSError):
-            os.removexattr(group, NOTE)  # type: ignore[attr-defined]  # Linux only
+            os.removexattr(group, XATTR)  # type: ignore[attr-defined]  # Linux only
     if errors:
         raise errors[0]
 
@@ -246,7 +246,7 @@ def _check(groups: list[Path], resources: list[str], interval: float) -> None:
 def _note(group: Path) -> tuple[str, dict[str, str]]:
     """Return the run that limits a group, and its earlier limits by file; both are empty without a note."""
     try:
-        note = json.loads(os.getxattr(group, NOTE))  # type: ignore[attr-defined]  # Linux only
+        note = json.loads(os.getxattr(group, XATTR))  # type: ignore[attr-defined]  # Linux only
         return note["run"], {
             file: str(text) for file, text in note["before"].items() if file in FILES.values()
         }
@@ -254,10 +254,10 @@ def _note(group: Path) -> tuple[str, dict[str, str]]:
         return "", {}
 
 
-def _leave_note(group: Path, run: str, before: Mapping[str, str]) -> None:
+def _save_limits(group: Path, run: str, before: Mapping[str, str]) -> None:
     note = json.dumps({"run": run, "before": before}).encode()
     try:
-        os.setxattr(group, NOTE, note)  # type: ignore[attr-defined]  # Linux only
+        os.setxattr(group, XATTR, note)  # type: ignore[attr-defined]  # Linux only
     except OSError as error:  # before Linux 5.7, or the folder belongs to somebody else
         say_once(
             f"{group}: its earlier limits cannot be saved on the folder ({error.strerror}). They are put "
@@ -267,7 +267,7 @@ def _leave_note(group: Path, run: str, before: Mapping[str, str]) -> None:
 
 def _working_set(group: Path) -> float:
     """Return the GiB that a group holds, without the cache that the kernel would drop first."""
-    stat = _table(group / "memory.stat")
+    stat = _read_stats(group / "memory.stat")
     cache = stat.get("inactive_file", 0) + stat.get("slab_reclaimable", 0)
     return max(int(_read(group / "memory.current") or 0) - cache, 0) / GIB
 
@@ -290,7 +290,7 @@ def _amount(text: str, file: str) -> float:
     return UNLIMITED if amount == "max" else int(amount) / (int(period) if file == "cpu.max" else GIB)
 
 
-def _table(path: Path) -> dict[str, int]:
+def _read_stats(path: Path) -> dict[str, int]:
     return {name: int(value) for name, value in map(str.split, _read(path).splitlines())}
 
 

@@ -11,10 +11,10 @@ from collections.abc import Callable
 from typing import Any
 
 from camac_dra.deployment.plants import guard_process
-from camac_dra.deployment.plants.guard_process import KEEP_TRYING
+from camac_dra.deployment.plants.guard_process import RETRY_SECONDS
 from camac_dra.utils.errors import PlantError
 
-_START = 10.0  # seconds that the guard may take to start or to end
+_TIMEOUT = 10.0  # seconds that the guard may take to start or to end
 
 # Ctrl-C and a closing terminal must not reach the guard.
 if sys.platform == "win32":
@@ -58,14 +58,14 @@ class Guard:
             threading.Thread(target=self._process.communicate, daemon=True).start()  # closes the pipe
             raise PlantError(
                 f"{error}. Limits are still set: a background process keeps trying to remove them for "
-                f"{KEEP_TRYING / 60:g} minutes; after that, run `clean` with the same --plant"
+                f"{RETRY_SECONDS / 60:g} minutes; after that, run `clean` with the same --plant"
             ) from None
         self._end()
 
     def _wait_until_ready(self) -> None:
         """Raise `OSError` if the guard ends or stays silent."""
         assert self._process.stdout is not None
-        watchdog = threading.Timer(_START, self._process.kill)  # Windows cannot select on a pipe
+        watchdog = threading.Timer(_TIMEOUT, self._process.kill)  # Windows cannot select on a pipe
         watchdog.start()
         try:
             ready = self._process.stdout.readline()
@@ -73,7 +73,7 @@ class Guard:
             watchdog.cancel()
         if not ready:
             self._end()
-            raise OSError(f"{sys.executable} ended, or gave no sign of life within {_START:g} s")
+            raise OSError(f"{sys.executable} ended, or gave no sign of life within {_TIMEOUT:g} s")
 
     def _send(self, job: list[Any]) -> None:
         assert self._process.stdin is not None
@@ -82,4 +82,4 @@ class Guard:
 
     def _end(self) -> None:
         self._process.kill()
-        self._process.communicate(timeout=_START)
+        self._process.communicate(timeout=_TIMEOUT)

@@ -15,7 +15,7 @@ import time
 from importlib import import_module
 from typing import Any
 
-KEEP_TRYING = 600.0  # seconds
+RETRY_SECONDS = 600.0  # seconds
 _PAUSE = 2.0  # seconds between attempts
 _IGNORED = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGBREAK")  # systemd signals every process of a unit
 
@@ -27,7 +27,7 @@ def main() -> None:
     with open(os.devnull, "wb") as null:
         os.dup2(null.fileno(), sys.stdout.fileno())
     if job := sys.stdin.buffer.read():
-        _keep_trying(*json.loads(job))
+        _retry(*json.loads(job))
 
 
 def _outlive_parent() -> None:
@@ -40,12 +40,12 @@ def _outlive_parent() -> None:
             file.write(b"limits-guard")
 
 
-def _keep_trying(module: str, name: str, arguments: list[Any]) -> None:
-    """Call a module's function, and retry on errors for up to `KEEP_TRYING` seconds."""
+def _retry(module: str, name: str, arguments: list[Any]) -> None:
+    """Call a module's function, and retry on errors for up to `RETRY_SECONDS` seconds."""
     from camac_dra.utils.errors import PlantError
 
     undo = getattr(import_module(module), name)
-    deadline = time.monotonic() + KEEP_TRYING
+    deadline = time.monotonic() + RETRY_SECONDS
     while time.monotonic() < deadline:
         with contextlib.suppress(PlantError):
             undo(*arguments)

@@ -32,9 +32,9 @@ from urllib3.exceptions import ClosedPoolError, HTTPError, InvalidHeader, MaxRet
 from camac_dra.utils.errors import PlantError
 
 TIMEOUT = 10.0  # seconds per request, including retries
-MOST_BYTES = 2**26  # per response
+MAX_RESPONSE_BYTES = 2**26  # per response
 RETRY = Retry(total=3, status_forcelist=(429, 500, 502, 503, 504), allowed_methods=None, backoff_factor=0.2)
-LONGEST_PAUSE = 120.0  # seconds: the cap on Retry-After
+MAX_RETRY_AFTER = 120.0  # seconds: the cap on Retry-After
 _POOL_SIZE = 64  # idle connections to keep; more than any plant has threads
 _TRANSPORT_ERRORS = (HTTPError, HTTPException, OSError, ValueError)
 
@@ -46,11 +46,11 @@ class _Request:
     data: bytes | None
     headers: dict[str, str]
     deadline: float
-    each_line: Callable[[bytes], None] | None
+    on_line: Callable[[bytes], None] | None
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class HttpResponse:
     """A complete HTTP response."""
 
     url: str
@@ -68,7 +68,7 @@ class Answer:
             raise PlantError(f"{self.url}: must answer with JSON, got {start!r}") from None
 
 
-class Client:
+class HttpClient:
     """Requests to one server, over connections that are kept open. Threads may share it."""
 
     def __init__(
@@ -79,21 +79,21 @@ class Client:
         Args:
             tls: for https; None: trust the system's authorities.
             server_name: expected in the certificate; empty: the host of ``url``.
-            proxy: address of an HTTP proxy; empty: as `proxy_for` says.
+            proxy: address of an HTTP proxy; empty: as `find_proxy` says.
         """
         self.url = url.rstrip("/")
-        self._target = _parsed(self.url, "the address")
+        self._target = _parse_url(self.url, "the address")
         if self._target.username is not None:
             raise PlantError(f"{self._target.hostname}: the address must have no user name; set PLANT_TOKEN")
         self._tls = (tls or ssl.create_default_context()) if self._target.scheme == "https" else None
         self._server_name = server_name or self._target.hostname
-        proxy = proxy or proxy_for(self.url)
-        self._proxy = _parsed(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
+        proxy = proxy or find_proxy(self.url)
+        self._proxy = _parse_url(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
         if self._proxy is not None and self._proxy.scheme != "http":
             raise PlantError(f"the proxy for {self.url} must start with http://, got {self._proxy.scheme}://")
         self._pool: HTTPConnectionPool | None = None  # created on first use
         self._pool_lock = threading.Lock()
-        self._backoff: tuple[float, Answer] | None = None  # the last Retry-After: its end and its response
+        self._backoff: tuple[float, HttpResponse] | None = None  # the last Retry-After: its end and its response
 
     def request(
         self,
@@ -102,8 +102,8 @@ class Client:
         body: Any = None,
         token: str = "",
         kind: str = "application/json",
-        each_line: Callable[[bytes], None] | None = None,
-    ) -> Answer:
+        on_line: Callable[[bytes], None] | None = None,
+    ) -> HttpResponse:
         """Send a request and return the response, whatever its status. The request must be idempotent.
 
         The statuses in `RETRY` are retried. Nothing is sent while a Retry-After is in force: the call waits,
@@ -114,7 +114,7 @@ class Client:
             each_line: called with each line of a 200 response as it arrives; the returned body is then empty.
 
         Raises:
-            PlantError: no complete response arrived within `TIMEOUT` seconds and `MOST_BYTES`.
+            PlantError: no complete response arrived within `TIMEOUT` seconds and `MAX_RESPONSE_BYTES`.
         """
         headers = {"Content-Type": kind, "Accept": "application/json", "User-Agent": "camac-dra"}
         if not (token.isascii() and token.isprintable()):  # http.client would quote it in its error
@@ -122,7 +122,7 @@ class Client:
         if token:
             headers["Authorization"] = f"Bearer {token}"
         data = None if body is None else json.dumps(body).encode()
-        request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, each_line)
+        request = _Request(method, path, data, headers, time.monotonic() + TIMEOUT, on_line)
         # `RETRY` is applied here because urlopen would sleep past the deadline, drain bodies of any size,
         # and forget Retry-After between requests.
         retry = RETRY
@@ -149,7 +149,7 @@ class Client:
         if pool is not None:
             pool.close()
 
-    def _send(self, request: _Request) -> Answer:
+    def _send(self, request: _Request) -> HttpResponse:
         """Send a request, and repeat it once if its pooled connection turns out to be stale."""
         attempt = _Attempt(request.deadline)
         try:
@@ -169,20 +169,20 @@ class Client:
                 f"got {type(cause).__name__}: {cause}"
             ) from None
 
-    def _exchange(self, request: _Request, attempt: _Attempt) -> Answer:
+    def _exchange(self, request: _Request, attempt: _Attempt) -> HttpResponse:
         """Send one request and read its response. The connection ends up closed or back in the pool."""
         url = self._display_url(request.path)
         with attempt, contextlib.closing(self._urlopen(request)) as response:
-            if request.each_line is not None and response.status == 200:
+            if request.on_line is not None and response.status == 200:
                 stream = io.BufferedReader(_ResponseStream(response))
-                for line in iter(partial(stream.readline, MOST_BYTES), b""):
-                    request.each_line(line)
-            body = response.read(MOST_BYTES + 1)
-            if len(body) > MOST_BYTES:
-                raise PlantError(f"{url}: must answer with at most {MOST_BYTES} bytes")
+                for line in iter(partial(stream.readline, MAX_RESPONSE_BYTES), b""):
+                    request.on_line(line)
+            body = response.read(MAX_RESPONSE_BYTES + 1)
+            if len(body) > MAX_RESPONSE_BYTES:
+                raise PlantError(f"{url}: must answer with at most {MAX_RESPONSE_BYTES} bytes")
             response.read(1)  # urllib3 detects a truncated body only on the read after the last byte
         retry_after = _parse_retry_after(response.headers.get("Retry-After", ""))
-        return Answer(url, response.status, response.reason or "", body, retry_after)
+        return HttpResponse(url, response.status, response.reason or "", body, retry_after)
 
     def _urlopen(self, request: _Request) -> BaseHTTPResponse:
         """Send a request and return the response with its body unread."""
@@ -317,7 +317,7 @@ def plant_token() -> str:
     return os.environ.get("PLANT_TOKEN", "").strip()
 
 
-def proxy_for(url: str) -> str:
+def find_proxy(url: str) -> str:
     """Return the environment's proxy for ``url``, or an empty string.
 
     Loopback never has one, nor has what NO_PROXY lists: hosts, domains, or networks such as 10.0.0.0/8.
@@ -334,7 +334,7 @@ def proxy_for(url: str) -> str:
     return proxies.get(target.scheme, "")
 
 
-def _parsed(url: str, what: str) -> SplitResult:
+def _parse_url(url: str, what: str) -> SplitResult:
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
@@ -359,7 +359,7 @@ def _proxy_auth_headers(proxy: SplitResult) -> dict[str, str]:
 def _parse_retry_after(header: str) -> float:
     """Return the delay in seconds that a Retry-After header requests, or 0 if it is missing or invalid."""
     try:
-        return min(RETRY.parse_retry_after(header), LONGEST_PAUSE)
+        return min(RETRY.parse_retry_after(header), MAX_RETRY_AFTER)
     except (InvalidHeader, ValueError, OverflowError):
         return 0.0
 

@@ -18,10 +18,10 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 STALE_STEPS = 3  # of the training, after which a number that was not rewritten is out of date
-_USUAL_STEP = 3600.0  # seconds, if the training's step is unknown
+_DEFAULT_STEP = 3600.0  # seconds, if the training's step is unknown
 _NUMBER_BYTES = 256  # a longer file is a table
 _MONDAY = 4 * 86_400.0  # the first one of 1970: weekly tariffs begin on a Monday
-_RENAME = "To avoid half-written files, write a new one and rename it"
+_RENAME_HINT = "To avoid half-written files, write a new one and rename it"
 
 
 class PriceFile:
@@ -36,7 +36,7 @@ class PriceFile:
         self._path = Path(path).absolute()
         self._problem = problem
         self._training = training
-        self._max_age = STALE_STEPS * (training.step_seconds or _USUAL_STEP)
+        self._max_age = STALE_STEPS * (training.step_seconds or _DEFAULT_STEP)
         self._version: tuple[int, ...] | None = None
         self._modified = 0.0
         self._content: float | PriceTable | NoPrice
@@ -105,7 +105,7 @@ class PriceFile:
         if math.isfinite(number):
             return number
         rule = f"must hold one number such as 0.21, or a table of time and price, got {text[:40]!r}"
-        return self._fault(Fault.UNREADABLE, f"{rule}. {_RENAME}")
+        return self._fault(Fault.UNREADABLE, f"{rule}. {_RENAME_HINT}")
 
     def _parse_table(self) -> PriceTable | NoPrice:
         """Return the file's table, which must have dates or times of day."""
@@ -116,7 +116,7 @@ class PriceFile:
             advice = "deploy has no such option, so keep only the time and the price in the file"
             if "--price_" in reason:
                 return self._fault(Fault.UNREADABLE, f"{reason} ({advice})")
-            return self._fault(Fault.UNREADABLE, f"{reason}. {_RENAME}")
+            return self._fault(Fault.UNREADABLE, f"{reason}. {_RENAME_HINT}")
         if not table.dated and table.cycle is None:
             rule = f"must have dates or times of day, got plain numbers in {table.time_columns[0]!r}"
             return self._fault(Fault.UNREADABLE, rule)

@@ -22,7 +22,7 @@ import numpy as np
 
 from camac_dra.coordination.live_price import base_price
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
-from camac_dra.deployment.plants.http_client import Client, plant_token
+from camac_dra.deployment.plants.http_client import HttpClient, plant_token
 from camac_dra.utils.errors import PlantError, did_you_mean
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -32,7 +32,7 @@ class WebPlant(MeasuredPlant):
 
     def __init__(self, url: str, config: EnvironmentConfig, interval: float) -> None:
         """Take the first measurement from ``url``; decide every ``interval`` seconds."""
-        self._client = Client(url)
+        self._client = HttpClient(url)
         self._url = self._client.url
         self._agents = config.agent_ids
         self._resources = config.resource_ids
@@ -43,7 +43,7 @@ class WebPlant(MeasuredPlant):
 
     def measure(self) -> Measurement:
         """Read the state."""
-        state = self._ask("GET", "/state")
+        state = self._request("GET", "/state")
         if not isinstance(state, Mapping) or not isinstance(state.get("demand"), Mapping):
             raise PlantError(
                 f"{self._url}/state: must have 'demand' by agent and resource, got {state!r:.80}"
@@ -67,9 +67,9 @@ class WebPlant(MeasuredPlant):
             agent: dict(zip(self._resources, row, strict=True))
             for agent, row in zip(self._agents, grants.tolist(), strict=True)
         }
-        self._ask("POST", "/grants", {"grants": by_agent})
+        self._request("POST", "/grants", {"grants": by_agent})
 
-    def _ask(self, method: str, path: str, body: Any = None) -> Any:
+    def _request(self, method: str, path: str, body: Any = None) -> Any:
         """Return the service's answer; raise `PlantError` unless it is a success."""
         with closing(self._client):  # an open connection would block a single-threaded service
             answer = self._client.request(method, path, body, plant_token())
@@ -97,13 +97,13 @@ class WebPlant(MeasuredPlant):
 
     def _amounts(self, what: str, given: Mapping[str, Any]) -> np.ndarray:
         """Return amounts (N, R) that are given by agent and resource."""
-        self._refuse_strangers(what, "agents", given, self._agents)
+        self._check_names(what, "agents", given, self._agents)
         nothing = np.zeros(len(self._resources))
         return np.array([self._row(what, given.get(agent, {}), nothing) for agent in self._agents])
 
     def _row(self, what: str, given: Any, usual: np.ndarray) -> list[float]:
         """Return amounts (R,) that are given by resource, and the ``usual`` ones (R,) of those left out."""
-        self._refuse_strangers(what, "resources", given, self._resources)
+        self._check_names(what, "resources", given, self._resources)
         try:
             row = [float(given.get(name, u)) for name, u in zip(self._resources, usual, strict=True)]
         except (OverflowError, TypeError, ValueError):
@@ -112,7 +112,7 @@ class WebPlant(MeasuredPlant):
             raise PlantError(f"{self._url}/state: {what} must be zero or more, got {given!r:.80}")
         return row
 
-    def _refuse_strangers(self, what: str, kind: str, given: Any, known: Sequence[str]) -> None:
+    def _check_names(self, what: str, kind: str, given: Any, known: Sequence[str]) -> None:
         """Raise `PlantError` for an unknown name: a misspelled one would count as no demand."""
         if not isinstance(given, Mapping):
             raise PlantError(f"{self._url}/state: {what} must be given by {kind}, got {given!r:.80}")

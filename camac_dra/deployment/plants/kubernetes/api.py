@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, TypeVar
 from urllib.parse import urlencode
 
-from camac_dra.deployment.plants.http_client import Answer
+from camac_dra.deployment.plants.http_client import HttpResponse
 from camac_dra.deployment.plants.kubernetes.credentials import login
 from camac_dra.utils.errors import PlantError
 
@@ -123,7 +123,7 @@ class Api:
             note(event["type"], event["object"])
 
         query = {"fieldSelector": fields, "resourceVersion": since, "timeoutSeconds": WATCH_SECONDS}
-        self._send("GET", f"{path_of(kind)}?watch=1&allowWatchBookmarks=1&{urlencode(query)}", each_line=read)
+        self._send("GET", f"{path_of(kind)}?watch=1&allowWatchBookmarks=1&{urlencode(query)}", on_line=read)
 
     @contextlib.contextmanager
     def reading(self) -> Iterator[None]:
@@ -145,11 +145,11 @@ class Api:
         path: str,
         body: Any = None,
         tolerate: tuple[int, ...] = (),
-        each_line: Callable[[bytes], None] | None = None,
-    ) -> Answer | None:
+        on_line: Callable[[bytes], None] | None = None,
+    ) -> HttpResponse | None:
         """Return a successful answer; otherwise as `request`."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        send = partial(self._login.client.request, method, path, body, kind=kind, each_line=each_line)
+        send = partial(self._login.client.request, method, path, body, kind=kind, on_line=on_line)
         answer = send(self._login.token())
         if answer.status == 401:
             self._login.expire()
@@ -159,10 +159,10 @@ class Api:
             return None
         if not 200 <= answer.status < 300:
             error = _ERRORS.get(answer.status, PlantError)
-            raise error(f"{method} {answer.url}: must succeed, got {self._refusal(answer)}")
+            raise error(f"{method} {answer.url}: must succeed, got {self._format_failure(answer)}")
         return answer
 
-    def _refusal(self, answer: Answer) -> str:
+    def _format_failure(self, answer: HttpResponse) -> str:
         """Return the status, the server's explanation, and what to do about it."""
         said = f"{answer.status} {answer.reason}"
         if answer.status == 401:

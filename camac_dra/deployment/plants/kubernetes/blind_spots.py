@@ -11,8 +11,8 @@ from camac_dra.deployment.plants.kubernetes.workloads import (
     containers_of,
     has_condition,
     is_out_of_scope,
-    stated_requests,
-    states_compute,
+    declared_requests,
+    declares_compute,
 )
 
 ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/plants.md, Requests)"
@@ -49,7 +49,7 @@ class BlindSpot(Enum):
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
     """Yield the blind spots of a pod or a template, apart from those of `request_gaps`."""
     spec = pod["spec"]
-    if resources.compute and is_out_of_scope(pod) and states_compute(spec, {}):
+    if resources.compute and is_out_of_scope(pod) and declares_compute(spec, {}):
         yield BlindSpot.MISCLASSIFIED
     if spec.get("resourceClaims") and any("/" in name for name in resources.names):
         yield BlindSpot.CLAIMS
@@ -68,10 +68,10 @@ def request_gaps(spec: Object, required: Collection[str], defaults: Mapping[str,
         required: the resources that our quota requires every container to request.
         defaults: the requests that the namespace's LimitRanges fill in.
     """
-    whole = stated_requests(spec)
-    requests = [{**defaults, **stated_requests(one)} for one in containers_of(spec)]
+    whole = declared_requests(spec)
+    requests = [{**defaults, **declared_requests(one)} for one in containers_of(spec)]
     running = requests[: len(spec["containers"])]  # without init containers
-    must_be_complete = "resources" not in spec and states_compute(spec, defaults)
+    must_be_complete = "resources" not in spec and declares_compute(spec, defaults)
     if must_be_complete and any(name not in each for each in requests for name in required):
         yield BlindSpot.INCOMPLETE
     elif any({**each, **whole}.get(name, "0") == "0" for each in running for name in required):
@@ -80,4 +80,4 @@ def request_gaps(spec: Object, required: Collection[str], defaults: Mapping[str,
 
 def has_all_requests(spec: Object, required: Collection[str]) -> bool:
     """Return whether every container requests more than 0 of each resource in ``required``."""
-    return all(stated_requests(one).get(name, "0") != "0" for one in containers_of(spec) for name in required)
+    return all(declared_requests(one).get(name, "0") != "0" for one in containers_of(spec) for name in required)

@@ -19,7 +19,7 @@ from camac_dra.utils.errors import PlantError, did_you_mean
 _log = logging.getLogger(__name__)
 
 
-class Warnings:
+class ClusterWarnings:
     """Warns about blind spots, missing nodes and exceeded capacities when they appear in a snapshot.
 
     Attributes:
@@ -43,14 +43,14 @@ class Warnings:
         if snapshot.supply is not None:
             self._check_supply(snapshot.supply)
 
-    def _check_blind_spot(self, spot: BlindSpot, spaces: Sequence[Namespace]) -> None:
-        new = [one for one in spaces if spot in one.blind_spots and (spot, one.name) not in self._warned]
+    def _check_blind_spot(self, spot: BlindSpot, namespaces: Sequence[Namespace]) -> None:
+        new = [one for one in namespaces if spot in one.blind_spots and (spot, one.name) not in self._warned]
         if new:
             self._warned |= {(spot, one.name) for one in new}
             _log.warning("Pods in %s %s", _with_examples(new, spot), spot.warning(self._resources))
 
-    def _check_usage(self, spaces: Sequence[Namespace]) -> None:
-        held = np.sum([space.held for space in spaces], axis=0) / self._resources.scale  # (R,)
+    def _check_usage(self, namespaces: Sequence[Namespace]) -> None:
+        held = np.sum([space.held for space in namespaces], axis=0) / self._resources.scale  # (R,)
         for amount, (name, capacity) in zip(held, self._capacities.items(), strict=True):
             if amount <= capacity * ROUNDING:
                 continue
@@ -98,32 +98,32 @@ def check_start(url: str, snapshot: Snapshot) -> None:
         )
     if found := [space.name for space in snapshot.namespaces if space.quota or space.has_old_limit_range]:
         say_once(
-            f"Another `deploy` has set limits in {_listed(found)}; without --shadow, this one takes over"
+            f"Another `deploy` has set limits in {_format_namespaces(found)}; without --shadow, this one takes over"
         )
     if snapshot.strays:
-        say_once(f"Another `deploy` has set limits in {_listed(snapshot.strays)}; if it is gone, run `clean`")
+        say_once(f"Another `deploy` has set limits in {_format_namespaces(snapshot.strays)}; if it is gone, run `clean`")
 
 
-def check_requests(url: str, spaces: Sequence[Namespace], resources: Resources) -> None:
+def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
     """Say which pods our quotas will refuse; raise `PlantError` if a namespace depends on such pods now."""
     required = " and ".join(resources.compute)
     # Where the quota of an earlier run refuses them already, stopping would only freeze that quota.
-    changing = [one for one in spaces if one.has_old_limit_range or not _limits_compute(one, resources)]
+    changing = [one for one in namespaces if one.has_old_limit_range or not _limits_compute(one, resources)]
     if harmed := [one for one in changing if BlindSpot.INCOMPLETE in one.blind_spots]:
         raise PlantError(
             f"{url}: every container must request {required}, or quotas refuse new pods like those in "
             f"{_with_examples(harmed, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
         )
-    stricter = [one.name for one in spaces if {*resources.compute} - {*one.defaults, *one.tightest}]
+    stricter = [one.name for one in namespaces if {*resources.compute} - {*one.defaults, *one.binding_quotas}]
     if stricter:
         say_once(
-            f"In {_listed(stricter)}, quotas will refuse a pod that requests any cpu or memory unless each "
+            f"In {_format_namespaces(stricter)}, quotas will refuse a pod that requests any cpu or memory unless each "
             f"of its containers requests {required}"
         )
-    shared = [one.name for one in spaces if any(map(has_other_limits, one.quota.objects.values()))]
+    shared = [one.name for one in namespaces if any(map(has_other_limits, one.quota.objects.values()))]
     if shared and required:
         say_once(
-            f"In {_listed(shared)}, the quota {NAME} has limits that `deploy` did not set, so it may "
+            f"In {_format_namespaces(shared)}, the quota {NAME} has limits that `deploy` did not set, so it may "
             "refuse pods without any requests too: move those limits into a quota of your own"
         )
 
@@ -139,7 +139,7 @@ def check_namespace(url: str, space: Namespace, resources: Resources, *, stuck: 
         say_once(f"{where} has a quota that does not take effect: is kube-controller-manager running?")
     for column in np.flatnonzero(space.wanted > np.maximum(space.most, space.held)):
         name = resources.names[column]
-        say_once(f"{where} wants more {name} than its own quota {space.tightest[name]!r} allows")
+        say_once(f"{where} wants more {name} than its own quota {space.binding_quotas[name]!r} allows")
 
 
 def _limits_compute(space: Namespace, resources: Resources) -> bool:
@@ -147,11 +147,11 @@ def _limits_compute(space: Namespace, resources: Resources) -> bool:
     return all(f"requests.{name}" in space.quota.hard("spec") for name in resources.compute)
 
 
-def _with_examples(spaces: Sequence[Namespace], spot: BlindSpot) -> str:
+def _with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
     """Return the namespaces' names, each with an object that has the blind spot."""
-    return _listed([f"{space.name} (such as {space.blind_spots[spot]})" for space in spaces])
+    return _format_namespaces([f"{space.name} (such as {space.blind_spots[spot]})" for space in namespaces])
 
 
-def _listed(names: list[str]) -> str:
+def _format_namespaces(names: list[str]) -> str:
     more = f" and {len(names) - 5} more" if len(names) > 5 else ""
     return f"the namespace{'s' * (len(names) > 1)} {', '.join(names[:5])}{more}"

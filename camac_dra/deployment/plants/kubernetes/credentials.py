@@ -22,15 +22,15 @@ from typing import Any
 
 import yaml
 
-from camac_dra.deployment.plants.http_client import Client, plant_token
+from camac_dra.deployment.plants.http_client import HttpClient, plant_token
 from camac_dra.utils.errors import PlantError, did_you_mean
 
 ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 KUBECTL_PROXY = "http://127.0.0.1:8001"
 PLUGIN_SECONDS = 60.0  # that a credential plugin may take
-_EARLY = 30.0  # seconds before its expiry at which a token is renewed
+_RENEWAL_MARGIN = 30.0  # seconds before its expiry at which a token is renewed
 _UNSUPPORTED = ("auth-provider", "username", "as", "as-uid", "as-groups", "as-user-extra")
-_WAY_OUT = f"run `kubectl proxy` and use --plant kubernetes:{KUBECTL_PROXY}"
+_PROXY_HINT = f"run `kubectl proxy` and use --plant kubernetes:{KUBECTL_PROXY}"
 
 Entry = dict[str, Any]  # a context, cluster or user of a kubeconfig, with the "folder" of its file
 
@@ -41,7 +41,7 @@ class Login:
 
     where: str  # leads `login` to the same cluster again, even if the current context changes
     source: str  # of the credentials, for messages
-    client: Client
+    client: HttpClient
     token: Callable[[], str]  # the bearer token to send now; empty: none
     expire: Callable[[], None] = lambda: None  # called when the server has rejected the token
 
@@ -56,13 +56,13 @@ def login(where: str) -> Login:
         PlantError: the context does not exist, or its settings cannot be used.
     """
     if where.startswith(("http://", "https://")):
-        return Login(where, "PLANT_TOKEN", Client(where), plant_token)
+        return Login(where, "PLANT_TOKEN", HttpClient(where), plant_token)
     listed = os.environ.get("KUBECONFIG") or os.path.expanduser("~/.kube/config")
     if where or os.environ.get("KUBECONFIG") or os.path.exists(listed):
         try:
             return _from_kubeconfig(listed, where)
         except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
-            raise PlantError(f"{listed}: must be a usable kubeconfig, got {_named(error)}") from None
+            raise PlantError(f"{listed}: must be a usable kubeconfig, got {_format_error(error)}") from None
     if host := os.environ.get("KUBERNETES_SERVICE_HOST"):
         return _from_service_account(host, os.environ.get("KUBERNETES_SERVICE_PORT", "443"))
     return login(KUBECTL_PROXY)
@@ -72,9 +72,9 @@ def _from_service_account(host: str, port: str) -> Login:
     try:
         tls = _tls({"folder": ACCOUNT, "certificate-authority": "ca.crt"}, {})
     except OSError as error:
-        raise PlantError(f"{ACCOUNT}: must hold this pod's service account, got {_named(error)}") from None
+        raise PlantError(f"{ACCOUNT}: must hold this pod's service account, got {_format_error(error)}") from None
     url = f"https://[{host}]:{port}" if ":" in host else f"https://{host}:{port}"
-    return Login("", "this pod's service account", Client(url, tls), partial(_token_in, ACCOUNT / "token"))
+    return Login("", "this pod's service account", HttpClient(url, tls), partial(_read_token, ACCOUNT / "token"))
 
 
 def _from_kubeconfig(listed: str, name: str) -> Login:
@@ -96,11 +96,11 @@ def _from_kubeconfig(listed: str, name: str) -> Login:
     cluster = entry("cluster", context["cluster"])
     user = entry("user", context["user"]) if context.get("user") else {}
     if unsupported := [key for key in _UNSUPPORTED if user.get(key)]:
-        raise PlantError(f"{listed}: {source} uses {unsupported[0]!r}, which is not supported: {_WAY_OUT}")
+        raise PlantError(f"{listed}: {source} uses {unsupported[0]!r}, which is not supported: {_PROXY_HINT}")
     tls = _tls(cluster, user)
-    client = Client(cluster["server"], tls, cluster.get("tls-server-name", ""), cluster.get("proxy-url", ""))
+    client = HttpClient(cluster["server"], tls, cluster.get("tls-server-name", ""), cluster.get("proxy-url", ""))
     if user.get("tokenFile"):
-        return Login(name, source, client, partial(_token_in, user["folder"] / user["tokenFile"]))
+        return Login(name, source, client, partial(_read_token, user["folder"] / user["tokenFile"]))
     if user.get("exec") and not user.get("token"):
         plugin = _Plugin(user["exec"], user["folder"], cluster)
         return Login(name, source, client, plugin.token, plugin.expire)
@@ -171,12 +171,12 @@ def _pem(entry: Entry, key: str) -> bytes:
     return (entry["folder"] / entry[key]).read_bytes() if entry.get(key) else b""
 
 
-def _token_in(path: Path) -> str:
+def _read_token(path: Path) -> str:
     """Read a token for each request, because the kubelet rotates it."""
     try:
         return path.read_text(encoding="utf-8").strip()
     except (OSError, ValueError) as error:
-        raise PlantError(f"{path}: must hold a token, got {_named(error)}") from None
+        raise PlantError(f"{path}: must hold a token, got {_format_error(error)}") from None
 
 
 class _Plugin:
@@ -226,15 +226,15 @@ class _Plugin:
                 raise PlantError(f"{rule}, got exit code {done.returncode}: {said}")
             status = json.loads(done.stdout)["status"]
             if "token" not in status:
-                raise PlantError(f"{rule}, got only {', '.join(status)}: {_WAY_OUT}")
+                raise PlantError(f"{rule}, got only {', '.join(status)}: {_PROXY_HINT}")
             stamp = status.get("expirationTimestamp")
             expiry = datetime.fromisoformat(stamp).timestamp() if stamp else math.inf
-            return status["token"], expiry - _EARLY
+            return status["token"], expiry - _RENEWAL_MARGIN
         except subprocess.TimeoutExpired:
             raise PlantError(f"{rule}, got none within {PLUGIN_SECONDS:g} s") from None
         except (OSError, ValueError, LookupError, TypeError) as error:
-            raise PlantError(f"{rule}, got {_named(error)}") from None
+            raise PlantError(f"{rule}, got {_format_error(error)}") from None
 
 
-def _named(error: Exception) -> str:
+def _format_error(error: Exception) -> str:
     return f"no {error}" if isinstance(error, KeyError) else f"{type(error).__name__}: {error}"

@@ -9,11 +9,11 @@ from functools import partial
 
 from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Object, in_parallel, path_of
 from camac_dra.deployment.plants.kubernetes.snapshot import EVICT, Namespace
-from camac_dra.deployment.plants.kubernetes.workloads import seconds_of
+from camac_dra.deployment.plants.kubernetes.workloads import parse_timestamp
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
 
-YOUNG = 10.0  # seconds: an older pod is never evicted
+MAX_POD_AGE = 10.0  # seconds: an older pod is never evicted
 MAX_EVICTIONS = 5  # per namespace and minute: more suggest that we count differently from Kubernetes
 
 
@@ -28,23 +28,23 @@ class Evictor:
             partial(deque, maxlen=MAX_EVICTIONS)
         )  # of the last evictions
 
-    def rehearse(self, spaces: Sequence[Namespace]) -> None:
+    def dry_run(self, namespaces: Sequence[Namespace]) -> None:
         """Try an eviction in each namespace as a dry run; raise `PlantError` if one is forbidden."""
         if not self._enabled:
             return
-        in_parallel(self._rehearse, [space for space in spaces if not space.keeps_pods])
+        in_parallel(self._dry_run, [space for space in namespaces if not space.eviction_disabled])
         say_once(
             "A new pod that Kubernetes admits above its quota by mistake may be evicted, except in "
             f"namespaces with the label {EVICT}=false"
         )
 
-    def objection(self, space: Namespace, meta: Object) -> str:
+    def reason_to_keep(self, space: Namespace, meta: Object) -> str:
         """Return the reason that the pod with this metadata must stay, or an empty string."""
         if not self._enabled:
             return "eviction is off (see --evict)"
-        if space.keeps_pods:
+        if space.eviction_disabled:
             return "its namespace has opted out of eviction"
-        if (age := time.time() - seconds_of(meta["creationTimestamp"])) > YOUNG:
+        if (age := time.time() - parse_timestamp(meta["creationTimestamp"])) > MAX_POD_AGE:
             return f"by this machine's clock it is already {age:.0f} s old"
         if sum(time.monotonic() - when < 60.0 for when in self._times[space.name]) == MAX_EVICTIONS:
             return f"{MAX_EVICTIONS} pods of its namespace were evicted in the last minute"
@@ -57,7 +57,7 @@ class Evictor:
         self._times[meta["namespace"]].append(time.monotonic())
         return True
 
-    def _rehearse(self, space: Namespace) -> None:
+    def _dry_run(self, space: Namespace) -> None:
         try:
             self._request({"namespace": space.name, "name": "none", "uid": "none"}, "?dryRun=All")
         except ForbiddenError as error:

@@ -21,7 +21,7 @@ import numpy as np
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.kubernetes.api import Api, ExpiredError, Object
 from camac_dra.deployment.plants.kubernetes.eviction import Evictor
-from camac_dra.deployment.plants.kubernetes.quotas import our_quotas
+from camac_dra.deployment.plants.kubernetes.quotas import read_managed_quotas
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
 from camac_dra.utils.errors import PlantError
@@ -50,7 +50,7 @@ class ExcessMonitor:
         resources: Resources,
         capacity: Capacity,
         run: str,
-        spaces: Callable[[], Sequence[Namespace]],
+        namespaces: Callable[[], Sequence[Namespace]],
         *,
         evict: bool,
     ) -> None:
@@ -68,8 +68,8 @@ class ExcessMonitor:
         self._resources = resources
         self._capacity = capacity
         self._run = run
-        self._spaces = spaces
-        self._rows = {space.name: row for row, space in enumerate(spaces())}
+        self._namespaces = namespaces
+        self._rows = {space.name: row for row, space in enumerate(namespaces())}
         self._version = ""  # up to which changes have been seen; empty: pods must be listed first
         self._sizes: dict[str, np.ndarray] = {}  # (R,) of each pod, by uid
         self._held = np.zeros((len(self._rows), len(resources.names)))  # (N, R) their sums
@@ -78,25 +78,25 @@ class ExcessMonitor:
         self.incidents: Counter[str] = Counter()
         self._closed = threading.Event()
         self.started = False
-        self.raising = threading.Lock()
+        self.raise_lock = threading.Lock()
 
-    def rehearse(self) -> None:
+    def dry_run(self) -> None:
         """Raise `PlantError` if pods are to be evicted, but cannot be."""
         with contextlib.closing(self._api):
-            self._evictor.rehearse([space for space in self._spaces() if space.active])
+            self._evictor.dry_run([space for space in self._namespaces() if space.active])
 
     def start(self) -> None:
         """Check all pods that are created from now on; raise `PlantError` if pods cannot be listed."""
         with contextlib.closing(self._api):
-            self._begin()
+            self._resync()
         self.started = True
-        threading.Thread(target=self._follow, name="excess-monitor", daemon=True).start()
+        threading.Thread(target=self._watch_loop, name="excess-monitor", daemon=True).start()
 
     def close(self) -> None:
         """Check no more pods. The thread ends with its current request."""
         self._closed.set()
 
-    def _begin(self) -> None:
+    def _resync(self) -> None:
         limited = self._limited | self._in_effect()
         version = self._api.version("pods")  # before the list: a change may be seen twice, but not missed
         self._sizes, self._held = self._list()
@@ -106,12 +106,12 @@ class ExcessMonitor:
     def _in_effect(self) -> set[int]:
         """Return the rows whose quota the plant has seen take effect."""
         hard = self._resources.hard
-        quotas = [space.quota for space in self._spaces()]
+        quotas = [space.quota for space in self._namespaces()]
         return {
             row for row, one in enumerate(quotas) if one and (hard(one, "spec") == hard(one, "status")).all()
         }
 
-    def _follow(self) -> None:
+    def _watch_loop(self) -> None:
         pause = PAUSE[0]
         due = 0.0
         failing = False
@@ -131,7 +131,7 @@ class ExcessMonitor:
     def _watch(self) -> None:
         with self._api.reading():
             if not self._version or not self._in_effect() <= self._limited:
-                self._begin()
+                self._resync()
             try:
                 self._api.watch("pods", UNFINISHED, self._version, self._note)
             except ExpiredError:
@@ -168,19 +168,19 @@ class ExcessMonitor:
 
     def _check(self, row: int, pod: Object) -> None:
         """Report or evict a new pod if it is an excess. Nothing is sent for one within its quota."""
-        space = self._spaces()[row]
+        space = self._namespaces()[row]
         size = self._size(pod)
         meta = pod["metadata"]
         held = (self._held[row] + size) * (size > 0.0) / ROUNDING  # (R,) of the resources that it requests
         if (held <= self._resources.hard(space.quota, "spec")).all():
             return
-        with self.raising:  # only waited for: a later count of pods includes this one
+        with self.raise_lock:  # only waited for: a later count of pods includes this one
             pass
         if not self._is_excess(row, meta["uid"], held) or self._closed.is_set():
             return
         event = f"Kubernetes admitted the pod {space.name}/{meta['name']} above its quota"
         try:
-            reason = self._evictor.objection(space, meta)
+            reason = self._evictor.reason_to_keep(space, meta)
             if not reason and not self._evictor.evict(meta):
                 return
         except PlantError as error:
@@ -197,7 +197,7 @@ class ExcessMonitor:
 
         That must hold for its usage ``with_pod`` (R,), and for its usage now: the watch may be behind.
         """
-        found = our_quotas(self._api)
+        found = read_managed_quotas(self._api)
         hard = self._resources.hard
         quotas = [found[name] for name in self._rows]
         limits = np.array([np.maximum(hard(one, "spec"), hard(one, "status")) for one in quotas])  # (N, R)

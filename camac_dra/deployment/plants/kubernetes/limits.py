@@ -26,8 +26,8 @@ from camac_dra.deployment.plants.kubernetes.quotas import (
     RECOUNT,
     RUN,
     has_other_limits,
-    our_keys,
-    our_quotas,
+    managed_keys,
+    read_managed_quotas,
     scope_of,
     split,
 )
@@ -43,7 +43,7 @@ _ABOUT = (
 )
 
 
-class Writer:
+class QuotaWriter:
     """Writes the limits of one run, whose id is ``run``."""
 
     def __init__(self, api: Api, resources: Resources) -> None:
@@ -53,7 +53,7 @@ class Writer:
         self.run = uuid.uuid4().hex
         self._annotations = {RUN: self.run, ABOUT: _ABOUT}
 
-    def rehearse(self, space: Namespace) -> None:
+    def dry_run(self, space: Namespace) -> None:
         """Try each write of a limit as a dry run; raise `PlantError` if the server would refuse one."""
         limits = split(self._resources.as_quota(np.zeros(len(self._resources.names))))
         for name, hard in limits.items():
@@ -92,7 +92,7 @@ class Writer:
             created = self._api.request("POST", path_of("resourcequotas", space.name), body, (404, 409))
             if created is not None:
                 return created
-        elif recount and RECOUNT not in our_keys(existing):
+        elif recount and RECOUNT not in managed_keys(existing):
             body["spec"]["hard"][RECOUNT] = "0"
         return self._api.request("PATCH", path_of("resourcequotas", space.name, name), body, (404,))
 
@@ -101,7 +101,7 @@ class Writer:
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
             return {"metadata": metadata, "spec": {"hard": hard, "scopeSelector": scope_of(hard)}}
-        replaced = dict.fromkeys(our_keys(existing)) | hard  # drops RECOUNT, and resources of earlier runs
+        replaced = dict.fromkeys(managed_keys(existing)) | hard  # drops RECOUNT, and resources of earlier runs
         if existing["metadata"].get("annotations", {}).get(RUN) == self.run:
             return {"spec": {"hard": replaced}}  # a later run may have taken over since it was read
         scope = None if has_other_limits(existing) else scope_of(hard)  # a scope would loosen those
@@ -142,7 +142,7 @@ def clean(where: str, names: Collection[str] | None = None, run: str = "") -> li
             errors.append(error)
 
     with contextlib.closing(Api(where)) as api, api.reading():
-        quotas = our_quotas(api)
+        quotas = read_managed_quotas(api)
         ranges = {one["metadata"]["namespace"] for one in api.objects("limitranges", f"metadata.name={NAME}")}
         limited = ranges | quotas.keys()
         # A namespace that is being deleted loses our limits anyway, and our rights with its RoleBindings.
@@ -165,7 +165,7 @@ def clean(where: str, names: Collection[str] | None = None, run: str = "") -> li
             for kind in CONTROLLERS.values()
             for one in api.objects(kind)
             if is_ours(name := one["metadata"]["namespace"])
-            and (_is_marked(one) or (name in cleaned and _is_short(kind, one)))
+            and (_is_marked(one) or (name in cleaned and _lacks_pods(kind, one)))
         ]
         in_parallel(partial(attempt, partial(_release, api)), held_back)
     if errors:
@@ -178,7 +178,7 @@ def _remove_quota(api: Api, quota: Object) -> None:
     path = path_of("resourcequotas", quota["metadata"]["namespace"], quota["metadata"]["name"])
     if has_other_limits(quota):
         metadata = {"annotations": dict.fromkeys((RUN, ABOUT))}
-        spec = {"hard": dict.fromkeys(our_keys(quota)), "scopeSelector": None}
+        spec = {"hard": dict.fromkeys(managed_keys(quota)), "scopeSelector": None}
         api.request("PATCH", path, {"metadata": metadata, "spec": spec}, (404,))
     else:
         api.request("DELETE", path, None, (404,))
@@ -193,7 +193,7 @@ def _is_marked(controller: Object) -> bool:
     return WOKEN in controller["metadata"].get("annotations", {})
 
 
-def _is_short(kind: str, controller: Object) -> bool:
+def _lacks_pods(kind: str, controller: Object) -> bool:
     counted = {"jobs": "active", "daemonsets": "currentNumberScheduled"}.get(kind, "replicas")
     return controller.get("status", {}).get(counted, 0) < wanted_pods(kind, controller)
 

@@ -20,20 +20,20 @@ from camac_dra.deployment.plants.guard import Guard
 from camac_dra.deployment.plants.kubernetes import checks
 from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Item, in_parallel
 from camac_dra.deployment.plants.kubernetes.excess import ExcessMonitor
-from camac_dra.deployment.plants.kubernetes.limits import Writer, clean, wake
-from camac_dra.deployment.plants.kubernetes.quotas import our_quotas
-from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, Waiting
-from camac_dra.deployment.plants.kubernetes.whole_pods import in_turn, quotas_for
+from camac_dra.deployment.plants.kubernetes.limits import QuotaWriter, clean, wake
+from camac_dra.deployment.plants.kubernetes.quotas import read_managed_quotas
+from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, WaitingPods
+from camac_dra.deployment.plants.kubernetes.whole_pods import rotate, compute_quotas
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-RECENT = 600.0  # seconds after a bare pod during which another is expected
-TURN = 1.5  # seconds that a turn lasts at least: the Job controller takes one to react
-FRESH = 2.0  # seconds for which a snapshot is good enough to plan with
+BARE_POD_WINDOW = 600.0  # seconds after a bare pod during which another is expected
+MIN_TURN_SECONDS = 1.5  # seconds that a turn lasts at least: the Job controller takes one to react
+MAX_SNAPSHOT_AGE = 2.0  # seconds for which a snapshot is good enough to plan with
 PATIENCE = (0.3, 10.0)  # seconds to wait for quotas to take effect, at least and at most
-STUCK = 60.0  # seconds after which a quota that has not taken effect is worth a warning
+STUCK_SECONDS = 60.0  # seconds after which a quota that has not taken effect is worth a warning
 
 
 class KubernetesPlant(MeasuredPlant):
@@ -63,14 +63,14 @@ class KubernetesPlant(MeasuredPlant):
         self._names = config.agent_ids
         self._resources = Resources(config.resource_ids)
         self._api = Api(url)
-        self._writer = Writer(self._api, self._resources)
-        self._warnings = checks.Warnings(self._api.url, self._resources, config.capacities)
+        self._writer = QuotaWriter(self._api, self._resources)
+        self._warnings = checks.ClusterWarnings(self._api.url, self._resources, config.capacities)
         self._guard: Guard | None = None
         self._lock, self._closed = threading.Lock(), threading.Event()  # `close` may come from another thread
         self._checked = False
         self._turn = 0
-        self._turned = -math.inf
-        self._looked = -math.inf
+        self._turn_started = -math.inf
+        self._snapshot_time = -math.inf
         self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
         self._claimed: set[str] = set()  # namespaces whose quota this run has been in charge of
         self._miscounted: dict[str, set[str]] = {}  # by namespace: versions of a quota that counted too much
@@ -94,22 +94,22 @@ class KubernetesPlant(MeasuredPlant):
 
     def measure(self) -> Measurement:
         """Return what pods request, plus what controllers still want and the bare pods that are expected."""
-        self._look()
-        spaces = self._snapshot.namespaces
+        self._take_snapshot()
+        namespaces = self._snapshot.namespaces
         scale = self._resources.scale
         return Measurement(
-            np.array([space.demand for space in spaces]) / scale,
-            used=np.array([space.held for space in spaces]) / scale,
-            present=np.array([space.active for space in spaces]),
+            np.array([space.demand for space in namespaces]) / scale,
+            used=np.array([space.held for space in namespaces]) / scale,
+            present=np.array([space.active for space in namespaces]),
         )
 
     def check_writable(self) -> None:
         """Rehearse all writes as dry runs, and check that quotas will not refuse today's workloads."""
-        spaces = [space for space in self._snapshot.namespaces if space.active]
+        namespaces = [space for space in self._snapshot.namespaces if space.active]
         with contextlib.closing(self._api):
-            in_parallel(self._writer.rehearse, spaces)
-        checks.check_requests(self._api.url, spaces, self._resources)
-        self._monitor.rehearse()
+            in_parallel(self._writer.dry_run, namespaces)
+        checks.check_requests(self._api.url, namespaces, self._resources)
+        self._monitor.dry_run()
         say_once(f"Quotas will be set in the cluster at {self._api.url}")
         self._checked = True
 
@@ -117,20 +117,20 @@ class KubernetesPlant(MeasuredPlant):
         """Lower quotas, raise the others into the room that is then free, and wake the controllers."""
         if not self._checked:
             self.check_writable()
-        if time.monotonic() - self._looked > FRESH:
-            self._look()
-        self._looked = -math.inf  # a retry must see what this attempt wrote
-        spaces = self._snapshot.namespaces
+        if time.monotonic() - self._snapshot_time > MAX_SNAPSHOT_AGE:
+            self._take_snapshot()
+        self._snapshot_time = -math.inf  # a retry must see what this attempt wrote
+        namespaces = self._snapshot.namespaces
         with self._api.reading():
-            self._refuse_rivals(spaces)
+            self._check_ownership(namespaces)
             counted = self._resources.counted(grants * ROUNDING)
-            targets = quotas_for(counted, spaces, self._capacity, self._allowed, self._turn)
-            self._lower(spaces, targets)
+            targets = compute_quotas(counted, namespaces, self._capacity, self._allowed, self._turn)
+            self._lower(namespaces, targets)
             if not self._monitor.started:
-                self._await_quotas(spaces)  # it begins with those that have taken effect
+                self._await_quotas(namespaces)  # it begins with those that have taken effect
                 self._monitor.start()
-            self._raise(spaces, targets)
-            self._wake(spaces)
+            self._raise(namespaces, targets)
+            self._wake(namespaces)
 
     def apply(self, grants: np.ndarray) -> Effect:
         """Make a step, and also return the quotas at its end: running pods may keep them below the grants."""
@@ -154,59 +154,59 @@ class KubernetesPlant(MeasuredPlant):
         if guard is not None:
             guard.finish()
 
-    def _look(self) -> None:
+    def _take_snapshot(self) -> None:
         """Take a snapshot, and warn about what it shows."""
         self._snapshot = Snapshot(self._api, self._names, self._resources)
         now = time.monotonic()
-        spaces = self._snapshot.namespaces
+        namespaces = self._snapshot.namespaces
         if self._turn == 0:
             checks.check_start(self._api.url, self._snapshot)
-        if now - self._turned >= TURN:
+        if now - self._turn_started >= MIN_TURN_SECONDS:
             self._turn = self._turn + 1
-            self._turned = now
-        self._looked = now
+            self._turn_started = now
+        self._snapshot_time = now
         self._pending = {
-            one.name: self._pending.get(one.name, now) for one in spaces if self._is_pending(one)
+            one.name: self._pending.get(one.name, now) for one in namespaces if self._is_pending(one)
         }
-        for space in spaces:
-            stuck = now - self._pending.get(space.name, now) > STUCK
+        for space in namespaces:
+            stuck = now - self._pending.get(space.name, now) > STUCK_SECONDS
             checks.check_namespace(self._api.url, space, self._resources, stuck=stuck)
         self._warnings.check(self._snapshot)
-        self._expect_bare_pods(spaces)
+        self._expect_bare_pods(namespaces)
 
-    def _expect_bare_pods(self, spaces: list[Namespace]) -> None:
+    def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
         """Add a waiting pod wherever a bare one was created recently: a refused one leaves no trace.
 
         Namespaces whose last one is older take turns, so that together they tie up the room of one pod.
         """
-        self._bare |= {space.name: space.bare for space in spaces if space.bare is not None}
-        known = [row for row, space in enumerate(spaces) if space.active and space.name in self._bare]
-        quiet = [row for row in known if time.time() - self._bare[spaces[row].name][0] > RECENT]
-        for row in {*known} - {*in_turn(quiet, self._turn)[1:]}:
-            spaces[row].waiting.append(Waiting(self._bare[spaces[row].name][1], 1))
+        self._bare |= {space.name: space.bare for space in namespaces if space.bare is not None}
+        known = [row for row, space in enumerate(namespaces) if space.active and space.name in self._bare]
+        quiet = [row for row in known if time.time() - self._bare[namespaces[row].name][0] > BARE_POD_WINDOW]
+        for row in {*known} - {*rotate(quiet, self._turn)[1:]}:
+            namespaces[row].waiting.append(WaitingPods(self._bare[namespaces[row].name][1], 1))
 
-    def _refuse_rivals(self, spaces: list[Namespace]) -> None:
+    def _check_ownership(self, namespaces: list[Namespace]) -> None:
         """Give way to a later run, instead of fighting over the quotas."""
-        for space in spaces:
+        for space in namespaces:
             if space.name in self._claimed and space.quota.run not in ("", self._writer.run):
                 raise PlantError(
                     f"{self._api.url}: the namespace {space.name!r} must be limited by one `deploy` only, "
                     "but another has taken over"
                 )
 
-    def _lower(self, spaces: list[Namespace], targets: np.ndarray) -> None:
+    def _lower(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
         """Write all changes that cannot admit more: new, lower and inherited quotas, and recounts."""
 
         def write(row: int) -> None:
-            space = spaces[row]
-            before = self._hard(spaces[row], "spec")
+            space = namespaces[row]
+            before = self._hard(namespaces[row], "spec")
             lower = np.minimum(targets[row], before)
             recount = self._needs_recount(space)
             if recount or (lower != before).any() or space.quota.run != self._writer.run:
                 self._set_or_skip(space, lower, recount)
             self._claimed.add(space.name)
 
-        self._write(write, [row for row, space in enumerate(spaces) if space.active])
+        self._write(write, [row for row, space in enumerate(namespaces) if space.active])
 
     def _set_or_skip(self, space: Namespace, amounts: np.ndarray, recount: bool) -> None:
         """Set a quota. A namespace that was recreated without our rights must not hold up the others."""
@@ -218,51 +218,51 @@ class KubernetesPlant(MeasuredPlant):
             space.is_forbidden = True
             say_once(f"The namespace {space.name!r} is not limited until its quota can be created: {error}")
 
-    def _raise(self, spaces: list[Namespace], targets: np.ndarray) -> None:
+    def _raise(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
         """Raise quotas towards their targets, but only into room that nobody can take any more."""
-        if not (targets > [self._hard(space, "spec") for space in spaces]).any():
+        if not (targets > [self._hard(space, "spec") for space in namespaces]).any():
             return
-        self._await_quotas(spaces)
-        with self._monitor.raising:
-            self._count_pods(spaces)  # after the quotas, so that no pod admitted under an old one is missed
-            before = np.array([self._hard(space, "spec") for space in spaces])
-            rows = [row for row, space in enumerate(spaces) if space.active and space.quota]
-            rows.sort(key=lambda row: (not spaces[row].waiting, spaces[row].held.any()))
-            raised = self._capacity.raised(before, targets, np.array([*map(self._reach, spaces)]), rows)
+        self._await_quotas(namespaces)
+        with self._monitor.raise_lock:
+            self._count_pods(namespaces)  # after the quotas, so that no pod admitted under an old one is missed
+            before = np.array([self._hard(space, "spec") for space in namespaces])
+            rows = [row for row, space in enumerate(namespaces) if space.active and space.quota]
+            rows.sort(key=lambda row: (not namespaces[row].waiting, namespaces[row].held.any()))
+            raised = self._capacity.raised(before, targets, np.array([*map(self._max_usage, namespaces)]), rows)
             changed = [row for row in rows if (raised[row] > before[row]).any()]
-            self._write(lambda row: self._writer.set_quota(spaces[row], raised[row]), changed)
+            self._write(lambda row: self._writer.set_quota(namespaces[row], raised[row]), changed)
 
-    def _wake(self, spaces: list[Namespace]) -> None:
+    def _wake(self, namespaces: list[Namespace]) -> None:
         """Wake as many waiting controllers as have room, those that were woken least recently first.
 
         None is woken until its quota has taken effect: Kubernetes misses pods that are created meanwhile.
         """
         self._woken = {
             one.controller: self._woken.get(one.controller, -math.inf)
-            for space in spaces
+            for space in namespaces
             for one in space.waiting
         }
-        spaces = [space for space in spaces if self._with_room(space)]
-        if not spaces:
+        namespaces = [space for space in namespaces if self._pods_with_room(space)]
+        if not namespaces:
             return
-        self._await_quotas(spaces)
-        self._correct_counts(spaces)
-        ready = [one for space in spaces if not self._is_pending(space) for one in self._with_room(space)]
+        self._await_quotas(namespaces)
+        self._correct_counts(namespaces)
+        ready = [one for space in namespaces if not self._is_pending(space) for one in self._pods_with_room(space)]
         self._woken |= {one.controller: time.monotonic() for one in ready}
         self._write(lambda one: wake(self._api, one.controller, mark=not one.marked), ready)
 
-    def _correct_counts(self, spaces: list[Namespace]) -> None:
+    def _correct_counts(self, namespaces: list[Namespace]) -> None:
         """Have Kubernetes count again where a change of the quota made it miss a new pod."""
-        self._count_pods(spaces)
-        self._read_quotas(spaces)
-        wrong = [space for space in spaces if space.quota and self._counts_too_little(space)]
+        self._count_pods(namespaces)
+        self._read_quotas(namespaces)
+        wrong = [space for space in namespaces if space.quota and self._undercounts(space)]
         self._write(
             lambda space: self._writer.set_quota(space, self._hard(space, "spec"), recount=True), wrong
         )
         if wrong:
             self._await_quotas(wrong)
 
-    def _with_room(self, space: Namespace) -> list[Waiting]:
+    def _pods_with_room(self, space: Namespace) -> list[WaitingPods]:
         room = np.minimum(self._hard(space, "spec"), space.most) - space.held
         found = []
         for one in sorted(space.waiting, key=lambda one: self._woken[one.controller]):
@@ -284,29 +284,29 @@ class KubernetesPlant(MeasuredPlant):
             self._guard = self._guard or Guard(clean, self._api.where, self._names, self._writer.run)
             in_parallel(unless_closed, items)
 
-    def _await_quotas(self, spaces: list[Namespace]) -> None:
+    def _await_quotas(self, namespaces: list[Namespace]) -> None:
         """Read our quotas until they have taken effect, for up to half of what is left of the step."""
         deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *PATIENCE)
         pause = 0.02
         while True:
-            self._read_quotas(spaces)
+            self._read_quotas(namespaces)
             left = deadline - time.monotonic()
-            if not any(map(self._is_pending, spaces)) or left <= 0.0 or self._closed.wait(min(pause, left)):
+            if not any(map(self._is_pending, namespaces)) or left <= 0.0 or self._closed.wait(min(pause, left)):
                 return
             pause *= 2.0
 
-    def _read_quotas(self, spaces: list[Namespace]) -> None:
-        quotas = our_quotas(self._api)
-        for space in spaces:
+    def _read_quotas(self, namespaces: list[Namespace]) -> None:
+        quotas = read_managed_quotas(self._api)
+        for space in namespaces:
             space.quota = quotas[space.name]
-        self._refuse_rivals(spaces)
+        self._check_ownership(namespaces)
 
-    def _count_pods(self, spaces: list[Namespace]) -> None:
-        held = {space.name: np.zeros_like(space.held) for space in spaces}
+    def _count_pods(self, namespaces: list[Namespace]) -> None:
+        held = {space.name: np.zeros_like(space.held) for space in namespaces}
         for pod in self._api.objects("pods", UNFINISHED):
             if (name := pod["metadata"]["namespace"]) in held and is_charged(pod):
                 held[name] += self._resources.of_pod(pod)
-        for space in spaces:
+        for space in namespaces:
             space.held = held[space.name]
 
     def _hard(self, space: Namespace, part: str) -> np.ndarray:
@@ -321,7 +321,7 @@ class KubernetesPlant(MeasuredPlant):
         changed = bool((self._hard(space, "spec") != self._hard(space, "status")).any())
         return space.active and (changed or space.quota.is_recounting)
 
-    def _reach(self, space: Namespace) -> np.ndarray:
+    def _max_usage(self, space: Namespace) -> np.ndarray:
         """Return the most (R,) that a namespace can come to hold if we do nothing."""
         if not space.active or space.is_forbidden:
             return space.held
@@ -329,7 +329,7 @@ class KubernetesPlant(MeasuredPlant):
         used = self._used(space)
         return np.minimum(np.maximum(space.held, used) + (hard - used).clip(0.0), UNLIMITED)
 
-    def _counts_too_little(self, space: Namespace) -> bool:
+    def _undercounts(self, space: Namespace) -> bool:
         return not self._is_pending(space) and bool((self._used(space) * ROUNDING < space.held).any())
 
     def _needs_recount(self, space: Namespace) -> bool:
@@ -344,4 +344,4 @@ class KubernetesPlant(MeasuredPlant):
             self._miscounted[space.name] = space.quota.versions
             if space.quota.versions == seen_before:
                 return True
-        return self._counts_too_little(space)
+        return self._undercounts(space)

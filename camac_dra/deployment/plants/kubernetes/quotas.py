@@ -70,7 +70,7 @@ class Quota:
         return {name: amount for each in entries for name, amount in each.items()}
 
 
-def our_quotas(api: Api) -> defaultdict[str, Quota]:
+def read_managed_quotas(api: Api) -> defaultdict[str, Quota]:
     """Return our quotas by namespace."""
     quotas = defaultdict[str, Quota](Quota)
     for name in NAMES:
@@ -92,7 +92,7 @@ def scope_of(hard: Mapping[str, str]) -> Object | None:
     return _NOT_BEST_EFFORT if any(key in _COMPUTE for key in hard) else None
 
 
-def our_keys(quota: Object) -> list[str]:
+def managed_keys(quota: Object) -> list[str]:
     """Return the entries of a ResourceQuota of ours that `deploy` has written."""
     keys = quota["spec"].get("hard", {}).keys() - {"requests.storage"}
     return [key for key in keys if key.startswith("requests.") or key == RECOUNT]
@@ -100,4 +100,4 @@ def our_keys(quota: Object) -> list[str]:
 
 def has_other_limits(quota: Object) -> bool:
     """Return whether a ResourceQuota of ours has limits that `deploy` did not write."""
-    return len(our_keys(quota)) < len(quota["spec"].get("hard", {}))
+    return len(managed_keys(quota)) < len(quota["spec"].get("hard", {}))

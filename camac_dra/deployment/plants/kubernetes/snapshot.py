@@ -29,7 +29,7 @@ from camac_dra.deployment.plants.kubernetes.workloads import (
     controller_of,
     free_quota_slots,
     is_charged,
-    seconds_of,
+    parse_timestamp,
     wanted_pods,
 )
 
@@ -38,7 +38,7 @@ EVICT = "camac-dra/evict"  # label on namespaces: "false" opts out of `eviction`
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class WaitingPods:
     """Pods of one size that do not exist yet."""
 
     pod: np.ndarray  # (R,)
@@ -57,18 +57,18 @@ class Namespace:
     largest: np.ndarray  # (R,) the largest requests of any pod, finished ones too
     most: np.ndarray  # (R,) what the quotas of others allow
     phase: str = "missing"  # or Active, or Terminating
-    waiting: list[Waiting] = field(default_factory=list)  # oldest first
+    waiting: list[WaitingPods] = field(default_factory=list)  # oldest first
     bare: tuple[float, np.ndarray] | None = None  # the newest bare pod: when it was created, its size (R,)
     quota: Quota = field(default_factory=Quota)  # ours
     has_old_limit_range: bool = False  # that an earlier release left; it weakens policies on requests
     defaults: dict[str, str] = field(default_factory=dict)  # requests that the limit ranges of others fill in
-    tightest: dict[str, str] = field(default_factory=dict)  # by resource: the quota that sets ``most``
+    binding_quotas: dict[str, str] = field(default_factory=dict)  # by resource: the quota that sets ``most``
     blind_spots: dict[BlindSpot, str] = field(default_factory=dict)  # with an example: KIND/NAME
     has_controllers: bool = False  # even idle or finished ones
     quota_slots: float = math.inf  # how many more ResourceQuotas the quotas of others allow
     is_forbidden: bool = False  # whether creating our quota has just been refused
     has_kueue: bool = False
-    keeps_pods: bool = False  # whether it has opted out with the label `EVICT`
+    eviction_disabled: bool = False  # whether it has opted out with the label `EVICT`
 
     @property
     def active(self) -> bool:
@@ -109,21 +109,21 @@ class Snapshot:
         self._live: Counter[str] = Counter()  # pods by the uid of their controller
         self._sizes: dict[str, np.ndarray] = {}  # (R,) of a pod, by the same
         self._complete: set[str] = set()  # controllers whose pods have all requests, perhaps from a webhook
-        self._wanting: list[tuple[Namespace, str, Object]] = []
+        self._active_controllers: list[tuple[Namespace, str, Object]] = []
         rules = [self._read_namespaces, self._read_quotas, self._read_limit_ranges]
         work = [self._read_pods, self._read_nodes]  # second: a pod's blind spots depend on the rules
         work += [partial(self._read_controllers, kind) for kind in CONTROLLERS.values()]
         with api.reading():
             for reads in (rules, work):
                 in_parallel(lambda read: read(), reads)
-            for space, kind, controller in self._wanting:
+            for space, kind, controller in self._active_controllers:
                 self._check_template(space, kind, controller)
                 self._add_waiting(space, kind, controller)
-        self._wanting.clear()
+        self._active_controllers.clear()
         for space in self.namespaces:
             space.waiting.sort(key=lambda one: (one.since, one.controller))
 
-    def _ours(self, kind: str) -> Iterator[tuple[Namespace, Object]]:
+    def _agent_objects(self, kind: str) -> Iterator[tuple[Namespace, Object]]:
         for one in self._api.objects(kind):
             if (space := self._by_name.get(one["metadata"]["namespace"])) is not None:
                 yield space, one
@@ -133,13 +133,13 @@ class Snapshot:
             self.all_names.append(name := one["metadata"]["name"])
             if (space := self._by_name.get(name)) is not None:
                 space.phase = one["status"]["phase"]
-                space.keeps_pods = one["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
+                space.eviction_disabled = one["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
 
     def _read_nodes(self) -> None:
         self.supply = read_supply(self._api, self._resources)
 
     def _read_pods(self) -> None:
-        for space, pod in self._ours("pods"):
+        for space, pod in self._agent_objects("pods"):
             size = self._resources.of_pod(pod)
             owner = controller_of(pod)
             space.largest = np.maximum(space.largest, size)
@@ -154,7 +154,7 @@ class Snapshot:
                 if has_all_requests(pod["spec"], self._required(space)):
                     self._complete.add(owner)
             elif size.any():
-                created = seconds_of(pod["metadata"]["creationTimestamp"])
+                created = parse_timestamp(pod["metadata"]["creationTimestamp"])
                 if created >= (space.bare[0] if space.bare else -math.inf):
                     space.bare = created, size
 
@@ -169,26 +169,26 @@ class Snapshot:
                 space.quota = space.quota.with_object(meta["name"], quota)
             elif not spec.get("scopes") and not spec.get("scopeSelector"):  # else it limits only some pods
                 hard = self._resources.in_quota(spec.get("hard", {}))
-                space.tightest |= {
+                space.binding_quotas |= {
                     self._resources.names[r]: meta["name"] for r in np.flatnonzero(hard < space.most)
                 }
                 space.most = np.minimum(space.most, hard)
                 space.quota_slots = min(space.quota_slots, free_quota_slots(quota))
 
     def _read_limit_ranges(self) -> None:
-        for space, one in self._ours("limitranges"):
+        for space, one in self._agent_objects("limitranges"):
             if one["metadata"]["name"] == NAME:
                 space.has_old_limit_range = True
             else:
                 space.defaults |= _default_requests(one)
 
     def _read_controllers(self, kind: str) -> None:
-        for space, controller in self._ours(kind):
+        for space, controller in self._agent_objects(kind):
             space.has_controllers = True
             if "kueue.x-k8s.io/queue-name" in controller["metadata"].get("labels", {}):
                 space.has_kueue = True
             if wanted_pods(kind, controller):
-                self._wanting.append((space, kind, controller))
+                self._active_controllers.append((space, kind, controller))
 
     def _add_waiting(self, space: Namespace, kind: str, controller: Object) -> None:
         meta = controller["metadata"]
@@ -201,7 +201,7 @@ class Snapshot:
         pod = np.maximum(declared, self._sizes.get(meta["uid"], 0.0))
         path = path_of(kind, space.name, meta["name"])
         marked = WOKEN in meta.get("annotations", {})
-        space.waiting.append(Waiting(pod, count, path, meta["creationTimestamp"], marked))
+        space.waiting.append(WaitingPods(pod, count, path, meta["creationTimestamp"], marked))
 
     def _check_pod(self, space: Namespace, pod: Object) -> None:
         gaps = request_gaps(pod["spec"], self._required(space), space.defaults)
@@ -219,7 +219,7 @@ class Snapshot:
 
     def _required(self, space: Namespace) -> list[str]:
         """Return the requests that our quota requires, and the namespace's own quotas do not."""
-        return [name for name in self._resources.compute if name not in space.tightest]
+        return [name for name in self._resources.compute if name not in space.binding_quotas]
 
 
 def _default_requests(limit_range: Object) -> dict[str, str]:

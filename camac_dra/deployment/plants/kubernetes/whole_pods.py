@@ -13,8 +13,8 @@ from camac_dra.deployment.plants.capacity import Capacity
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 
 
-def quotas_for(
-    grants: np.ndarray, spaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray, turn: int
+def compute_quotas(
+    grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray, turn: int
 ) -> np.ndarray:
     """Return quotas (N, R) under which no new pod takes a group above its capacity, whichever pods end.
 
@@ -30,10 +30,10 @@ def quotas_for(
         allowed: (N, R) the most that the configuration lets each agent have.
         turn: rotates who goes first.
     """
-    ledger = _Ledger(grants, spaces, capacity, allowed)
-    active = [row for row, space in enumerate(spaces) if space.active]
-    waiting = in_turn([row for row in active if spaces[row].waiting], turn)
-    waiting.sort(key=lambda row: not spaces[row].waiting[0].controller)  # real pods before expected ones
+    ledger = _Ledger(grants, namespaces, capacity, allowed)
+    active = [row for row, space in enumerate(namespaces) if space.active]
+    waiting = rotate([row for row in active if namespaces[row].waiting], turn)
+    waiting.sort(key=lambda row: not namespaces[row].waiting[0].controller)  # real pods before expected ones
     for row in waiting:
         ledger.admit_first(row)
     waiting.sort(key=ledger.share_of_grant)
@@ -44,7 +44,7 @@ def quotas_for(
     return ledger.quotas
 
 
-def in_turn(rows: list[int], turn: int) -> list[int]:
+def rotate(rows: list[int], turn: int) -> list[int]:
     """Return the rows rotated, so that each is first once in so many turns."""
     first = turn % max(len(rows), 1)
     return rows[first:] + rows[:first]
@@ -54,19 +54,19 @@ class _Ledger:
     """Quotas while room is handed out."""
 
     def __init__(
-        self, grants: np.ndarray, spaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray
+        self, grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray
     ) -> None:
         self._grants = grants
-        self._spaces = spaces
+        self._namespaces = namespaces
         self._capacity = capacity
-        self._held = np.array([space.held for space in spaces])  # (N, R)
-        self._most = np.minimum(allowed, [space.most for space in spaces])  # (N, R)
-        self._left = [[one.count for one in space.waiting] for space in spaces]  # pods without room yet
+        self._held = np.array([space.held for space in namespaces])  # (N, R)
+        self._upper_bounds = np.minimum(allowed, [space.most for space in namespaces])  # (N, R)
+        self._left = [[one.count for one in space.waiting] for space in namespaces]  # pods without room yet
         self._taken = self._held.copy()  # (N, R) held, or allowed by the quota
         self._reserved = np.zeros_like(self._held)  # (N, R) kept free for granted pods that do not fit yet
         # A quota of what is held would let a namespace replace every pod that ends, even above its grant or
         # while others keep the group above its capacity.
-        ceilings = [capacity.ceiling(row, self._held) for row in range(len(spaces))]
+        ceilings = [capacity.ceiling(row, self._held) for row in range(len(namespaces))]
         self.quotas = np.minimum(np.minimum(self._held, grants), ceilings)  # (N, R)
 
     def share_of_grant(self, row: int) -> float:
@@ -83,13 +83,13 @@ class _Ledger:
 
     def admit_granted(self, row: int) -> None:
         for place, pod in self._unplaced(row):
-            granted = _fitting(pod, self._grants[row] - self._taken[row], self._left[row][place])
+            granted = _count_fitting(pod, self._grants[row] - self._taken[row], self._left[row][place])
             self._left[row][place] -= self._admit(row, pod, granted)
 
     def reserve(self, row: int) -> None:
         """Keep room for a granted pod that does not fit yet; smaller ones would take it as it comes free."""
-        room = np.minimum(self._grants[row], self._most[row]) - self._taken[row]
-        self._reserved[row] = next((pod for _, pod in self._unplaced(row) if _fitting(pod, room, 1)), 0.0)
+        room = np.minimum(self._grants[row], self._upper_bounds[row]) - self._taken[row]
+        self._reserved[row] = next((pod for _, pod in self._unplaced(row) if _count_fitting(pod, room, 1)), 0.0)
 
     def round_up(self, row: int) -> None:
         for place, pod in self._unplaced(row):
@@ -99,14 +99,14 @@ class _Ledger:
 
     def share_spare(self, rows: list[int], turn: int) -> None:
         """Give each row room for a pod like its largest, empty namespaces first, and one row more."""
-        empty = in_turn([row for row in rows if not self._taken[row].any()], turn)
-        largest = np.max([space.largest for space in self._spaces], axis=0)  # (R,)
-        for row in [*empty, *in_turn([row for row in rows if self._taken[row].any()], turn)]:
-            own = self._spaces[row].largest
+        empty = rotate([row for row in rows if not self._taken[row].any()], turn)
+        largest = np.max([space.largest for space in self._namespaces], axis=0)  # (R,)
+        for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
+            own = self._namespaces[row].largest
             pod = own if own.any() else largest
             self._admit(row, pod * (pod <= self._room(row)), 1)  # a pod without GPUs needs no free GPU
         # Every other turn belongs to the empty ones: nothing else tells us that they want something.
-        for row in in_turn(empty if empty and turn % 2 else rows, turn // 2)[:1]:
+        for row in rotate(empty if empty and turn % 2 else rows, turn // 2)[:1]:
             self.quotas[row] += self._extra(row, largest)
 
     def _extra(self, row: int, largest: np.ndarray) -> np.ndarray:
@@ -116,30 +116,30 @@ class _Ledger:
         an equal share, or the ``largest`` pod (R,) of all namespaces.
         """
         room = self._room(row)
-        if self._spaces[row].has_controllers:
-            share = self._capacity.ceiling(row, np.zeros_like(self._held)) // len(self._spaces)
+        if self._namespaces[row].has_controllers:
+            share = self._capacity.ceiling(row, np.zeros_like(self._held)) // len(self._namespaces)
             enough = np.maximum(share, self._held[row] + largest)
             room = np.minimum(room, (enough - self.quotas[row]).clip(0.0))
         return room
 
     def _unplaced(self, row: int) -> list[tuple[int, np.ndarray]]:
-        waiting = self._spaces[row].waiting
+        waiting = self._namespaces[row].waiting
         return [(place, one.pod) for place, one in enumerate(waiting) if self._left[row][place]]
 
     def _room(self, row: int) -> np.ndarray:
         """Return what a namespace could still get (R,). Reservations do not hold back an empty one."""
         taken = self._taken + self._reserved if self._held[row].any() else self._taken
-        return (np.minimum(self._capacity.ceiling(row, taken), self._most[row]) - self._taken[row]).clip(0.0)
+        return (np.minimum(self._capacity.ceiling(row, taken), self._upper_bounds[row]) - self._taken[row]).clip(0.0)
 
     def _admit(self, row: int, pod: np.ndarray, count: int) -> int:
         """Raise a quota by up to ``count`` pods (R,); return how many there was room for."""
-        if count := count and _fitting(pod, self._room(row), count):
+        if count := count and _count_fitting(pod, self._room(row), count):
             self._taken[row] += count * pod
             self.quotas[row] = np.where(pod > 0.0, self._taken[row], self.quotas[row])
         return count
 
 
-def _fitting(pod: np.ndarray, room: np.ndarray, count: int) -> int:
+def _count_fitting(pod: np.ndarray, room: np.ndarray, count: int) -> int:
     """Return how many of ``count`` pods (R,) fit into ``room`` (R,)."""
     needed = pod > 0.0
     return max(0, int((room[needed] // pod[needed]).min(initial=count)))

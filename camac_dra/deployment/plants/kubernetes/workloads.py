@@ -99,7 +99,7 @@ class Resources:
         infeasible = has_condition(pod, "PodResizePending", "Infeasible")
 
         def charge(container: Object) -> np.ndarray:
-            requested = self.amounts(stated_requests(container))
+            requested = self.amounts(declared_requests(container))
             if (state := sized.get(container["name"])) is None:
                 return requested
             running = self.amounts(state["resources"].get("requests", {}))
@@ -111,7 +111,7 @@ class Resources:
 
     def of_template(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
         """Return a quota's charge (R,) for a future pod; ``defaults`` come from LimitRanges."""
-        return self._total(spec, lambda container: self.amounts({**defaults, **stated_requests(container)}))
+        return self._total(spec, lambda container: self.amounts({**defaults, **declared_requests(container)}))
 
     def _total(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
         """Return the charge (R,) for a pod, given that for each of its containers."""
@@ -128,7 +128,7 @@ class Resources:
         return total + self.amounts(spec["overhead"]) if "overhead" in spec else total
 
 
-def stated_requests(container: Object) -> dict[str, str]:
+def declared_requests(container: Object) -> dict[str, str]:
     """Return a container's requests by resource; a limit stands in for a missing request."""
     resources = container.get("resources", {})
     return {**resources.get("limits", {}), **resources.get("requests", {})}
@@ -139,10 +139,10 @@ def containers_of(spec: Object) -> list[Object]:
     return [*spec["containers"], *spec.get("initContainers", ())]
 
 
-def states_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
+def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
     """Return whether any container has a request or limit of cpu or memory above 0, with ``defaults``."""
     containers = containers_of(spec)
-    stated = [{**defaults, **stated_requests(one)} for one in containers]
+    stated = [{**defaults, **declared_requests(one)} for one in containers]
     stated += [one.get("resources", {}).get("limits", {}) for one in containers]
     return any(_amount(each.get(name, "0"), name) for each in stated for name in COMPUTE)
 
@@ -169,7 +169,7 @@ def is_charged(pod: Object) -> bool:
         return False
     if "deletionTimestamp" not in meta:
         return True
-    return time.time() <= seconds_of(meta["deletionTimestamp"]) + meta.get("deletionGracePeriodSeconds", 0)
+    return time.time() <= parse_timestamp(meta["deletionTimestamp"]) + meta.get("deletionGracePeriodSeconds", 0)
 
 
 def controller_of(pod: Object) -> str | None:
@@ -223,7 +223,7 @@ def free_quota_slots(quota: Object) -> float:
     return min((_amount(hard[key], key) - _amount(used.get(key, "0"), key) for key in keys), default=math.inf)
 
 
-def seconds_of(timestamp: str) -> float:
+def parse_timestamp(timestamp: str) -> float:
     """Return a timestamp of the API in seconds since 1970."""
     return datetime.fromisoformat(timestamp).timestamp()
 
