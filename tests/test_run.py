@@ -14,10 +14,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.cli import checks as doctor
-from camac_dra.cli.checks import Check
+from camac_dra.cli import doctor
+from camac_dra.cli.doctor import Check
+from camac_dra.cli.output import curves_command
 from camac_dra.models import load_policy
-from camac_dra.run import curves_command, main
+from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_file import parse_yaml
 from camac_dra.utils.config.config_loader import build_config

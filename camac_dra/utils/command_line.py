@@ -22,13 +22,13 @@ from camac_dra.utils import shell
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
 from camac_dra.utils.schema.catalog import nearest, settings
-from camac_dra.utils.schema.model import ACTION_MODES
 from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
 from camac_dra.utils.streams import TolerantStream, tolerant_output
 
 PLAINER = "camac_dra.plainer"  # error handler for characters that the terminal's encoding lacks
 _PLAIN = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "---------||''\"\"", strict=True))
+FAILED = 1
 SIGNALLED = 128  # plus the signal's number, as shells report it
 INTERRUPTED = 130  # what shells report for a program ended by Ctrl-C
 
@@ -222,130 +222,3 @@ def _stray(option: str, known: Mapping[str, Any]) -> ConfigurationError:
     if not hint.startswith(" Did"):
         hint = did_you_mean(option, [f"--{own}" for own in known if "." not in own])
     return ConfigurationError(f"{option}: is not a setting.{hint}")
-
-
-# What the commands of ``camac_dra.run`` take, see `Command`
-
-COLUMNS = {
-    "time": "when",
-    "agent": "who asks",
-    "resource": "for what",
-    "amount": "for how much",
-    "kind": "for what kind of work: each is an agent of its own",
-}
-CONFIG = {
-    "--config": place("FILE", "YAML or JSON; without it, the default problem, or the one trained on"),
-    "--scenario": place("NAME", "one that `scenarios` lists: short for --config of its file", dest="config"),
-    "--size": option("NAME", "one of the `sizes` in the configuration, as full"),
-}
-WHO = {
-    "--checkpoint": place("RUN_OR_CHECKPOINT", "trained agents; of a run: its best"),
-    "--policy": option(
-        "NAME", "a simple rule instead, as greedy; on the problem of --checkpoint or --config"
-    ),
-    "--action_mode": option(
-        "MODE",
-        "most_likely or sampled; without it, the one that did better in validation",
-        choices=ACTION_MODES,
-    ),
-}
-TRUST = {"--trust": flag("import whatever code the checkpoint names")}
-PROCESSES = {
-    "--num_workers": option("N", "sampling processes", type=int, dest="training.num_workers"),
-    "--num_gpus": option("G", "GPU, or share, to learn on", type=float, dest="training.num_gpus"),
-    "--num_learners": option("N", argparse.SUPPRESS, type=int, dest="training.num_learners"),  # retired
-}
-CLUSTER = {
-    "--address": option("ADDRESS", "of a running Ray cluster: HOST:PORT, or auto on one of its machines"),
-    "--quiet": flag("no progress, only results"),
-}
-WAITING = {
-    "--min_workers": option("N", "of them, to start on a cluster (1)", type=int, dest="training.min_workers"),
-    "--wait": option("SECONDS", "for cores or a GPU of a cluster", type=float, dest="training.wait_limit"),
-}
-STORAGE = {
-    "--storage": place(
-        "DIR_OR_URL", "keep the run there, as in s3://bucket/runs; the same command resumes it"
-    )
-}
-FIGURES = {"--json": place("FILE", "also write the figures there")}
-EVALUATE = {
-    "--episodes": option("N", "held-out episodes", type=int, dest="training.evaluation_episodes"),
-    "--seed": option("S", "of the held-out episodes", type=int, dest="training.evaluation_seed"),
-    "--heuristics": option(
-        "NAMES", "names separated by commas, all or none; by default, those that suit the problem"
-    ),
-    "--record": place("FILE.hdf5", "also write what the trained agents saw and did in all episodes"),
-}
-CHAOS = "faults on purpose: kill_agents=0.1,kill_bus=1,drop=0.05,delay=0.01,partitions=1,seed=3"
-PLANT = "http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path of what makes your own"
-CLEAN = {
-    "--plant": option("PLANT", "cgroups:FOLDER or kubernetes:CONTEXT, as given to deploy", required=True)
-}
-DEPLOY = {
-    "--protocol": option("P", "how agents agree", dest="coordination.protocol"),
-    "--agents_per_actor": option(
-        "K", "agents in one process; without it, one process for each core", type=int
-    ),
-    "--interval": option("SECONDS", "between decisions", type=float, default=0.0),
-    "--steps": option("N", "decisions; without it, one episode", type=int),
-    "--seed": option("S", "of the simulated plant", type=int),
-    "--quorum": option("SHARE", "of answers, or fair share", type=float, default=0.5),
-    "--shadow": flag("decide, write nothing to the plant, compare"),
-    "--chaos": option("FAULTS", CHAOS, default=""),
-    "--plant": option("PLANT", PLANT),
-    "--evict": flag("on Kubernetes, evict a new pod that was admitted above its quota by mistake"),
-    "--price": place(
-        "FILE", "the plant's current price: one number, or a table of time and price; it is reread"
-    ),
-    "--learn": flag("let each agent keep learning in its actor; needs agents that bid by slack"),
-    "--log": place("DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"),
-}
-_DEMAND = {
-    "file": place("DEMAND.csv", "who asked for how much of what, and when"),
-    **{
-        f"--{role}": option("COLUMN", f"that says {what}, by name or number, if that is not clear")
-        for role, what in COLUMNS.items()
-    },
-    "--decimal": option("SIGN", "before decimals, , or ., if that is not clear", choices=[",", "."]),
-    "--sheet": option("NAME", "of a workbook; by default, the first of five that can be read"),
-    "--step": option(
-        "TIME",
-        "length of a step, such as 15min; or auto, as in plan: short enough for sessions and the patience",
-    ),
-}
-_SAID = {
-    "--quotas": place("FILE", "what each team has today: team,units; or a column of the table"),
-    "--patience": option("TIMES", "how long work can wait: 4h, or by team or kind: large=12h,small=1h"),
-    "--worth": option("NUMBERS", "what work in time is worth, by team or kind: research=1,web=4"),
-}
-INIT = {
-    **_DEMAND,
-    **_SAID,
-    "--price": place(
-        "FILE", "table of time and price: a tariff, carbon, a spot price; a day or week repeats"
-    ),
-    "--price_column": option("COLUMN", "with the price, by name or number, if that is not clear"),
-    "--price_time": option("COLUMN", "with the time of a price, as --time takes it, if that is not clear"),
-    "--timezone": option("ZONE", "of times without an offset from UTC, such as Europe/Berlin"),
-    "--output": place("FILE", "of the configuration; without it, DEMAND.yaml here"),
-}
-PLAN = {
-    **_DEMAND,
-    **_SAID,
-    "--in_time": option("PERCENT", "of the work that must be done in time (99)", type=float, default=99.0),
-    "--cost": option(
-        "MONEY", "of a held unit for an hour, or of one unit that is used up (kWh, GPU-hours)", type=float
-    ),
-    "--late_cost": option("MONEY", "of late work, in the same unit as --cost", type=float),
-    "--growth": option("PERCENT", "by which work grows in a year", type=float),
-    "--output": place("DIR", "of the report; without it, runs/plan_DEMAND"),
-}
-BENCHMARK = {
-    "--scenarios": option("NAMES", "separated by commas, of our problems or files of yours", required=True),
-    "--algorithms": option("NAMES", "values of model.type; without it, each scenario's own", default="own"),
-    "--seeds": option("N", "runs of each (3)", type=int, default=3),
-    "--size": CONFIG["--size"],
-    "--output": place("DIR", "of the benchmark (runs/benchmark)", default="runs/benchmark"),
-    "--loggers": option("NAMES", "wandb, mlflow: also write curves there", default=""),
-}

@@ -139,7 +139,7 @@ def test_a_ray_job_writes_to_the_home_folder(train, tmp_path, monkeypatch):
     monkeypatch.setenv(
         "RAY_JOB_CONFIG_JSON_ENV_VAR", json.dumps({"runtime_env": {"working_dir": "uploaded"}})
     )
-    monkeypatch.setattr("camac_dra.run.job_address", lambda: None)
+    monkeypatch.setattr("camac_dra.cli.session.job_address", lambda: None)
     train("--training.name", "job")
     assert episodes(tmp_path / "home" / "runs" / "job") == 16
 

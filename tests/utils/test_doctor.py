@@ -9,8 +9,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from camac_dra.cli import checks as doctor
-from camac_dra.cli.checks import Check, Severity, format_checks, run_doctor
+from camac_dra.cli import doctor
+from camac_dra.cli.doctor import Check, Severity, format_checks, run_doctor
 from camac_dra.utils.config.config_loader import build_config
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import argparse
 import importlib
 import importlib.metadata
 import os
@@ -13,10 +14,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum
 from pathlib import Path
+from typing import Any
 
 from packaging.requirements import Requirement
 from packaging.version import Version
 
+from camac_dra.cli.options import CONFIG, PROCESSES
+from camac_dra.utils.command_line import FAILED, Command
+from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.machine import available_cores, gib, gpu_names, memory_bytes
@@ -209,3 +214,12 @@ def check_ray() -> Check:
         return Check("ray", Severity.OK, "starts and runs a task")
     last = (done.stderr.strip() or "no message").splitlines()[-1]
     return Check("ray", Severity.FAILURE, f"does not start: {last}", logs)
+
+
+def _doctor(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    checks = run_doctor(build_config(known.config, overrides, known.size))
+    print(format_checks(checks))
+    return FAILED if any(check.status is Severity.FAILURE for check in checks) else 0
+
+
+COMMAND = Command(_doctor, "say what on this machine would fail, and how to fix it", {**CONFIG, **PROCESSES})

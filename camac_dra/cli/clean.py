@@ -1,0 +1,24 @@
+"""The ``clean`` command."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from camac_dra.utils.command_line import Command, option, refuse_settings
+
+CLEAN = {
+    "--plant": option("PLANT", "cgroups:FOLDER or kubernetes:CONTEXT, as given to deploy", required=True)
+}
+
+
+def _clean(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    refuse_settings(known, overrides)
+    from camac_dra.deployment.plants import clean
+
+    cleaned = clean(known.plant)
+    print(f"Removed the limits of deploy from {', '.join(cleaned)}" if cleaned else "Nothing to remove")
+    return 0
+
+
+COMMAND = Command(_clean, "remove the limits that a lost deploy has left on a plant", CLEAN)

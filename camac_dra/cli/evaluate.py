@@ -1,0 +1,80 @@
+"""The ``evaluate`` command."""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from textwrap import fill
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, TRUST
+from camac_dra.cli.output import current_command
+from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
+from camac_dra.utils.command_line import Command, option, place
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
+
+if TYPE_CHECKING:
+    from camac_dra.environment.heuristic import RequestPolicy
+
+
+EVALUATE = {
+    "--episodes": option("N", "held-out episodes", type=int, dest="training.evaluation_episodes"),
+    "--seed": option("S", "of the held-out episodes", type=int, dest="training.evaluation_seed"),
+    "--heuristics": option(
+        "NAMES", "names separated by commas, all or none; by default, those that suit the problem"
+    ),
+    "--record": place("FILE.hdf5", "also write what the trained agents saw and did in all episodes"),
+}
+
+
+def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    prepare_session(quiet=True)
+    from camac_dra.deployment.learning.store import SEEN_TIME, has_learned_online
+    from camac_dra.deployment.runtime.deploy import log_folder
+    from camac_dra.models.heuristics import make_heuristic
+    from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
+    from camac_dra.training.evaluation.comparison import heuristics_for, judge
+    from camac_dra.training.runs.run_directory import REPORT
+    from camac_dra.utils.reporting.progress import show
+
+    if known.record is not None and Path(known.record).suffix != ".hdf5":
+        raise ConfigurationError(f"--record: must end in .hdf5, got {known.record!r}")
+    folder, config = resolve_checkpoint_and_config(known, overrides)
+    names = heuristics_for(config, known.heuristics)
+    problem = config.environment.held_out()
+    policy: RequestPolicy
+    if known.policy is not None or folder is None:
+        policy = make_heuristic(known.policy, config)
+        if known.record is not None:
+            raise ConfigurationError(f"--record: is of trained agents, got --policy {known.policy}")
+    else:
+        policy = load_policy_for(folder, problem, trust=known.trust or config)
+        policy.action_mode = known.action_mode or policy.action_mode
+        if known.record is not None:
+            policy = RecordedPolicy(policy)
+    verdict = judge(policy, config, [name for name in names if name != policy.name], known.checkpoint)
+    show(verdict.table())  # first: what follows may fail
+    caveats = []
+    if known.policy is None and folder is not None and has_learned_online(folder):
+        caveats.append(SEEN_TIME)
+        print(fill(SEEN_TIME, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
+    if isinstance(policy, RecordedPolicy):
+        FileHandler.save(policy.trajectories(), known.record)
+    if known.json is not None:
+        atomic_write_bytes(known.json, json_bytes({"checkpoint": str(folder), **verdict.to_dict()}))
+    if config.training.report:
+        from camac_dra.training.evaluation.report import page_of
+
+        path = log_folder(folder, "evaluated") / REPORT
+        page = page_of(config, policy, verdict, path.parent.name, again=[current_command()], caveats=caveats)
+        page.write(path)
+        print(f"Report:      {path}")
+    return 0
+
+
+COMMAND = Command(
+    _evaluate,
+    "compare a trained policy with heuristics and the optimum",
+    {**POLICY, **CONFIG, **EVALUATE, **JSON_OUTPUT, **TRUST},
+)

@@ -1,0 +1,55 @@
+"""The main job, which runs when the program gets no arguments."""
+
+from __future__ import annotations
+
+from camac_dra.cli.deploy import deployment_exit_code, format_learned_line
+from camac_dra.cli.output import format_command
+from camac_dra.cli.session import prepare_session
+from camac_dra.cli.train import format_run_summary, run_training
+from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.config.config_loader import build_config
+
+EXAMPLE = "gpu_teams"  # the demand of the main job, as `plan` knows it
+
+
+MAIN_JOB = "gpu_carbon"  # its configuration
+
+
+def run_main_job() -> int:
+    """Size the example's cluster, train its agents, let them work a summer as Ray actors, and compare."""
+    from camac_dra.planning.report import Plan
+
+    plan = Plan.of_options({"file": EXAMPLE})
+    print(plan.headline())
+    print(f"Plan:        {plan.write(None, None, format_command('plan', EXAMPLE))}\n", flush=True)
+    config = build_config(MAIN_JOB)
+    config = config.with_value("training.output_dir", lasting(config.training.output_dir))
+    display = prepare_session(quiet=False)
+    from camac_dra.deployment.runtime.deploy import Request, deploy
+    from camac_dra.deployment.runtime.deployment import Options
+    from camac_dra.deployment.trial import RecordedGrants, assumptions, rivals_in_background
+    from camac_dra.training.evaluation.comparison import heuristics_for
+    from camac_dra.training.experiment import Experiment, SessionOptions
+    from camac_dra.utils.reporting.progress import show
+
+    print(*assumptions(config), "", sep="\n", flush=True)
+    names = heuristics_for(config)
+    with (
+        rivals_in_background(config, names) as rivals,
+        Experiment.start(config, SessionOptions(display)) as experiment,
+    ):
+        if code := run_training(experiment, display):
+            return code
+        options = Options(agents_per_actor=None)
+        log = experiment.run.path / "deployed"
+        request = Request(experiment.best_checkpoint(), options=options, log_dir=log, learn=True)
+        deployed = deploy(config, request, display.say)
+        display.say(deployed.text())
+        if not deployed.finished:
+            print(format_learned_line(deployed))
+            return deployment_exit_code(deployed)
+        display.say("Comparing with frozen agents, rules and the optimum on the same twelve weeks\n")
+        comparison = experiment.judge(names, learning=RecordedGrants(deployed.grants), rivals=rivals())
+        show(comparison.table())
+        print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")
+    return 0

@@ -1,0 +1,31 @@
+"""Output that several commands share: result locations, and commands to copy and paste."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from pathlib import Path
+
+from camac_dra.utils.command_line import module_command
+
+
+def print_location(folder: Path, url: str | None = None) -> None:
+    """End the output with where the results are, for somebody who reads it on another machine."""
+    if url is not None:
+        print(f"Stored:      {url}")
+    print(f"Results:     {socket.gethostname()}:{folder.resolve()}")
+
+
+def curves_command(run: Path) -> str:
+    """Return a command that shows the curves of a run in TensorBoard, ready to copy."""
+    return module_command("tensorboard.main", "--logdir", run)
+
+
+def format_command(*arguments: object) -> str:
+    """Return a ``python -m camac_dra.run`` command with these arguments, ready to paste into a shell."""
+    return module_command("camac_dra.run", *arguments)
+
+
+def current_command() -> str:
+    """Return the command that is running."""
+    return format_command(*sys.argv[1:])

@@ -1,0 +1,37 @@
+"""The ``resume`` command."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from camac_dra.cli.options import CLUSTER, PROCESSES, TRUST, WAITING
+from camac_dra.cli.output import print_location
+from camac_dra.cli.session import cluster_address, local_path, prepare_session
+from camac_dra.cli.train import train_and_evaluate
+from camac_dra.training.runs.stores import is_url
+from camac_dra.utils.command_line import Command, place
+from camac_dra.utils.errors import ConfigurationError
+
+
+def _resume(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    if is_url(known.path):
+        raise ConfigurationError(
+            "resume: takes a folder; to resume a run at a URL, repeat its command with --storage"
+        )
+    display = prepare_session(quiet=known.quiet)
+    from camac_dra.training.experiment import Experiment, SessionOptions
+
+    options = SessionOptions(display, address=cluster_address(known), trust=known.trust)
+    with Experiment.resume(local_path(known.path), overrides, options) as experiment:
+        code = train_and_evaluate(experiment, display)
+    if options.address:
+        print_location(experiment.run.path)
+    return code
+
+
+COMMAND = Command(
+    _resume,
+    "resume a run from its latest checkpoint, or from another one",
+    {"path": place("RUN_OR_CHECKPOINT", "where it is"), **TRUST, **PROCESSES, **WAITING, **CLUSTER},
+)

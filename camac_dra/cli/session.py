@@ -1,0 +1,97 @@
+"""Set-up that several commands share: the process, the Ray cluster, and the checkpoint to load."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from camac_dra import __version__
+from camac_dra.training.runs.stores import is_url, refuse_password, working_copy
+from camac_dra.utils.cluster.ray_settings import job_address, lasting
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from camac_dra.utils.reporting.progress import Display
+    from camac_dra.utils.schema import Config
+
+
+def prepare_session(*, quiet: bool) -> Display:
+    """Load torch, and return the progress display."""
+    os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # Ray starts where we say so, or not at all
+    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that wait leave the processor to others
+    if not quiet:
+        sys.stderr.write(f"camac-dra {__version__}: loading torch\n")
+    from camac_dra.utils.cluster.ray_session import quiet_ray
+    from camac_dra.utils.reporting.progress import make_display
+
+    quiet_ray()
+    return make_display(quiet=quiet)
+
+
+def cluster_address(known: argparse.Namespace) -> str | None:
+    """Return the cluster to work on: that of ``--address``, or the one that runs this as a Ray job."""
+    return known.address or job_address()
+
+
+def local_path(path: str) -> str:
+    """Return the path of a run or checkpoint to read; one at a URL is fetched first."""
+    if not is_url(path):
+        return path if os.path.exists(path) else lasting(path)
+    from camac_dra.training.runs.mirror import fetch
+
+    refuse_password(path, "--checkpoint")
+    folder = working_copy(path, lasting("runs/fetched"))
+    fetch(path, folder)
+    return str(folder)
+
+
+def resolve_checkpoint_and_config(
+    known: argparse.Namespace, overrides: dict[str, Any]
+) -> tuple[Path | None, Config]:
+    """Return the checkpoint, if there is one, and the problem: that of ``--config``, or of the checkpoint.
+
+    Raises:
+        ConfigurationError: nobody is named who could decide.
+    """
+    from camac_dra.models.checkpoints import config_text, find_checkpoint, read_manifest
+    from camac_dra.models.policy_loading import changed, saved_config
+
+    if known.action_mode is not None and known.policy is not None:
+        raise ConfigurationError(f"--action_mode: is for trained agents, got --policy {known.policy}")
+    if known.checkpoint is None:
+        if known.policy is None:
+            raise ConfigurationError(
+                "--checkpoint: must be given, or --policy with the name of a simple rule"
+            )
+        return None, build_config(known.config, overrides, known.size)
+    folder = find_checkpoint(local_path(known.checkpoint), prefer_best=True)
+    text = config_text(read_manifest(folder))
+    name = f"{folder}/config.yaml"
+    _refuse_what_is_trained(changed(text, name, overrides))
+
+    def problem(settings: dict[str, Any]) -> Config:
+        if known.config is not None or known.size is not None:
+            return build_config(known.config, settings, known.size)
+        return saved_config(text, name, settings, trust=known.trust)
+
+    config = problem(overrides)
+    if config.model.bidding == "slack":
+        trained = saved_config(text, name, trust=True).model  # nothing that it names is imported here
+        if trained.type == "market" and trained.bidding != "slack":  # they keep their own observations
+            config = problem({**overrides, "model.bidding": "queue"})
+    return folder, config
+
+
+def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
+    """Raise `ConfigurationError` for settings that a trained policy has already."""
+    for name in overrides:
+        if re.match(r"(model|training)\.(?!evaluation_|report$)", name):
+            raise ConfigurationError(
+                f"--{name}: is of the training that made the checkpoint, and has no effect on a trained "
+                "policy; must be left out, or trained anew with"
+            )

@@ -1,0 +1,118 @@
+"""The ``train`` command."""
+
+from __future__ import annotations
+
+import argparse
+from typing import TYPE_CHECKING, Any
+
+from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
+from camac_dra.cli.output import current_command, curves_command, format_command, print_location
+from camac_dra.cli.session import cluster_address, prepare_session
+from camac_dra.training.runs.stores import is_url
+from camac_dra.utils.cluster.ray_settings import lasting
+from camac_dra.utils.command_line import SIGNALLED, Command, place
+from camac_dra.utils.config.config_loader import build_config
+from camac_dra.utils.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from camac_dra.training.experiment import Experiment
+    from camac_dra.utils.reporting.progress import Display
+
+
+STORAGE = {
+    "--storage": place(
+        "DIR_OR_URL", "keep the run there, as in s3://bucket/runs; the same command resumes it"
+    )
+}
+
+
+def _train(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    config = build_config(known.config, overrides, known.size)
+    display = prepare_session(quiet=known.quiet)
+    from camac_dra.training.experiment import Experiment, SessionOptions
+    from camac_dra.training.runs.storage import stored
+
+    options = SessionOptions(display, address=cluster_address(known))
+    if known.storage is not None and not is_url(known.storage) and "training.output_dir" in overrides:
+        raise ConfigurationError(
+            "--storage: a folder takes the place of --training.output_dir: give one of them"
+        )
+    config = config.with_value("training.output_dir", lasting(config.training.output_dir))
+    if known.storage is None:
+        with Experiment.start(config, options) as experiment:
+            code = train_and_evaluate(experiment, display)
+            url = None
+    else:
+        with (
+            stored(config, known.storage) as run,
+            Experiment.begin_or_resume(run.config, options, run.changes) as experiment,
+        ):
+            code = train_and_evaluate(experiment, display, current_command())
+            url = run.url
+    if options.address or known.storage:
+        print_location(experiment.run.path, url)
+    return code
+
+
+def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
+    """Train, and return the exit code; ``resume`` replaces the usual command that a signal prints."""
+    from camac_dra.training.training_loop import Status
+
+    path = experiment.run.path
+    display.say(f"Writing to {path}; curves: {curves_command(path)}")
+    status = experiment.train()
+    if status is Status.INTERRUPTED:
+        latest = experiment.run.checkpoints.latest()
+        go_on = resume or format_command("resume", path, *_trust_flag(experiment))
+        print(f"Stopped with a checkpoint in {latest}\nResume:      {go_on}")
+        return SIGNALLED + (experiment.loop.signal_number or 0)
+    display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
+    return 0
+
+
+def train_and_evaluate(experiment: Experiment, display: Display, resume: str | None = None) -> int:
+    """Train, compare, and say where everything is."""
+    if code := run_training(experiment, display, resume):
+        return code
+    from camac_dra.training.evaluation.comparison import heuristics_for, rivals_of
+    from camac_dra.utils.reporting.progress import show
+
+    config = experiment.config
+    names = heuristics_for(config)
+    episodes = config.training.evaluation_episodes
+    display.say(
+        f"Comparing with {rivals_of(config, names)} on {episodes} held-out episode{'s' * (episodes > 1)}"
+    )
+    show(experiment.judge(names).table())
+    print(format_run_summary(experiment))
+    return 0
+
+
+def format_run_summary(experiment: Experiment) -> str:
+    """Return the locations of a run's results, and the commands that inspect them."""
+    from camac_dra.training.runs.run_directory import COMPARISON, REPORT
+
+    run = experiment.run.path
+    return "\n".join(
+        [
+            *([f"Report:      {run / REPORT}"] if (run / REPORT).exists() else []),
+            f"Run:         {run} (all figures: {COMPARISON})",
+            f"Best policy: {experiment.best_checkpoint()}",
+            f"Curves:      {curves_command(run)}",
+            f"Evaluate:    {format_command('evaluate', '--checkpoint', run, *_trust_flag(experiment))}",
+        ]
+    )
+
+
+def _trust_flag(experiment: Experiment) -> list[str]:
+    """Return the option without which later commands would not import the code that this run names."""
+    from camac_dra.models.policy_loading import code_in
+
+    return ["--trust"] if code_in(experiment.config) else []
+
+
+COMMAND = Command(
+    _train,
+    "train, evaluate, compare; the default with settings",
+    {**CONFIG, **PROCESSES, **WAITING, **CLUSTER, **STORAGE},
+)

@@ -1,0 +1,26 @@
+"""The ``validate`` command."""
+
+from __future__ import annotations
+
+import argparse
+from typing import Any
+
+from camac_dra.cli.options import CONFIG
+from camac_dra.utils.command_line import Command, place
+from camac_dra.utils.config.config_loader import build_config
+
+
+def _validate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    config = build_config(known.config, overrides, known.size)
+    from camac_dra.training.environments import prove
+
+    prove(config)
+    print(f"{known.config}: valid")
+    return 0
+
+
+COMMAND = Command(
+    _validate,
+    "check a configuration, and that its problem can be built",
+    {"config": place("FILE", "YAML or JSON, or one of ours by name"), "--size": CONFIG["--size"]},
+)
