@@ -76,12 +76,12 @@ class Api:
         Raises:
             PlantError: the request failed, even after retries.
         """
-        answer = self._send(method, path, body, tolerate)
-        if answer is None:
+        response = self._send(method, path, body, tolerate)
+        if response is None:
             return None
-        found = answer.json()
+        found = response.json()
         if not isinstance(found, dict) or "metadata" not in found:
-            raise PlantError(f"{answer.url}: must answer as a Kubernetes API does, got {found!r:.80}")
+            raise PlantError(f"{response.url}: must answer as a Kubernetes API does, got {found!r:.80}")
         return found
 
     def objects(self, kind: str, fields: str = "", tolerate: tuple[int, ...] = ()) -> Iterator[Object]:
@@ -126,7 +126,7 @@ class Api:
         self._send("GET", f"{path_of(kind)}?watch=1&allowWatchBookmarks=1&{urlencode(query)}", on_line=read)
 
     @contextlib.contextmanager
-    def reading(self) -> Iterator[None]:
+    def parsing_responses(self) -> Iterator[None]:
         """Turn errors from answers of an unexpected shape into `PlantError`."""
         try:
             yield
@@ -150,26 +150,26 @@ class Api:
         """Return a successful answer; otherwise as `request`."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         send = partial(self._login.client.request, method, path, body, kind=kind, on_line=on_line)
-        answer = send(self._login.token())
-        if answer.status == 401:
+        response = send(self._login.token())
+        if response.status == 401:
             self._login.expire()
-        if answer.status in (401, 409) and answer.status not in tolerate:  # a new token, or a conflict
-            answer = send(self._login.token())
-        if answer.status in tolerate or (answer.status == 403 and b"NamespaceTerminating" in answer.body):
+        if response.status in (401, 409) and response.status not in tolerate:  # a new token, or a conflict
+            response = send(self._login.token())
+        if response.status in tolerate or (response.status == 403 and b"NamespaceTerminating" in response.body):
             return None
-        if not 200 <= answer.status < 300:
-            error = _ERRORS.get(answer.status, PlantError)
-            raise error(f"{method} {answer.url}: must succeed, got {self._format_failure(answer)}")
-        return answer
+        if not 200 <= response.status < 300:
+            error = _ERRORS.get(response.status, PlantError)
+            raise error(f"{method} {response.url}: must succeed, got {self._format_failure(response)}")
+        return response
 
-    def _format_failure(self, answer: HttpResponse) -> str:
+    def _format_failure(self, response: HttpResponse) -> str:
         """Return the status, the server's explanation, and what to do about it."""
-        said = f"{answer.status} {answer.reason}"
-        if answer.status == 401:
+        said = f"{response.status} {response.reason}"
+        if response.status == 401:
             return f"{said}: the credentials of {self._login.source} are wrong or have expired"
         with contextlib.suppress(PlantError, LookupError, TypeError):
-            said += f": {answer.json()['message']!s:.400}"
-        if answer.status == 403 and " cannot " in said:
+            said += f": {response.json()['message']!s:.400}"
+        if response.status == 403 and " cannot " in said:
             return f"{said}. {_manifest_for(said)} lists the rights that are needed"
         return said
 

@@ -50,7 +50,7 @@ class ClusterWarnings:
             _log.warning("Pods in %s %s", _with_examples(new, spot), spot.warning(self._resources))
 
     def _check_usage(self, namespaces: Sequence[Namespace]) -> None:
-        held = np.sum([space.held for space in namespaces], axis=0) / self._resources.scale  # (R,)
+        held = np.sum([namespace.held for namespace in namespaces], axis=0) / self._resources.scale  # (R,)
         for amount, (name, capacity) in zip(held, self._capacities.items(), strict=True):
             if amount <= capacity * ROUNDING:
                 continue
@@ -91,12 +91,12 @@ class ClusterWarnings:
 
 def check_start(url: str, snapshot: Snapshot) -> None:
     """Raise `PlantError` for a missing namespace, and warn about the limits of other runs."""
-    if missing := [space.name for space in snapshot.namespaces if space.phase == "missing"]:
+    if missing := [namespace.name for namespace in snapshot.namespaces if namespace.phase == "missing"]:
         raise PlantError(
             f"{url}: must have a namespace for each of environment.agent_names, got none named "
             f"{missing[0]!r}.{did_you_mean(missing[0], snapshot.all_names)}"
         )
-    if found := [space.name for space in snapshot.namespaces if space.quota or space.has_old_limit_range]:
+    if found := [namespace.name for namespace in snapshot.namespaces if namespace.quota or namespace.has_old_limit_range]:
         say_once(
             f"Another `deploy` has set limits in {_format_namespaces(found)}; without --shadow, this one takes over"
         )
@@ -128,28 +128,28 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
         )
 
 
-def check_namespace(url: str, space: Namespace, resources: Resources, *, stuck: bool) -> None:
+def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stuck: bool) -> None:
     """Warn about whatever keeps a namespace from its grant; ``stuck``: our quota does not take effect."""
-    where = f"The namespace {space.name!r} of {url}"
-    if not space.active:
+    where = f"The namespace {namespace.name!r} of {url}"
+    if not namespace.active:
         say_once(f"{where} is being deleted or is gone: its agent is treated as absent")
-    if space.has_kueue:
+    if namespace.has_kueue:
         say_once(f"{where} uses Kueue, which admits work that quotas then refuse: leave it out")
     if stuck:
         say_once(f"{where} has a quota that does not take effect: is kube-controller-manager running?")
-    for column in np.flatnonzero(space.wanted > np.maximum(space.most, space.held)):
+    for column in np.flatnonzero(namespace.wanted > np.maximum(namespace.external_limit, namespace.held)):
         name = resources.names[column]
-        say_once(f"{where} wants more {name} than its own quota {space.binding_quotas[name]!r} allows")
+        say_once(f"{where} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
 
 
-def _limits_compute(space: Namespace, resources: Resources) -> bool:
+def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
     """Return whether our quota already limits the problem's cpu and memory."""
-    return all(f"requests.{name}" in space.quota.hard("spec") for name in resources.compute)
+    return all(f"requests.{name}" in namespace.quota.hard("spec") for name in resources.compute)
 
 
 def _with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
     """Return the namespaces' names, each with an object that has the blind spot."""
-    return _format_namespaces([f"{space.name} (such as {space.blind_spots[spot]})" for space in namespaces])
+    return _format_namespaces([f"{namespace.name} (such as {namespace.blind_spots[spot]})" for namespace in namespaces])
 
 
 def _format_namespaces(names: list[str]) -> str:

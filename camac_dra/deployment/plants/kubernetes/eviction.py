@@ -32,21 +32,21 @@ class Evictor:
         """Try an eviction in each namespace as a dry run; raise `PlantError` if one is forbidden."""
         if not self._enabled:
             return
-        in_parallel(self._dry_run, [space for space in namespaces if not space.eviction_disabled])
+        in_parallel(self._dry_run, [namespace for namespace in namespaces if not namespace.eviction_disabled])
         say_once(
             "A new pod that Kubernetes admits above its quota by mistake may be evicted, except in "
             f"namespaces with the label {EVICT}=false"
         )
 
-    def reason_to_keep(self, space: Namespace, meta: Object) -> str:
+    def reason_to_keep(self, namespace: Namespace, meta: Object) -> str:
         """Return the reason that the pod with this metadata must stay, or an empty string."""
         if not self._enabled:
             return "eviction is off (see --evict)"
-        if space.eviction_disabled:
+        if namespace.eviction_disabled:
             return "its namespace has opted out of eviction"
         if (age := time.time() - parse_timestamp(meta["creationTimestamp"])) > MAX_POD_AGE:
             return f"by this machine's clock it is already {age:.0f} s old"
-        if sum(time.monotonic() - when < 60.0 for when in self._times[space.name]) == MAX_EVICTIONS:
+        if sum(time.monotonic() - when < 60.0 for when in self._times[namespace.name]) == MAX_EVICTIONS:
             return f"{MAX_EVICTIONS} pods of its namespace were evicted in the last minute"
         return ""
 
@@ -57,12 +57,12 @@ class Evictor:
         self._times[meta["namespace"]].append(time.monotonic())
         return True
 
-    def _dry_run(self, space: Namespace) -> None:
+    def _dry_run(self, namespace: Namespace) -> None:
         try:
-            self._request({"namespace": space.name, "name": "none", "uid": "none"}, "?dryRun=All")
+            self._request({"namespace": namespace.name, "name": "none", "uid": "none"}, "?dryRun=All")
         except ForbiddenError as error:
             raise PlantError(
-                f"{error}. To keep eviction off in {space.name!r}, give it the label {EVICT}=false"
+                f"{error}. To keep eviction off in {namespace.name!r}, give it the label {EVICT}=false"
             ) from None
 
     def _request(self, meta: Object, query: str = "") -> Object | None:

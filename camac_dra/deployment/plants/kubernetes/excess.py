@@ -4,7 +4,7 @@ Kubernetes recounts a quota whenever it changes or a pod ends. A recount misses 
 and their room is then given out twice (kubernetes/kubernetes#123434). No order of writes prevents that, so
 new pods are checked again as they appear, within moments and normally before their containers start.
 
-Amounts are in the units of `Resources.counted`. Axes: N namespaces, R resources.
+Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ class ExcessMonitor:
         self._capacity = capacity
         self._run = run
         self._namespaces = namespaces
-        self._rows = {space.name: row for row, space in enumerate(namespaces())}
+        self._rows = {namespace.name: row for row, namespace in enumerate(namespaces())}
         self._version = ""  # up to which changes have been seen; empty: pods must be listed first
         self._sizes: dict[str, np.ndarray] = {}  # (R,) of each pod, by uid
         self._held = np.zeros((len(self._rows), len(resources.names)))  # (N, R) their sums
@@ -83,7 +83,7 @@ class ExcessMonitor:
     def dry_run(self) -> None:
         """Raise `PlantError` if pods are to be evicted, but cannot be."""
         with contextlib.closing(self._api):
-            self._evictor.dry_run([space for space in self._namespaces() if space.active])
+            self._evictor.dry_run([namespace for namespace in self._namespaces() if namespace.active])
 
     def start(self) -> None:
         """Check all pods that are created from now on; raise `PlantError` if pods cannot be listed."""
@@ -106,7 +106,7 @@ class ExcessMonitor:
     def _in_effect(self) -> set[int]:
         """Return the rows whose quota the plant has seen take effect."""
         hard = self._resources.hard
-        quotas = [space.quota for space in self._namespaces()]
+        quotas = [namespace.quota for namespace in self._namespaces()]
         return {
             row for row, one in enumerate(quotas) if one and (hard(one, "spec") == hard(one, "status")).all()
         }
@@ -129,15 +129,15 @@ class ExcessMonitor:
                     failing = True
 
     def _watch(self) -> None:
-        with self._api.reading():
+        with self._api.parsing_responses():
             if not self._version or not self._in_effect() <= self._limited:
                 self._resync()
             try:
-                self._api.watch("pods", UNFINISHED, self._version, self._note)
+                self._api.watch("pods", UNFINISHED, self._version, self._handle_event)
             except ExpiredError:
                 self._version = ""
 
-    def _note(self, change: str, pod: Object) -> None:
+    def _handle_event(self, change: str, pod: Object) -> None:
         """Check a pod if it is new, then count it. After an error, the next watch repeats the change."""
         meta = pod["metadata"]
         if (row := self._rows.get(meta.get("namespace"))) is not None:  # else a bookmark, or somebody else's
@@ -168,26 +168,26 @@ class ExcessMonitor:
 
     def _check(self, row: int, pod: Object) -> None:
         """Report or evict a new pod if it is an excess. Nothing is sent for one within its quota."""
-        space = self._namespaces()[row]
+        namespace = self._namespaces()[row]
         size = self._size(pod)
         meta = pod["metadata"]
         held = (self._held[row] + size) * (size > 0.0) / ROUNDING  # (R,) of the resources that it requests
-        if (held <= self._resources.hard(space.quota, "spec")).all():
+        if (held <= self._resources.hard(namespace.quota, "spec")).all():
             return
         with self.raise_lock:  # only waited for: a later count of pods includes this one
             pass
         if not self._is_excess(row, meta["uid"], held) or self._closed.is_set():
             return
-        event = f"Kubernetes admitted the pod {space.name}/{meta['name']} above its quota"
+        event = f"Kubernetes admitted the pod {namespace.name}/{meta['name']} above its quota"
         try:
-            reason = self._evictor.reason_to_keep(space, meta)
+            reason = self._evictor.reason_to_keep(namespace, meta)
             if not reason and not self._evictor.evict(meta):
                 return
         except PlantError as error:
             reason = f"it could not be evicted: {error}"
         if not reason:
             self._evicted.add(meta["uid"])
-        self.incidents[f"a pod above its quota {'stayed' if reason else 'was evicted'} in {space.name}"] += 1
+        self.incidents[f"a pod above its quota {'stayed' if reason else 'was evicted'} in {namespace.name}"] += 1
         _log.warning(
             "%s", f"{event}; it stays, because {reason}" if reason else f"{event}, so it was evicted"
         )

@@ -53,48 +53,48 @@ class QuotaWriter:
         self.run = uuid.uuid4().hex
         self._annotations = {RUN: self.run, ABOUT: _ABOUT}
 
-    def dry_run(self, space: Namespace) -> None:
+    def dry_run(self, namespace: Namespace) -> None:
         """Try each write of a limit as a dry run; raise `PlantError` if the server would refuse one."""
         limits = split(self._resources.as_quota(np.zeros(len(self._resources.names))))
         for name, hard in limits.items():
-            body = self._body(name, hard, space.quota.objects.get(name))
-            if name not in space.quota.objects:  # a quota on the number of objects would refuse a second one
-                self._api.request("POST", f"{path_of('resourcequotas', space.name)}?dryRun=All", body, (409,))
-            path = f"{path_of('resourcequotas', space.name, name)}?dryRun=All"
+            body = self._body(name, hard, namespace.quota.objects.get(name))
+            if name not in namespace.quota.objects:  # a quota on the number of objects would refuse a second one
+                self._api.request("POST", f"{path_of('resourcequotas', namespace.name)}?dryRun=All", body, (409,))
+            path = f"{path_of('resourcequotas', namespace.name, name)}?dryRun=All"
             self._api.request("DELETE", path, None, (404,))
             self._api.request("PATCH", path, body, (404,))
-        needed = len(limits.keys() - space.quota.objects.keys())
-        if needed > max(space.quota_slots, 0):  # dry runs do not add up
+        needed = len(limits.keys() - namespace.quota.objects.keys())
+        if needed > max(namespace.quota_slots, 0):  # dry runs do not add up
             raise PlantError(
-                f"{self._api.url}: the quotas of the namespace {space.name!r} must allow {needed} more "
-                f"ResourceQuotas, got {space.quota_slots:g}: raise their limit on resourcequotas"
+                f"{self._api.url}: the quotas of the namespace {namespace.name!r} must allow {needed} more "
+                f"ResourceQuotas, got {namespace.quota_slots:g}: raise their limit on resourcequotas"
             )
-        if space.has_old_limit_range:
-            _remove_limit_range(self._api, space.name, "?dryRun=All")
+        if namespace.has_old_limit_range:
+            _remove_limit_range(self._api, namespace.name, "?dryRun=All")
 
-    def set_quota(self, space: Namespace, amounts: np.ndarray, recount: bool = False) -> None:
+    def set_quota(self, namespace: Namespace, amounts: np.ndarray, recount: bool = False) -> None:
         """Create or change a namespace's quota to ``amounts`` (R,), and put this run in charge of it."""
         limits = split(self._resources.as_quota(amounts))
         for name, hard in limits.items():
-            space.quota = space.quota.with_object(name, self._write(space, name, hard, recount))
-        for name in space.quota.objects.keys() - limits.keys():  # of an earlier run with other resources
-            _remove_quota(self._api, space.quota.objects[name])
-            space.quota = space.quota.with_object(name, None)
-        if space.has_old_limit_range:
-            _remove_limit_range(self._api, space.name)
-            space.has_old_limit_range = False
+            namespace.quota = namespace.quota.with_object(name, self._write(namespace, name, hard, recount))
+        for name in namespace.quota.objects.keys() - limits.keys():  # of an earlier run with other resources
+            _remove_quota(self._api, namespace.quota.objects[name])
+            namespace.quota = namespace.quota.with_object(name, None)
+        if namespace.has_old_limit_range:
+            _remove_limit_range(self._api, namespace.name)
+            namespace.has_old_limit_range = False
 
-    def _write(self, space: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
+    def _write(self, namespace: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
         """Create or change one ResourceQuota; return it, or None if it or its namespace is gone."""
-        existing = space.quota.objects.get(name)
+        existing = namespace.quota.objects.get(name)
         body = self._body(name, hard, existing)
         if existing is None:
-            created = self._api.request("POST", path_of("resourcequotas", space.name), body, (404, 409))
+            created = self._api.request("POST", path_of("resourcequotas", namespace.name), body, (404, 409))
             if created is not None:
                 return created
         elif recount and RECOUNT not in managed_keys(existing):
             body["spec"]["hard"][RECOUNT] = "0"
-        return self._api.request("PATCH", path_of("resourcequotas", space.name, name), body, (404,))
+        return self._api.request("PATCH", path_of("resourcequotas", namespace.name, name), body, (404,))
 
     def _body(self, name: str, hard: dict[str, str], existing: Object | None) -> Object:
         """Return a new ResourceQuota, or the patch for an ``existing`` one."""
@@ -141,7 +141,7 @@ def clean(where: str, names: Collection[str] | None = None, run: str = "") -> li
         except PlantError as error:
             errors.append(error)
 
-    with contextlib.closing(Api(where)) as api, api.reading():
+    with contextlib.closing(Api(where)) as api, api.parsing_responses():
         quotas = read_managed_quotas(api)
         ranges = {one["metadata"]["namespace"] for one in api.objects("limitranges", f"metadata.name={NAME}")}
         limited = ranges | quotas.keys()
@@ -194,8 +194,8 @@ def _is_marked(controller: Object) -> bool:
 
 
 def _lacks_pods(kind: str, controller: Object) -> bool:
-    counted = {"jobs": "active", "daemonsets": "currentNumberScheduled"}.get(kind, "replicas")
-    return controller.get("status", {}).get(counted, 0) < wanted_pods(kind, controller)
+    to_base_units = {"jobs": "active", "daemonsets": "currentNumberScheduled"}.get(kind, "replicas")
+    return controller.get("status", {}).get(to_base_units, 0) < wanted_pods(kind, controller)
 
 
 def _release(api: Api, found: tuple[str, Object]) -> None:

@@ -1,6 +1,6 @@
 """The amounts that a cluster's nodes offer to new pods.
 
-Amounts are in the units of `Resources.counted`. Axis: R resources.
+Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
 
 from __future__ import annotations

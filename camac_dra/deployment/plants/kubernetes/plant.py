@@ -1,6 +1,6 @@
 """The Kubernetes plant: it measures namespaces, and moves their quotas in an order that is safe throughout.
 
-Amounts are in the units of `Resources.counted`. Axes: N agents (namespaces), R resources.
+Amounts are in the units of `Resources.to_base_units`. Axes: N agents (namespaces), R resources.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 BARE_POD_WINDOW = 600.0  # seconds after a bare pod during which another is expected
 MIN_TURN_SECONDS = 1.5  # seconds that a turn lasts at least: the Job controller takes one to react
 MAX_SNAPSHOT_AGE = 2.0  # seconds for which a snapshot is good enough to plan with
-PATIENCE = (0.3, 10.0)  # seconds to wait for quotas to take effect, at least and at most
+QUOTA_WAIT = (0.3, 10.0)  # seconds to wait for quotas to take effect, at least and at most
 STUCK_SECONDS = 60.0  # seconds after which a quota that has not taken effect is worth a warning
 
 
@@ -79,8 +79,8 @@ class KubernetesPlant(MeasuredPlant):
         with contextlib.closing(self._api):
             super().__init__(config, interval)
         rules = self.env.constraints
-        self._capacity = Capacity(rules.membership, self._resources.counted(rules.capacity))
-        self._allowed = self._resources.counted(rules.agent_limit) * (
+        self._capacity = Capacity(rules.membership, self._resources.to_base_units(rules.capacity))
+        self._allowed = self._resources.to_base_units(rules.agent_limit) * (
             1 if rules.access is None else rules.access
         )
         self._monitor = ExcessMonitor(
@@ -98,14 +98,14 @@ class KubernetesPlant(MeasuredPlant):
         namespaces = self._snapshot.namespaces
         scale = self._resources.scale
         return Measurement(
-            np.array([space.demand for space in namespaces]) / scale,
-            used=np.array([space.held for space in namespaces]) / scale,
-            present=np.array([space.active for space in namespaces]),
+            np.array([namespace.demand for namespace in namespaces]) / scale,
+            used=np.array([namespace.held for namespace in namespaces]) / scale,
+            present=np.array([namespace.active for namespace in namespaces]),
         )
 
     def check_writable(self) -> None:
         """Rehearse all writes as dry runs, and check that quotas will not refuse today's workloads."""
-        namespaces = [space for space in self._snapshot.namespaces if space.active]
+        namespaces = [namespace for namespace in self._snapshot.namespaces if namespace.active]
         with contextlib.closing(self._api):
             in_parallel(self._writer.dry_run, namespaces)
         checks.check_requests(self._api.url, namespaces, self._resources)
@@ -121,10 +121,10 @@ class KubernetesPlant(MeasuredPlant):
             self._take_snapshot()
         self._snapshot_time = -math.inf  # a retry must see what this attempt wrote
         namespaces = self._snapshot.namespaces
-        with self._api.reading():
+        with self._api.parsing_responses():
             self._check_ownership(namespaces)
-            counted = self._resources.counted(grants * ROUNDING)
-            targets = compute_quotas(counted, namespaces, self._capacity, self._allowed, self._turn)
+            to_base_units = self._resources.to_base_units(grants * ROUNDING)
+            targets = compute_quotas(to_base_units, namespaces, self._capacity, self._allowed, self._turn)
             self._lower(namespaces, targets)
             if not self._monitor.started:
                 self._await_quotas(namespaces)  # it begins with those that have taken effect
@@ -135,7 +135,7 @@ class KubernetesPlant(MeasuredPlant):
     def apply(self, grants: np.ndarray) -> Effect:
         """Make a step, and also return the quotas at its end: running pods may keep them below the grants."""
         effect = super().apply(grants)
-        quotas = np.array([self._hard(space, "spec") for space in self._snapshot.namespaces])
+        quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
         return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
@@ -168,9 +168,9 @@ class KubernetesPlant(MeasuredPlant):
         self._pending = {
             one.name: self._pending.get(one.name, now) for one in namespaces if self._is_pending(one)
         }
-        for space in namespaces:
-            stuck = now - self._pending.get(space.name, now) > STUCK_SECONDS
-            checks.check_namespace(self._api.url, space, self._resources, stuck=stuck)
+        for namespace in namespaces:
+            stuck = now - self._pending.get(namespace.name, now) > STUCK_SECONDS
+            checks.check_namespace(self._api.url, namespace, self._resources, stuck=stuck)
         self._warnings.check(self._snapshot)
         self._expect_bare_pods(namespaces)
 
@@ -179,18 +179,18 @@ class KubernetesPlant(MeasuredPlant):
 
         Namespaces whose last one is older take turns, so that together they tie up the room of one pod.
         """
-        self._bare |= {space.name: space.bare for space in namespaces if space.bare is not None}
-        known = [row for row, space in enumerate(namespaces) if space.active and space.name in self._bare]
+        self._bare |= {namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None}
+        known = [row for row, namespace in enumerate(namespaces) if namespace.active and namespace.name in self._bare]
         quiet = [row for row in known if time.time() - self._bare[namespaces[row].name][0] > BARE_POD_WINDOW]
         for row in {*known} - {*rotate(quiet, self._turn)[1:]}:
             namespaces[row].waiting.append(WaitingPods(self._bare[namespaces[row].name][1], 1))
 
     def _check_ownership(self, namespaces: list[Namespace]) -> None:
         """Give way to a later run, instead of fighting over the quotas."""
-        for space in namespaces:
-            if space.name in self._claimed and space.quota.run not in ("", self._writer.run):
+        for namespace in namespaces:
+            if namespace.name in self._claimed and namespace.quota.run not in ("", self._writer.run):
                 raise PlantError(
-                    f"{self._api.url}: the namespace {space.name!r} must be limited by one `deploy` only, "
+                    f"{self._api.url}: the namespace {namespace.name!r} must be limited by one `deploy` only, "
                     "but another has taken over"
                 )
 
@@ -198,35 +198,35 @@ class KubernetesPlant(MeasuredPlant):
         """Write all changes that cannot admit more: new, lower and inherited quotas, and recounts."""
 
         def write(row: int) -> None:
-            space = namespaces[row]
+            namespace = namespaces[row]
             before = self._hard(namespaces[row], "spec")
             lower = np.minimum(targets[row], before)
-            recount = self._needs_recount(space)
-            if recount or (lower != before).any() or space.quota.run != self._writer.run:
-                self._set_or_skip(space, lower, recount)
-            self._claimed.add(space.name)
+            recount = self._needs_recount(namespace)
+            if recount or (lower != before).any() or namespace.quota.run != self._writer.run:
+                self._set_or_skip(namespace, lower, recount)
+            self._claimed.add(namespace.name)
 
-        self._write(write, [row for row, space in enumerate(namespaces) if space.active])
+        self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
-    def _set_or_skip(self, space: Namespace, amounts: np.ndarray, recount: bool) -> None:
+    def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
         """Set a quota. A namespace that was recreated without our rights must not hold up the others."""
         try:
-            self._writer.set_quota(space, amounts, recount)
+            self._writer.set_quota(namespace, amounts, recount)
         except ForbiddenError as error:
-            if space.quota:
+            if namespace.quota:
                 raise
-            space.is_forbidden = True
-            say_once(f"The namespace {space.name!r} is not limited until its quota can be created: {error}")
+            namespace.is_forbidden = True
+            say_once(f"The namespace {namespace.name!r} is not limited until its quota can be created: {error}")
 
     def _raise(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
         """Raise quotas towards their targets, but only into room that nobody can take any more."""
-        if not (targets > [self._hard(space, "spec") for space in namespaces]).any():
+        if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
         self._await_quotas(namespaces)
         with self._monitor.raise_lock:
             self._count_pods(namespaces)  # after the quotas, so that no pod admitted under an old one is missed
-            before = np.array([self._hard(space, "spec") for space in namespaces])
-            rows = [row for row, space in enumerate(namespaces) if space.active and space.quota]
+            before = np.array([self._hard(namespace, "spec") for namespace in namespaces])
+            rows = [row for row, namespace in enumerate(namespaces) if namespace.active and namespace.quota]
             rows.sort(key=lambda row: (not namespaces[row].waiting, namespaces[row].held.any()))
             raised = self._capacity.raised(before, targets, np.array([*map(self._max_usage, namespaces)]), rows)
             changed = [row for row in rows if (raised[row] > before[row]).any()]
@@ -239,15 +239,15 @@ class KubernetesPlant(MeasuredPlant):
         """
         self._woken = {
             one.controller: self._woken.get(one.controller, -math.inf)
-            for space in namespaces
-            for one in space.waiting
+            for namespace in namespaces
+            for one in namespace.waiting
         }
-        namespaces = [space for space in namespaces if self._pods_with_room(space)]
+        namespaces = [namespace for namespace in namespaces if self._pods_with_room(namespace)]
         if not namespaces:
             return
         self._await_quotas(namespaces)
         self._correct_counts(namespaces)
-        ready = [one for space in namespaces if not self._is_pending(space) for one in self._pods_with_room(space)]
+        ready = [one for namespace in namespaces if not self._is_pending(namespace) for one in self._pods_with_room(namespace)]
         self._woken |= {one.controller: time.monotonic() for one in ready}
         self._write(lambda one: wake(self._api, one.controller, mark=not one.marked), ready)
 
@@ -255,17 +255,17 @@ class KubernetesPlant(MeasuredPlant):
         """Have Kubernetes count again where a change of the quota made it miss a new pod."""
         self._count_pods(namespaces)
         self._read_quotas(namespaces)
-        wrong = [space for space in namespaces if space.quota and self._undercounts(space)]
+        wrong = [namespace for namespace in namespaces if namespace.quota and self._undercounts(namespace)]
         self._write(
-            lambda space: self._writer.set_quota(space, self._hard(space, "spec"), recount=True), wrong
+            lambda namespace: self._writer.set_quota(namespace, self._hard(namespace, "spec"), recount=True), wrong
         )
         if wrong:
             self._await_quotas(wrong)
 
-    def _pods_with_room(self, space: Namespace) -> list[WaitingPods]:
-        room = np.minimum(self._hard(space, "spec"), space.most) - space.held
+    def _pods_with_room(self, namespace: Namespace) -> list[WaitingPods]:
+        room = np.minimum(self._hard(namespace, "spec"), namespace.external_limit) - namespace.held
         found = []
-        for one in sorted(space.waiting, key=lambda one: self._woken[one.controller]):
+        for one in sorted(namespace.waiting, key=lambda one: self._woken[one.controller]):
             if one.controller and one.pod.any() and (one.pod <= room.clip(0.0)).all():
                 room = room - one.count * one.pod
                 found.append(one)
@@ -286,7 +286,7 @@ class KubernetesPlant(MeasuredPlant):
 
     def _await_quotas(self, namespaces: list[Namespace]) -> None:
         """Read our quotas until they have taken effect, for up to half of what is left of the step."""
-        deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *PATIENCE)
+        deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *QUOTA_WAIT)
         pause = 0.02
         while True:
             self._read_quotas(namespaces)
@@ -297,51 +297,51 @@ class KubernetesPlant(MeasuredPlant):
 
     def _read_quotas(self, namespaces: list[Namespace]) -> None:
         quotas = read_managed_quotas(self._api)
-        for space in namespaces:
-            space.quota = quotas[space.name]
+        for namespace in namespaces:
+            namespace.quota = quotas[namespace.name]
         self._check_ownership(namespaces)
 
     def _count_pods(self, namespaces: list[Namespace]) -> None:
-        held = {space.name: np.zeros_like(space.held) for space in namespaces}
+        held = {namespace.name: np.zeros_like(namespace.held) for namespace in namespaces}
         for pod in self._api.objects("pods", UNFINISHED):
             if (name := pod["metadata"]["namespace"]) in held and is_charged(pod):
                 held[name] += self._resources.of_pod(pod)
-        for space in namespaces:
-            space.held = held[space.name]
+        for namespace in namespaces:
+            namespace.held = held[namespace.name]
 
-    def _hard(self, space: Namespace, part: str) -> np.ndarray:
-        return self._resources.hard(space.quota, part)
+    def _hard(self, namespace: Namespace, part: str) -> np.ndarray:
+        return self._resources.hard(namespace.quota, part)
 
-    def _used(self, space: Namespace) -> np.ndarray:
+    def _used(self, namespace: Namespace) -> np.ndarray:
         """Return what our quota has counted (R,)."""
-        return self._resources.in_quota(space.quota.used, missing=0.0)
+        return self._resources.in_quota(namespace.quota.used, missing=0.0)
 
-    def _is_pending(self, space: Namespace) -> bool:
+    def _is_pending(self, namespace: Namespace) -> bool:
         """Return whether Kubernetes has yet to act on our last change of a quota, or on a recount."""
-        changed = bool((self._hard(space, "spec") != self._hard(space, "status")).any())
-        return space.active and (changed or space.quota.is_recounting)
+        changed = bool((self._hard(namespace, "spec") != self._hard(namespace, "status")).any())
+        return namespace.active and (changed or namespace.quota.is_recounting)
 
-    def _max_usage(self, space: Namespace) -> np.ndarray:
+    def _max_usage(self, namespace: Namespace) -> np.ndarray:
         """Return the most (R,) that a namespace can come to hold if we do nothing."""
-        if not space.active or space.is_forbidden:
-            return space.held
-        hard = np.maximum(self._hard(space, "spec"), self._hard(space, "status"))
-        used = self._used(space)
-        return np.minimum(np.maximum(space.held, used) + (hard - used).clip(0.0), UNLIMITED)
+        if not namespace.active or namespace.is_forbidden:
+            return namespace.held
+        hard = np.maximum(self._hard(namespace, "spec"), self._hard(namespace, "status"))
+        used = self._used(namespace)
+        return np.minimum(np.maximum(namespace.held, used) + (hard - used).clip(0.0), UNLIMITED)
 
-    def _undercounts(self, space: Namespace) -> bool:
-        return not self._is_pending(space) and bool((self._used(space) * ROUNDING < space.held).any())
+    def _undercounts(self, namespace: Namespace) -> bool:
+        return not self._is_pending(namespace) and bool((self._used(namespace) * ROUNDING < namespace.held).any())
 
-    def _needs_recount(self, space: Namespace) -> bool:
+    def _needs_recount(self, namespace: Namespace) -> bool:
         """Return whether our quota has miscounted, which Kubernetes corrects only after minutes.
 
         Too much is normal while pods are being created, so that has to be seen twice.
         """
-        seen_before = self._miscounted.pop(space.name, None)
-        if not space.quota:
+        seen_before = self._miscounted.pop(namespace.name, None)
+        if not namespace.quota:
             return False
-        if (self._used(space) > space.held * ROUNDING).any():
-            self._miscounted[space.name] = space.quota.versions
-            if space.quota.versions == seen_before:
+        if (self._used(namespace) > namespace.held * ROUNDING).any():
+            self._miscounted[namespace.name] = namespace.quota.versions
+            if namespace.quota.versions == seen_before:
                 return True
-        return self._undercounts(space)
+        return self._undercounts(namespace)

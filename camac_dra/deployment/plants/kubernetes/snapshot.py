@@ -1,6 +1,6 @@
 """The namespaces' usage and demand at one moment, from ten lists however many namespaces there are.
 
-Amounts are in the units of `Resources.counted`. Axis: R resources.
+Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Namespace:
     name: str
     held: np.ndarray  # (R,) requested by unfinished pods
     largest: np.ndarray  # (R,) the largest requests of any pod, finished ones too
-    most: np.ndarray  # (R,) what the quotas of others allow
+    external_limit: np.ndarray  # (R,) what the quotas of others allow
     phase: str = "missing"  # or Active, or Terminating
     waiting: list[WaitingPods] = field(default_factory=list)  # oldest first
     bare: tuple[float, np.ndarray] | None = None  # the newest bare pod: when it was created, its size (R,)
@@ -83,7 +83,7 @@ class Namespace:
     @property
     def demand(self) -> np.ndarray:
         """What it would hold (R,) without our quota."""
-        return np.minimum(self.wanted, np.maximum(self.most, self.held))
+        return np.minimum(self.wanted, np.maximum(self.external_limit, self.held))
 
 
 class Snapshot:
@@ -113,113 +113,113 @@ class Snapshot:
         rules = [self._read_namespaces, self._read_quotas, self._read_limit_ranges]
         work = [self._read_pods, self._read_nodes]  # second: a pod's blind spots depend on the rules
         work += [partial(self._read_controllers, kind) for kind in CONTROLLERS.values()]
-        with api.reading():
+        with api.parsing_responses():
             for reads in (rules, work):
                 in_parallel(lambda read: read(), reads)
-            for space, kind, controller in self._active_controllers:
-                self._check_template(space, kind, controller)
-                self._add_waiting(space, kind, controller)
+            for namespace, kind, controller in self._active_controllers:
+                self._check_template(namespace, kind, controller)
+                self._add_waiting(namespace, kind, controller)
         self._active_controllers.clear()
-        for space in self.namespaces:
-            space.waiting.sort(key=lambda one: (one.since, one.controller))
+        for namespace in self.namespaces:
+            namespace.waiting.sort(key=lambda one: (one.since, one.controller))
 
     def _agent_objects(self, kind: str) -> Iterator[tuple[Namespace, Object]]:
         for one in self._api.objects(kind):
-            if (space := self._by_name.get(one["metadata"]["namespace"])) is not None:
-                yield space, one
+            if (namespace := self._by_name.get(one["metadata"]["namespace"])) is not None:
+                yield namespace, one
 
     def _read_namespaces(self) -> None:
         for one in self._api.objects("namespaces"):
             self.all_names.append(name := one["metadata"]["name"])
-            if (space := self._by_name.get(name)) is not None:
-                space.phase = one["status"]["phase"]
-                space.eviction_disabled = one["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
+            if (namespace := self._by_name.get(name)) is not None:
+                namespace.phase = one["status"]["phase"]
+                namespace.eviction_disabled = one["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
 
     def _read_nodes(self) -> None:
         self.supply = read_supply(self._api, self._resources)
 
     def _read_pods(self) -> None:
-        for space, pod in self._agent_objects("pods"):
+        for namespace, pod in self._agent_objects("pods"):
             size = self._resources.of_pod(pod)
             owner = controller_of(pod)
-            space.largest = np.maximum(space.largest, size)
+            namespace.largest = np.maximum(namespace.largest, size)
             if is_charged(pod):
-                space.held += size
+                namespace.held += size
             if is_charged(pod) and "deletionTimestamp" not in pod["metadata"]:
-                self._check_pod(space, pod)
+                self._check_pod(namespace, pod)
                 if owner is not None:
                     self._live[owner] += 1
             if owner is not None:
                 self._sizes[owner] = size
-                if has_all_requests(pod["spec"], self._required(space)):
+                if has_all_requests(pod["spec"], self._required(namespace)):
                     self._complete.add(owner)
             elif size.any():
                 created = parse_timestamp(pod["metadata"]["creationTimestamp"])
-                if created >= (space.bare[0] if space.bare else -math.inf):
-                    space.bare = created, size
+                if created >= (namespace.bare[0] if namespace.bare else -math.inf):
+                    namespace.bare = created, size
 
     def _read_quotas(self) -> None:
         for quota in self._api.objects("resourcequotas"):
             meta = quota["metadata"]
             spec = quota["spec"]
-            space = self._by_name.get(meta["namespace"])
-            if space is None:
+            namespace = self._by_name.get(meta["namespace"])
+            if namespace is None:
                 self.strays += [meta["namespace"]] if meta["name"] == NAME else []
             elif meta["name"] in NAMES:
-                space.quota = space.quota.with_object(meta["name"], quota)
+                namespace.quota = namespace.quota.with_object(meta["name"], quota)
             elif not spec.get("scopes") and not spec.get("scopeSelector"):  # else it limits only some pods
                 hard = self._resources.in_quota(spec.get("hard", {}))
-                space.binding_quotas |= {
-                    self._resources.names[r]: meta["name"] for r in np.flatnonzero(hard < space.most)
+                namespace.binding_quotas |= {
+                    self._resources.names[r]: meta["name"] for r in np.flatnonzero(hard < namespace.external_limit)
                 }
-                space.most = np.minimum(space.most, hard)
-                space.quota_slots = min(space.quota_slots, free_quota_slots(quota))
+                namespace.external_limit = np.minimum(namespace.external_limit, hard)
+                namespace.quota_slots = min(namespace.quota_slots, free_quota_slots(quota))
 
     def _read_limit_ranges(self) -> None:
-        for space, one in self._agent_objects("limitranges"):
+        for namespace, one in self._agent_objects("limitranges"):
             if one["metadata"]["name"] == NAME:
-                space.has_old_limit_range = True
+                namespace.has_old_limit_range = True
             else:
-                space.defaults |= _default_requests(one)
+                namespace.defaults |= _default_requests(one)
 
     def _read_controllers(self, kind: str) -> None:
-        for space, controller in self._agent_objects(kind):
-            space.has_controllers = True
+        for namespace, controller in self._agent_objects(kind):
+            namespace.has_controllers = True
             if "kueue.x-k8s.io/queue-name" in controller["metadata"].get("labels", {}):
-                space.has_kueue = True
+                namespace.has_kueue = True
             if wanted_pods(kind, controller):
-                self._active_controllers.append((space, kind, controller))
+                self._active_controllers.append((namespace, kind, controller))
 
-    def _add_waiting(self, space: Namespace, kind: str, controller: Object) -> None:
+    def _add_waiting(self, namespace: Namespace, kind: str, controller: Object) -> None:
         meta = controller["metadata"]
         template = controller["spec"]["template"]["spec"]
         count = wanted_pods(kind, controller) - self._live[meta["uid"]]
-        if count <= 0 or not space.active:
+        if count <= 0 or not namespace.active:
             return
         # Admission can add to a template (sidecars, overhead), which only an existing pod shows.
-        declared = self._resources.of_template(template, space.defaults)
+        declared = self._resources.of_template(template, namespace.defaults)
         pod = np.maximum(declared, self._sizes.get(meta["uid"], 0.0))
-        path = path_of(kind, space.name, meta["name"])
+        path = path_of(kind, namespace.name, meta["name"])
         marked = WOKEN in meta.get("annotations", {})
-        space.waiting.append(WaitingPods(pod, count, path, meta["creationTimestamp"], marked))
+        namespace.waiting.append(WaitingPods(pod, count, path, meta["creationTimestamp"], marked))
 
-    def _check_pod(self, space: Namespace, pod: Object) -> None:
-        gaps = request_gaps(pod["spec"], self._required(space), space.defaults)
+    def _check_pod(self, namespace: Namespace, pod: Object) -> None:
+        gaps = request_gaps(pod["spec"], self._required(namespace), namespace.defaults)
         for spot in (*blind_spots_of(pod, self._resources), *gaps):
-            space.blind_spots.setdefault(spot, f"pods/{pod['metadata']['name']}")
+            namespace.blind_spots.setdefault(spot, f"pods/{pod['metadata']['name']}")
 
-    def _check_template(self, space: Namespace, kind: str, controller: Object) -> None:
+    def _check_template(self, namespace: Namespace, kind: str, controller: Object) -> None:
         meta = controller["metadata"]
         template = controller["spec"]["template"]
         spots = list(blind_spots_of(template, self._resources))
         if meta["uid"] not in self._complete:
-            spots += request_gaps(template["spec"], self._required(space), space.defaults)
+            spots += request_gaps(template["spec"], self._required(namespace), namespace.defaults)
         for spot in spots:
-            space.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
+            namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
-    def _required(self, space: Namespace) -> list[str]:
+    def _required(self, namespace: Namespace) -> list[str]:
         """Return the requests that our quota requires, and the namespace's own quotas do not."""
-        return [name for name in self._resources.compute if name not in space.binding_quotas]
+        return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 
 
 def _default_requests(limit_range: Object) -> dict[str, str]:

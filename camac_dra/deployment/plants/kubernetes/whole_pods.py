@@ -31,7 +31,7 @@ def compute_quotas(
         turn: rotates who goes first.
     """
     ledger = _Ledger(grants, namespaces, capacity, allowed)
-    active = [row for row, space in enumerate(namespaces) if space.active]
+    active = [row for row, namespace in enumerate(namespaces) if namespace.active]
     waiting = rotate([row for row in active if namespaces[row].waiting], turn)
     waiting.sort(key=lambda row: not namespaces[row].waiting[0].controller)  # real pods before expected ones
     for row in waiting:
@@ -59,9 +59,9 @@ class _Ledger:
         self._grants = grants
         self._namespaces = namespaces
         self._capacity = capacity
-        self._held = np.array([space.held for space in namespaces])  # (N, R)
-        self._upper_bounds = np.minimum(allowed, [space.most for space in namespaces])  # (N, R)
-        self._left = [[one.count for one in space.waiting] for space in namespaces]  # pods without room yet
+        self._held = np.array([namespace.held for namespace in namespaces])  # (N, R)
+        self._upper_bounds = np.minimum(allowed, [namespace.external_limit for namespace in namespaces])  # (N, R)
+        self._left = [[one.count for one in namespace.waiting] for namespace in namespaces]  # pods without room yet
         self._taken = self._held.copy()  # (N, R) held, or allowed by the quota
         self._reserved = np.zeros_like(self._held)  # (N, R) kept free for granted pods that do not fit yet
         # A quota of what is held would let a namespace replace every pod that ends, even above its grant or
@@ -100,7 +100,7 @@ class _Ledger:
     def share_spare(self, rows: list[int], turn: int) -> None:
         """Give each row room for a pod like its largest, empty namespaces first, and one row more."""
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
-        largest = np.max([space.largest for space in self._namespaces], axis=0)  # (R,)
+        largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)
         for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
             own = self._namespaces[row].largest
             pod = own if own.any() else largest

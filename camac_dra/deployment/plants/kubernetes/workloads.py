@@ -59,7 +59,7 @@ class Resources:
         self.compute = [name for name in COMPUTE if name in self.names]
         self.scale = np.array([{"cpu": 1000.0, "memory": 2.0**30}.get(name, 1.0) for name in configured])
 
-    def counted(self, amounts: np.ndarray) -> np.ndarray:
+    def to_base_units(self, amounts: np.ndarray) -> np.ndarray:
         """Return amounts (..., R) in the configuration's units as whole ones of Kubernetes, rounded down."""
         return np.minimum(np.floor(amounts * self.scale + 1e-6), UNLIMITED)
 
