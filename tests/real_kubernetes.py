@@ -75,24 +75,24 @@ class ControlPlane:
         """Return the API's answer, or None for a status in ``tolerate``. Much faster than `kubectl`."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
-        answer = self.pool.request(method, self.url + path, json=body, headers=headers)
-        if answer.status in tolerate:
+        respond = self.pool.request(method, self.url + path, json=body, headers=headers)
+        if respond.status in tolerate:
             return None
-        assert answer.status < 300, f"{method} {path}: {answer.status} {answer.data[:500]!r}"
-        return answer.json()
+        assert respond.status < 300, f"{method} {path}: {respond.status} {respond.data[:500]!r}"
+        return respond.json()
 
     @contextmanager
     def audit(self, user: str) -> Iterator[list[dict[str, Any]]]:
         """Yield a list that, after the block, holds the audit events of the requests ``user`` made in it."""
         events: list[dict[str, Any]] = []
-        begun = datetime.now(UTC)  # a watch from before the block is logged when it ends
+        started_at = datetime.now(UTC)  # a watch from before the block is logged when it ends
         with (self.folder / "audit.log").open("rb") as log:
             log.seek(0, os.SEEK_END)
             yield events
             self.request("GET", "/version")  # an event is logged just after its answer is sent
             lines = [line for line in log if line.startswith(b'{"kind":"Event"') and line.endswith(b"\n")]
         own = [event for event in map(json.loads, lines) if event["user"].get("username") == user]
-        events += [one for one in own if datetime.fromisoformat(one["requestReceivedTimestamp"]) >= begun]
+        events += [one for one in own if datetime.fromisoformat(one["requestReceivedTimestamp"]) >= started_at]
 
 
 @contextmanager

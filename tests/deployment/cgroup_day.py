@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, ClassVar
 
-from tests.deployment.plant_day import PATIENCE, Day, Streaks
+from tests.deployment.plant_day import TIMEOUT, Day, Streaks
 
 ROOT = Path("/sys/fs/cgroup")
 CAPACITY = {"cpu": 0.6, "memory": 0.25}  # cores, GiB
@@ -62,8 +62,8 @@ class Groups:
         for process in self._processes:
             if process.poll() is None:
                 os.killpg(process.pid, signal.SIGKILL)
-                process.wait(PATIENCE)
-        deadline = time.monotonic() + PATIENCE
+                process.wait(TIMEOUT)
+        deadline = time.monotonic() + TIMEOUT
         while "populated 1" in (self.folder / "cgroup.events").read_text() and time.monotonic() < deadline:
             time.sleep(0.05)
         for name in self.names:
@@ -92,7 +92,7 @@ class Teams:
         """Start idle; files are written to ``folder``."""
         self._groups = groups
         self._folder = folder
-        self._dice = random.Random(seed)
+        self._rng = random.Random(seed)
         self.plant = f"cgroups:{groups.folder}"
         self.teams = groups.names
         self.findings = Findings()
@@ -114,7 +114,7 @@ class Teams:
         """Start and stop work, and compare limits and use with the capacity."""
         for team in self.teams:
             grows = team == "lab" and team in self._working  # its memory needs many decisions
-            if self._dice.random() < (0.005 if grows else 0.03):
+            if self._rng.random() < (0.005 if grows else 0.03):
                 self._toggle(team)
         limits = self.limits()
         for team, (_, cpu, _) in zip(self.teams, limits, strict=True):
@@ -122,7 +122,7 @@ class Teams:
         if decisions is None:
             self._window = None
         elif limits == self.limits():  # otherwise they were read in the middle of a change
-            self._judge(limits)
+            self._check_limits(limits)
 
     def _toggle(self, team: str) -> None:
         if team in self._working:
@@ -130,7 +130,7 @@ class Teams:
         else:
             self._working[team] = self._groups.start(team, WORK[team], self._folder)
 
-    def _judge(self, limits: Any) -> None:
+    def _check_limits(self, limits: Any) -> None:
         found = self.findings
         folder = self._groups.folder
         sums = {

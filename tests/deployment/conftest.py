@@ -24,7 +24,7 @@ def teams(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPa
     made = [Team(kubernetes, name) for name in ("search", "ads")]
     yield made
     for team in made:
-        team.leave()
+        team.delete()
 
 
 @pytest.fixture

@@ -73,8 +73,8 @@ class Teams:
         """
         self._provoked = provoked
         self._plane = plane
-        self._dice = random.Random(seed)
-        self._begun = time.monotonic()
+        self._rng = random.Random(seed)
+        self._started_at = time.monotonic()
         self.by_role = {role: Team(plane, role, (QUOTA_RIGHTS, EVICTION_RIGHTS)) for role in POD}
         self.teams = [team.name for team in self.by_role.values()]
         self.variables = {
@@ -89,7 +89,7 @@ class Teams:
         self._quotas: dict[str, float] = {}  # cores, by role
         self._ends: dict[str, float] = {}  # by uid
         self._wanted: Counter[str] = Counter()  # pods, by role
-        self._phases = {role: self._dice.uniform(0.0, 2.0 * math.pi) for role in ("search", "shop")}
+        self._phases = {role: self._rng.uniform(0.0, 2.0 * math.pi) for role in ("search", "shop")}
         self._ticks = self._read = 0
         self._watches = [self._watch(kind) for kind in ("pods", "resourcequotas")]
         search, shop, _, lab = self.by_role.values()
@@ -112,11 +112,11 @@ class Teams:
         if now is not None and self._last_deciding is not None:
             self.deciding.append((self._last_deciding, now))
         self._last_deciding = now
-        if decisions in self._provoked and self._dice.random() < 0.15:
-            self._miss_a_pod(self._dice.choice(list(POD)))
+        if decisions in self._provoked and self._rng.random() < 0.15:
+            self._provoke_miscount(self._rng.choice(list(POD)))
         self._submit()
         self._catch_up()
-        self._play_kubelet()
+        self._simulate_kubelet()
         held = dict.fromkeys(POD, 0.0)
         for pod in self._pods.values():
             held[role_of(pod)] += cores_of(pod)
@@ -133,9 +133,9 @@ class Teams:
             thread.join(30.0)
             response.close()
         for team in self.by_role.values():
-            team.leave()
+            team.delete()
 
-    def _miss_a_pod(self, role: str) -> None:
+    def _provoke_miscount(self, role: str) -> None:
         """Do to a full quota what Kubernetes' race does."""
         team = self.by_role[role]
         path = "resourcequotas/camac-dra/status"
@@ -146,19 +146,19 @@ class Teams:
             self._plane.request("PUT", team.path(path), quota, (404, 409))
 
     def _submit(self) -> None:
-        dice = self._dice
-        now = time.monotonic() - self._begun
+        rng = self._rng
+        now = time.monotonic() - self._started_at
         for role, phase in self._phases.items() if self._ticks % 8 == 0 else ():
             self._wanted[role] = max(0, round(4.0 + 6.0 * math.sin(now / 3.0 + phase)))
             self.by_role[role].patch("deployments/web", {"spec": {"replicas": self._wanted[role]}})
-        if dice.random() < 0.025:
-            parallelism = dice.randint(1, 3)
-            completions = dice.randint(1, 5)
+        if rng.random() < 0.025:
+            parallelism = rng.randint(1, 3)
+            completions = rng.randint(1, 5)
             self.by_role["batch"].run(
                 "jobs", f"job-{self._ticks}", 1.0, parallelism=parallelism, completions=completions
             )
             self._wanted["batch"] += completions
-        self._wanted["lab"] += dice.random() < 0.05
+        self._wanted["lab"] += rng.random() < 0.05
         if self._wanted["lab"]:  # a client that retries, as Airflow and notebook servers do
             self._wanted["lab"] -= self.by_role["lab"].try_pod(f"bare-{self._ticks}", 1.0)
         if self._ticks % 40 == 0:
@@ -177,7 +177,7 @@ class Teams:
             else:
                 self._pods[one["metadata"]["uid"]] = one
 
-    def _play_kubelet(self) -> None:
+    def _simulate_kubelet(self) -> None:
         now = time.monotonic()
         for uid, pod in self._pods.items():
             role = role_of(pod)
@@ -186,7 +186,7 @@ class Teams:
                 continue
             if uid not in self._ends:
                 finishes = pod["spec"]["restartPolicy"] == "Never"
-                self._ends[uid] = now + self._dice.uniform(2.0, 6.0) if finishes else math.inf
+                self._ends[uid] = now + self._rng.uniform(2.0, 6.0) if finishes else math.inf
                 self.by_role[role].patch(status, RUNNING)
             elif now > self._ends[uid]:
                 self._ends[uid] = math.inf
@@ -230,7 +230,7 @@ def enforced(change: str, quota: dict[str, Any]) -> float:
     return cores(hard["requests.cpu"]) if hard and change != "DELETED" else math.inf
 
 
-class Judge:
+class Auditor:
     """Replays the events of a day.
 
     The quotas take control when they first leave no room for a pod above the capacity, and keep it until one
@@ -256,15 +256,15 @@ class Judge:
             else:
                 self._pod_changed(when, one, 0.0 if change == "DELETED" else cores_of(one))
                 self._evicted |= {one["metadata"]["uid"]} if is_evicted(one) else set()
-            if not self._in_control and self._room_above() <= 0.0 and math.inf not in self._quotas.values():
+            if not self._in_control and self._possible_excess() <= 0.0 and math.inf not in self._quotas.values():
                 self._in_control = True
                 self.findings.takeovers += 1
-            self.findings.late += not self._in_control and any(begun < when <= end for begun, end in deciding)
+            self.findings.late += not self._in_control and any(started_at < when <= end for started_at, end in deciding)
         self.findings.evicted = len(self._evicted)
         self.findings.wronged = len(self._evicted - self._miscounted)
         return self.findings
 
-    def _room_above(self) -> float:
+    def _possible_excess(self) -> float:
         """Return by how many cores a new pod could exceed the capacity, if the worst pods end first."""
         reach = {role: max(self._held[role], self._quotas[role]) for role in POD}
         others = {role: sum(amount for other, amount in reach.items() if other != role) for role in POD}
@@ -328,7 +328,7 @@ def kubernetes_day(
     with plane.audit(ACCOUNT) as requests, contextlib.closing(Teams(plane, folder, seed, provoked)) as teams:
         Day(teams, folder, interval, decisions, ["--evict"] if evict else []).live(seed)
     (folder / "events.json").write_text(json.dumps(teams.events))
-    findings = Judge().replay(teams.events, teams.deciding)
+    findings = Auditor().replay(teams.events, teams.deciding)
     findings.held_at_zero = teams.shut_out.longest
     findings.without_pod = teams.waiting.longest
     findings.eviction_requests = sum(one["objectRef"].get("subresource") == "eviction" for one in requests)

@@ -127,7 +127,7 @@ class Team:
         body = {"metadata": {"name": "trial"}, "spec": spec}
         return self.plane.request("POST", self.path("pods?dryRun=All"), body, (403, 422)) is not None
 
-    def miscount(self, resource: str = "cpu", quota: str = "camac-dra") -> Any:
+    def reset_quota_usage(self, resource: str = "cpu", quota: str = "camac-dra") -> Any:
         """Make our quota count no pod at all, as when a recount misses them."""
         return self.patch(
             f"resourcequotas/{quota}/status", {"status": {"used": {f"requests.{resource}": "0"}}}
@@ -156,5 +156,5 @@ class Team:
             ]
         return sorted(map(json.dumps, found))
 
-    def leave(self) -> None:
+    def delete(self) -> None:
         self.plane.request("DELETE", f"/api/v1/namespaces/{self.name}", tolerate=(404, 409))

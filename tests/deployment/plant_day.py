@@ -19,7 +19,7 @@ from typing import Any, Protocol
 
 KILLS = ("crash", "lost machine", "lost machine, then clean")
 TICK = 0.1  # seconds
-PATIENCE = 240.0  # seconds for anything that is waited for
+TIMEOUT = 240.0  # seconds for anything that is waited for
 COMMAND = [sys.executable, "-m", "camac_dra.run"]
 
 
@@ -83,7 +83,7 @@ class Day:
         process = self._start(
             "deploy", *problem, "--interval", self._interval, "--steps", 10**6, "--log", log
         )
-        deadline = time.monotonic() + PATIENCE + self._decisions * self._interval
+        deadline = time.monotonic() + TIMEOUT + self._decisions * self._interval
         while (made := _decisions_in(log)) < self._decisions:
             assert process.poll() is None, f"deploy ended by itself: {self._output()}"
             assert time.monotonic() < deadline, f"deploy made only {made} decisions: {self._output()}"
@@ -110,7 +110,7 @@ class Day:
         assert self._world.limits() == self._before, f"after {how}: {self._world.limits()}"
 
     def _until(self, done: Callable[[], bool], what: str) -> None:
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not done():
             assert time.monotonic() < deadline, f"waited in vain for {what}: {self._output()}"
             self._world.tick(None)

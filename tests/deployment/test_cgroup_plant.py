@@ -22,7 +22,7 @@ from tests.deployment.plant_day import children_of
 from tests.real_kubernetes import eventually
 
 GIB = 2**30
-THEIRS = "25000 50000"  # half a core
+EXISTING_LIMIT = "25000 50000"  # half a core
 KILLED = """
 import os, signal, sys
 import numpy as np
@@ -61,7 +61,7 @@ def groups(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def kill_a_run(groups: Path, root: Path, signal_to_guard: int) -> None:
+def kill_deploy(groups: Path, root: Path, signal_to_guard: int) -> None:
     command = [sys.executable, "-c", KILLED, str(groups), str(int(signal_to_guard))]
     killed = subprocess.run(command, cwd=root, capture_output=True, text=True, timeout=120)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
@@ -81,16 +81,16 @@ def test_limits_are_written_as_the_kernel_reads_them(groups: Path) -> None:
 
 
 def test_an_earlier_limit_stays_an_upper_bound_and_is_put_back(groups: Path, caplog) -> None:
-    fill(groups / "ads", cpu_max=THEIRS)
+    fill(groups / "ads", cpu_max=EXISTING_LIMIT)
     plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
     assert "ads/cpu.max already limits cpu to 0.5" in caplog.text
     fill(groups / "ads", cpu_stat=f"usage_usec 0\nthrottled_usec {10**12}")
     assert plant.measure().demand[1] == 0.5
     plant.actuate(np.ones((2, 1)))
-    assert limits(groups) == ["100000 100000", THEIRS]
+    assert limits(groups) == ["100000 100000", EXISTING_LIMIT]
     plant.actuate(np.full((2, 1), 0.1))
     plant.close()
-    assert limits(groups) == ["max 100000", THEIRS]
+    assert limits(groups) == ["max 100000", EXISTING_LIMIT]
     assert os.listxattr(groups / "ads") == []
 
 
@@ -164,9 +164,9 @@ def test_a_kernel_booted_without_pressure_information(groups: Path, monkeypatch:
 
 
 def test_the_guard_survives_systemctl_stop_and_puts_the_limits_back(groups: Path, root: Path) -> None:
-    fill(groups / "ads", cpu_max=THEIRS)
-    kill_a_run(groups, root, signal.SIGTERM)
-    eventually(lambda: limits(groups) == ["max 100000", THEIRS])
+    fill(groups / "ads", cpu_max=EXISTING_LIMIT)
+    kill_deploy(groups, root, signal.SIGTERM)
+    eventually(lambda: limits(groups) == ["max 100000", EXISTING_LIMIT])
 
 
 def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root: Path) -> None:
@@ -179,8 +179,8 @@ def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root
 
 @pytest.mark.parametrize("then", ["clean", "deploy"])
 def test_limits_come_back_after_the_guard_was_killed_too(groups: Path, root: Path, then: str, capsys) -> None:
-    fill(groups / "ads", cpu_max=THEIRS)
-    kill_a_run(groups, root, signal.SIGKILL)
+    fill(groups / "ads", cpu_max=EXISTING_LIMIT)
+    kill_deploy(groups, root, signal.SIGKILL)
     assert limits(groups) == ["25000 100000"] * 2
     if then == "clean":
         assert run.main(["clean", "--plant", f"cgroups:{groups}"]) == 0
@@ -190,7 +190,7 @@ def test_limits_come_back_after_the_guard_was_killed_too(groups: Path, root: Pat
         plant.actuate(np.ones((2, 1)))
         assert limits(groups)[0] == "100000 100000"
         plant.close()
-    assert limits(groups) == ["max 100000", THEIRS]
+    assert limits(groups) == ["max 100000", EXISTING_LIMIT]
     assert run.main(["clean", "--plant", f"cgroups:{groups}"]) == 0
     assert capsys.readouterr().out == "Nothing to remove\n"
 

@@ -58,16 +58,16 @@ def forward(plane: ControlPlane, request: Request) -> None:
     headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}
     url = plane.url + request.path
     is_watch = "watch=1" in request.path
-    answer = plane.pool.request(
+    respond = plane.pool.request(
         request.command, url, json=request.body, headers=headers, preload_content=not is_watch
     )
     if is_watch:  # its end is the end of the connection
-        request.send_response(answer.status)
+        request.send_response(respond.status)
         request.end_headers()
-        with answer, contextlib.suppress(HTTPError):  # the last test's server may go first
-            request.wfile.writelines(answer)
+        with respond, contextlib.suppress(HTTPError):  # the last test's server may go first
+            request.wfile.writelines(respond)
     else:
-        request.reply(answer.data, answer.status)
+        request.reply(respond.data, respond.status)
 
 
 def test_a_client_certificate_needs_no_disk(kubernetes, log_in: Any, tmp_path: Path, monkeypatch) -> None:
@@ -227,8 +227,8 @@ def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, 
 
 
 @pytest.mark.parametrize("answer", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
-def test_a_server_that_is_not_kubernetes(answer: Any) -> None:
-    with serving(lambda request: request.reply(answer)) as url:
+def test_a_server_that_is_not_kubernetes(respond: Any) -> None:
+    with serving(lambda request: request.reply(respond)) as url:
         with pytest.raises(
             PlantError, match=f"{url}.*: must answer (with JSON|as a Kubernetes API does), got"
         ):
@@ -238,22 +238,22 @@ def test_a_server_that_is_not_kubernetes(answer: Any) -> None:
 def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: ControlPlane, monkeypatch) -> None:
     """Statuses as in the Kubernetes API conventions, section "HTTP Status codes"."""
     team = Team(kubernetes, "search")
-    refusals = {"GET": [429, 500], "PATCH": [409], "POST": [504]}
+    error_statuses = {"GET": [429, 500], "PATCH": [409], "POST": [504]}
     lost = []
 
-    def answer(request: Request) -> None:
-        if refusals.get(request.command):
-            request.reply({"kind": "Status"}, refusals[request.command].pop(), Retry_After="0")
+    def respond(request: Request) -> None:
+        if error_statuses.get(request.command):
+            request.reply({"kind": "Status"}, error_statuses[request.command].pop(), Retry_After="0")
         elif not lost:
             forward(kubernetes, request)
 
     others = set(children_of(os.getpid()))
     monkeypatch.setattr(http_client, "RETRY", http_client.RETRY.new(total=2, backoff_factor=0.0))
     monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
-    with serving(answer) as url:
+    with serving(respond) as url:
         plant = KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)
         plant.apply(np.ones((1, 1)))
-        assert not any(refusals.values())
+        assert not any(error_statuses.values())
         lost.append(True)
         with pytest.raises(
             PlantError, match=r"RemoteDisconnected.* Limits are still set: a background process"
@@ -263,13 +263,13 @@ def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: Control
         lost.clear()
         eventually(lambda: not team.limits())
         eventually(lambda: set(children_of(os.getpid())) <= others)
-    team.leave()
+    team.delete()
 
 
 def test_without_the_right_to_wake_controllers_it_says_so_and_goes_on(
     kubernetes, monkeypatch, caplog
 ) -> None:
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         if request.path.endswith("/status"):
             request.headers.replace_header("Authorization", "")  # anonymous: the server's own 403
         forward(kubernetes, request)
@@ -279,16 +279,16 @@ def test_without_the_right_to_wake_controllers_it_says_so_and_goes_on(
     eventually(lambda: team.quota("theirs"))
     team.run("replicasets", "web", 1, replicas=1)
     monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
-    with serving(answer) as url:
+    with serving(respond) as url:
         plant = KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)
         eventually(lambda: plant.apply(np.ones((1, 1))) and "replicasets/status is forbidden" in caplog.text)
         plant.close()
     assert team.quota() is None
-    team.leave()
+    team.delete()
 
 
 @contextlib.contextmanager
-def full_namespace(plane: ControlPlane, answer: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Team]:
+def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Team]:
     """Yield a team that fills the capacity, under an idle plant whose requests go to ``answer``."""
     team = Team(plane, "search", (QUOTA_RIGHTS, EVICTION_RIGHTS))
     assert team.try_pod("first", 1)
@@ -297,12 +297,12 @@ def full_namespace(plane: ControlPlane, answer: Any, monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(eviction, "YOUNG", math.inf)  # however slow the machine is
     monkeypatch.setattr("camac_dra.deployment.plants.kubernetes.plant.PATIENCE", (60.0, 60.0))
     with (
-        serving(answer) as url,
+        serving(respond) as url,
         contextlib.closing(KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0, evict=True)) as plant,
     ):
         eventually(lambda: plant.apply(np.ones((1, 1))) and team.quota())
         yield team
-    team.leave()
+    team.delete()
 
 
 @pytest.mark.parametrize(
@@ -315,13 +315,13 @@ def full_namespace(plane: ControlPlane, answer: Any, monkeypatch: pytest.MonkeyP
 def test_when_the_rights_to_evict_are_lost_it_says_so_once_and_goes_on(
     kubernetes, monkeypatch, caplog, refused, message
 ):
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         if refused in request.path:
             request.headers.replace_header("Authorization", "")
         forward(kubernetes, request)
 
-    with full_namespace(kubernetes, answer, monkeypatch) as team:
-        eventually(lambda: team.miscount() and team.try_pod("extra", 1))
+    with full_namespace(kubernetes, respond, monkeypatch) as team:
+        eventually(lambda: team.reset_quota_usage() and team.try_pod("extra", 1))
         eventually(lambda: re.search(message, caplog.text))
         assert team.held() == 2.0
     assert len(re.findall(message, caplog.text)) == 1
@@ -336,13 +336,13 @@ def test_eviction_outlives_watches_that_expire_or_break(kubernetes, monkeypatch,
     broken = [expired, b"<html>", b'{"type": "ADDED", "obj', {"type": "ADDED", "object": None}, b""]
     seen = []
 
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         seen.append(request.path)
         request.reply(broken.pop(0)) if "watch=1" in request.path and broken else forward(kubernetes, request)
 
-    with full_namespace(kubernetes, answer, monkeypatch) as team:
+    with full_namespace(kubernetes, respond, monkeypatch) as team:
         eventually(lambda: not broken)
-        eventually(lambda: team.miscount() and team.try_pod("extra", 1))
+        eventually(lambda: team.reset_quota_usage() and team.try_pod("extra", 1))
         eventually(lambda: team.held() == 1.0)
     assert seen.count("/api/v1/pods?limit=1") == 2, "only an expired version is given up"
     assert caplog.text.count("go unnoticed until this works") == 1
@@ -351,22 +351,22 @@ def test_eviction_outlives_watches_that_expire_or_break(kubernetes, monkeypatch,
 def test_a_pod_is_checked_again_if_the_server_failed_the_first_time(kubernetes, monkeypatch) -> None:
     failures = []
 
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         if "/pods?limit=500" in request.path and failures:
             request.reply({"kind": "Status"}, failures.pop())
         else:
             forward(kubernetes, request)
 
     monkeypatch.setattr(http_client, "RETRY", http_client.RETRY.new(total=0))
-    with full_namespace(kubernetes, answer, monkeypatch) as team:
+    with full_namespace(kubernetes, respond, monkeypatch) as team:
         failures += [503] * 3
-        eventually(lambda: team.miscount() and team.try_pod("extra", 1))
+        eventually(lambda: team.reset_quota_usage() and team.try_pod("extra", 1))
         eventually(lambda: team.get("pods/extra") is None)
     assert not failures
 
 
 def test_without_the_right_to_remove_limits_none_are_set(kubernetes: ControlPlane, monkeypatch) -> None:
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         if request.command == "DELETE":
             request.headers.replace_header("Authorization", "")
         forward(kubernetes, request)
@@ -374,19 +374,19 @@ def test_without_the_right_to_remove_limits_none_are_set(kubernetes: ControlPlan
     team = Team(kubernetes, "search")
     monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
     with (
-        serving(answer) as url,
+        serving(respond) as url,
         contextlib.closing(KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)) as plant,
     ):
         with pytest.raises(PlantError, match=f"cannot delete resource .*{team.name}.* lists the rights"):
             plant.actuate(np.ones((1, 1)))
         assert team.limits() == []
-    team.leave()
+    team.delete()
 
 
 def test_a_namespace_that_cannot_be_cleaned_does_not_hold_up_the_others(kubernetes, monkeypatch) -> None:
     teams = [Team(kubernetes, name) for name in "abc"]
 
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         if f"/{teams[0].name}/" in request.path:
             request.headers.replace_header("Authorization", "")
         forward(kubernetes, request)
@@ -395,8 +395,8 @@ def test_a_namespace_that_cannot_be_cleaned_does_not_hold_up_the_others(kubernet
         team.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
     monkeypatch.setattr("camac_dra.deployment.plants.kubernetes.api.PARALLEL", 1)
     monkeypatch.setenv("PLANT_TOKEN", account_token(kubernetes))
-    with serving(answer) as url, pytest.raises(PlantError, match=f"{teams[0].name}/resourcequotas.* 403"):
+    with serving(respond) as url, pytest.raises(PlantError, match=f"{teams[0].name}/resourcequotas.* 403"):
         limits.clean(url, [team.name for team in teams])
     assert [bool(team.limits()) for team in teams] == [True, False, False]
     for team in teams:
-        team.leave()
+        team.delete()

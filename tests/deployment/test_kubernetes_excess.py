@@ -53,9 +53,9 @@ def fill_cluster(teams: list[Team], start: Start, cpu: float = 2.0) -> Kubernete
     return plant
 
 
-def slip_in(team: Team, name: str) -> None:
+def create_excess_pod(team: Team, name: str) -> None:
     """Create a bare pod of one core past the quota."""
-    eventually(lambda: team.miscount() and team.try_pod(name, 1))
+    eventually(lambda: team.reset_quota_usage() and team.try_pod(name, 1))
 
 
 @pytest.mark.parametrize("kind", ["pods", "replicasets", "jobs"])
@@ -67,11 +67,11 @@ def test_a_pod_that_a_miscount_lets_in_is_evicted_without_a_decision(
     before = search.items("pods") + ads.items("pods")
     assert search.try_pod("plain", {}), "it requests nothing, so it is never too much"
     if kind == "pods":
-        slip_in(search, "extra")
+        create_excess_pod(search, "extra")
     else:
-        search.miscount()
+        search.reset_quota_usage()
         search.run(kind, "extra", 1)
-        eventually(lambda: search.miscount() and "/extra" in caplog.text)  # a recount may undo the first
+        eventually(lambda: search.reset_quota_usage() and "/extra" in caplog.text)  # a recount may undo the first
     eventually(lambda: "above its quota, so it was evicted" in caplog.text)
     eventually(lambda: search.held() == 1.0)
     assert f"the pod {search.name}/extra" in caplog.text
@@ -82,8 +82,8 @@ def test_a_pod_that_a_miscount_lets_in_is_evicted_without_a_decision(
 def test_a_pod_above_its_quota_stays_while_nobody_else_can_need_the_room(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
-    slip_in(search, "fits")
-    slip_in(search, "extra")
+    create_excess_pod(search, "fits")
+    create_excess_pod(search, "extra")
     eventually(lambda: "so it was evicted" in caplog.text)
     assert (search.get("pods/extra"), search.held()) == (None, 2.0)
 
@@ -93,9 +93,9 @@ def test_a_pod_within_its_quota_never_pays_for_the_miscount_of_another(teams, st
     search.plane.kubectl("label", "namespace", search.name, "camac-dra/evict=false")
     plant = fill_cluster(teams, start)
     ads.patch("replicasets/web", {"spec": {"replicas": 0}})
-    slip_in(search, "extra")
+    create_excess_pod(search, "extra")
     eventually(lambda: ads.try_pod("lawful", 1))
-    slip_in(ads, "extra")
+    create_excess_pod(ads, "extra")
     eventually(lambda: f"{ads.name}/extra above its quota, so it was evicted" in caplog.text)
     assert (
         f"{search.name}/extra above its quota; it stays, because its namespace has opted out" in caplog.text
@@ -113,12 +113,12 @@ def test_a_pod_that_is_being_evicted_does_not_cost_the_next_one(teams, start: St
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
     on_node = {**pod_spec(1), "nodeName": "slow"}  # where no kubelet confirms its end
-    slip_in(search, "fits")
-    eventually(lambda: search.miscount() and search.create("pods", "stopping", on_node, tolerate=(403, 409)))
+    create_excess_pod(search, "fits")
+    eventually(lambda: search.reset_quota_usage() and search.create("pods", "stopping", on_node, tolerate=(403, 409)))
     eventually(lambda: "/stopping above its quota, so it was evicted" in caplog.text)
     search.plane.request("DELETE", search.path("pods/fits"))
     for name in ("next", "extra"):
-        slip_in(search, name)
+        create_excess_pod(search, name)
     eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
     assert search.get("pods/stopping")["metadata"]["deletionTimestamp"]
     assert search.get("pods/next")
@@ -136,7 +136,7 @@ def test_only_a_pod_that_requests_the_scarce_resource_is_evicted(teams, start: S
     search.patch("resourcequotas/camac-dra-devices", {"spec": {"hard": {"requests.nvidia.com/gpu": "1"}}})
     eventually(lambda: search.try_pod("no-gpu", 1))
     eventually(
-        lambda: search.miscount("nvidia.com/gpu", "camac-dra-devices") and search.try_pod("extra", gpu)
+        lambda: search.reset_quota_usage("nvidia.com/gpu", "camac-dra-devices") and search.try_pod("extra", gpu)
     )
     eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
     assert sorted(pod["metadata"]["name"] for pod in search.items("pods")) == ["first", "no-gpu", "second"]
@@ -156,7 +156,7 @@ def test_pods_that_fill_a_quota_by_kubernetes_count_stay(teams, start: Start, ca
     search.create(
         "pods", "limit-only", {**pod_spec({"cpu": "0", "memory": "0"}), "resources": {"limits": {"cpu": "4"}}}
     )
-    eventually(lambda: search.miscount() and search.try_pod("extra", {"cpu": "1", "memory": "0"}))
+    eventually(lambda: search.reset_quota_usage() and search.try_pod("extra", {"cpu": "1", "memory": "0"}))
     eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["first", "fraction", "limit-only"]
 
@@ -165,14 +165,14 @@ def test_a_namespace_loses_only_a_few_pods_a_minute(teams, start: Start, caplog,
     monkeypatch.setattr(eviction, "MAX_EVICTIONS", 1)
     fill_cluster(teams, start)
     for name in ("first", "second"):
-        slip_in(teams[0], name)
+        create_excess_pod(teams[0], name)
     eventually(lambda: "/second above its quota; it stays, because 1 pods of its namespace" in caplog.text)
     assert (teams[0].get("pods/first"), teams[0].held()) == (None, 2.0)
 
 
 def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, monkeypatch) -> None:
     def loses_a_pod(team: Team) -> bool:
-        team.miscount()
+        team.reset_quota_usage()
         team.try_pod(f"extra-{next(numbers)}", 1)
         return f"a pod above its quota was evicted in {team.name}" in plant.incidents()
 
@@ -192,7 +192,7 @@ def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, mo
         patched.setattr(plant_module, "our_quotas", lagging)
         plant.actuate(np.ones((2, 1)))
     eventually(lambda: all(team.quota() for team in teams))
-    slip_in(search, "early")
+    create_excess_pod(search, "early")
     plant.measure()
     eventually(lambda: loses_a_pod(search))
     assert search.get("pods/early")
@@ -201,7 +201,7 @@ def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, mo
 def test_a_pod_that_is_noticed_late_stays(teams, start: Start, caplog, monkeypatch) -> None:
     monkeypatch.setattr(eviction, "YOUNG", -1.0)
     fill_cluster(teams, start)
-    slip_in(teams[0], "extra")
+    create_excess_pod(teams[0], "extra")
     eventually(lambda: "it stays, because by this machine's clock it is already" in caplog.text)
     assert teams[0].get("pods/extra")
 
@@ -211,7 +211,7 @@ def test_only_the_run_in_charge_evicts(teams, start: Start, caplog) -> None:
     fill_cluster(teams, start)
     search.patch("resourcequotas/camac-dra", {"metadata": {"annotations": {quotas.RUN: "another"}}})
     for team in teams:
-        slip_in(team, "extra")
+        create_excess_pod(team, "extra")
     eventually(lambda: "so it was evicted" in caplog.text)
     assert (search.held(), ads.held()) == (2.0, 1.0)
 
@@ -230,7 +230,7 @@ def test_by_default_an_excess_is_counted_and_the_next_quotas_make_up_for_it(
             team.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": cpu}}})
         eventually(lambda: [*map(cpu_quota, teams)] == [1.0, 2.0])
         plant.measure()
-        slip_in(search, "extra")
+        create_excess_pod(search, "extra")
         eventually(lambda: "/extra above its quota; it stays, because eviction is off" in caplog.text)
         assert plant.incidents() == {f"a pod above its quota stayed in {search.name}": 1}
         plant.measure()
@@ -275,7 +275,7 @@ def test_a_resized_pod_is_charged_as_the_quota_charges_it_and_costs_no_lawful_po
     assert search.get("resourcequotas/camac-dra")["status"]["used"] == {"requests.cpu": str(charged)}
     assert plant.measure().used[0, 0] == charged
     eventually(lambda: search.try_pod("lawful", 1))
-    slip_in(search, "extra")
+    create_excess_pod(search, "extra")
     eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["lawful", "resized"]
 
@@ -288,7 +288,7 @@ def test_a_pod_that_our_quota_ignores_is_pointed_out_and_costs_no_lawful_pod(tea
     assert "(such as pods/ignored) count as best-effort" in caplog.text
     search.patch("replicasets/web", {"spec": {"replicas": 0}})
     eventually(lambda: search.try_pod("lawful", 1))
-    slip_in(search, "extra")
+    create_excess_pod(search, "extra")
     eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["ignored", "lawful"]
 

@@ -24,7 +24,7 @@ from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema import CoordinationConfig
 from tests.coordination.small_plants import problem
 from tests.deadlines import shifting
-from tests.deployment.kubernetes_day import POD, Event, Findings, Judge, kubernetes_day
+from tests.deployment.kubernetes_day import POD, Event, Findings, Auditor, kubernetes_day
 from tests.deployment.kubernetes_plants import Start, cpu_quota, decide_until
 from tests.deployment.kubernetes_teams import (
     ACCOUNT,
@@ -314,7 +314,7 @@ def test_a_namespace_that_is_being_deleted_is_absent(teams: list[Team], start: S
     search, ads = teams
     plant = start(cpu=4.0)
     plant.check_writable()
-    ads.leave()
+    ads.delete()
     plant.actuate(np.ones((2, 1)))  # it does not know yet
     search.run("replicasets", "web", 1, replicas=4)
     decide_until(plant, lambda: search.held() == cpu_quota(search) == 4.0)
@@ -454,12 +454,12 @@ def test_the_judge_of_a_day_notices_what_must_not_happen() -> None:
     changes = [quota(role, 2) for role in POD] + [pod(role, role, 2) for role in POD]
     changes += [pod("shop", "extra", 0.5), quota("lab", 3), pod("lab", "lab", 2, "Succeeded")]
     events: list[Event] = [(n, float(n), "MODIFIED", one) for n, one in enumerate(changes)]
-    found = Judge().replay(events, deciding=[(1.5, 99.0)])
+    found = Auditor().replay(events, deciding=[(1.5, 99.0)])
     assert found == Findings(pods=5, judged=5, takeovers=1, late=1, unsafe=1, miscounts=1, over=[(0.5, 2.0)])
     for uid in ("extra", "shop"):
         gone = pod("shop", uid, 0.5) | {"status": {"conditions": [{"reason": "EvictionByEvictionAPI"}]}}
         events.append((len(events), 99.0, "DELETED", gone))
-    found = Judge().replay(events)
+    found = Auditor().replay(events)
     assert (found.evicted, found.wronged) == (2, 1)
 
 

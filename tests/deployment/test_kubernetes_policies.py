@@ -264,7 +264,7 @@ def test_a_namespace_that_loses_its_rights_while_it_is_deleted_does_not_fail_the
     search, ads = teams
     plant = start(cpu=4.0)
     decide_until(plant, lambda: search.quota() and ads.quota())
-    ads.leave()
+    ads.delete()
     ads.plane.kubectl("-n", ads.name, "delete", "--ignore-not-found", "-f", QUOTA_RIGHTS)
     plant.close()
     assert search.limits() == []

@@ -33,13 +33,13 @@ def test_a_web_service_is_read_and_set() -> None:
     state: dict[str, Any] = {"demand": {"search": {"cpu": 3, "gpu": 1}}, "capacity": {"gpu": 2}}
     seen = []
 
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         if (request.command, request.path) == ("GET", "/plant/state"):
             return request.reply(state)
         seen.append((request.command, request.path, request.body))
         return request.reply(b"OK")
 
-    with serving(answer) as url:
+    with serving(respond) as url:
         plant = WebPlant(f"{url}/plant/", problem(cpu=8.0, gpu=4.0), 0.0)
         now = plant.observe()
         assert now.askable.tolist() == [[3.0, 1.0], [0.0, 0.0]]
@@ -148,11 +148,11 @@ def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> N
 
 
 def test_a_connection_that_the_server_has_closed_is_replaced() -> None:
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         request.protocol_version = "HTTP/1.1"  # promises to keep it open, and does not
         request.reply({})
 
-    with serving(answer) as url:
+    with serving(respond) as url:
         client = HttpClient(url)
         assert [client.request("GET", "/").status for _ in range(3)] == [200] * 3
         client.close()
@@ -264,13 +264,13 @@ def test_the_token_goes_to_loopback_and_not_to_the_proxy(monkeypatch: pytest.Mon
 def test_a_proxy_gets_the_whole_address_and_its_own_login() -> None:
     seen = []
 
-    def answer(request: Request) -> None:
+    def respond(request: Request) -> None:
         seen.append((request.path, request.headers["Proxy-Authorization"]))
         request.reply({})
 
     with serving(print) as closed:
         pass
-    with serving(answer) as proxy:
+    with serving(respond) as proxy:
         client = HttpClient(closed, proxy=proxy.replace("//", "//me:p%40ss@"))
         client.request("GET", "/state")
         client.close()
