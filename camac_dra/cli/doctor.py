@@ -154,7 +154,7 @@ def check_shared_memory() -> Check:
 
 def check_output(folder: Path) -> Check:
     """Results must be writable, and the disk must have room for them."""
-    nearest = next(place for place in (folder, *folder.absolute().parents) if place.exists())
+    nearest = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     try:
         writable_directory(nearest)
     except OutputError as error:
