@@ -47,7 +47,7 @@ from trade_offs import CONDITIONED, SWEEP, Box, ParetoStudy, Point
 from camac_dra.environment.rewards.reward import checked_weights
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.utils.cluster.ray_session import quiet_ray
-from camac_dra.utils.command_line import parse_arguments, place, run_command
+from camac_dra.utils.command_line import parse_arguments, path_option, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.file_handler import atomic_write_text
 from camac_dra.utils.schema.environment import OBJECTIVES
@@ -171,14 +171,14 @@ def draw(points: Sequence[Point], front: np.ndarray, found: dict[str, dict[str, 
         named = 0
         for point, best in zip(points, front, strict=True):
             kind = kind_of(point)
-            place = -point.objectives[1] if x == "cost" else point.measures["jain"], point.objectives[0]
+            path_option = -point.objectives[1] if x == "cost" else point.measures["jain"], point.objectives[0]
             face = COLOURS[kind] if best else "none"
-            axes.scatter(*place, s=46, marker=MARKERS[kind], facecolors=face, edgecolors=COLOURS[kind])
+            axes.scatter(*path_option, s=46, marker=MARKERS[kind], facecolors=face, edgecolors=COLOURS[kind])
             if point.weights is None:
                 offset = (5, 4) if named % 2 else (5, -9)  # neighbours would else be written over each other
                 named += 1
                 name = point.method.replace("_", " ")
-                axes.annotate(name, place, offset, textcoords="offset points", fontsize=7)
+                axes.annotate(name, path_option, offset, textcoords="offset points", fontsize=7)
         axes.set_xlabel(AXES[x])
         axes.set_ylabel(AXES["objective_service"] + " (higher is better)")
         axes.spines[["top", "right"]].set_visible(False)
@@ -231,7 +231,7 @@ def report(points: list[Point], study: ParetoStudy, box: Box, weights: np.ndarra
         "points": [
             {**asdict(point), "dominated": not best} for point, best in zip(points, front, strict=True)
         ],
-        "front": [place for place, best in enumerate(front.tolist()) if best],
+        "front": [path_option for path_option, best in enumerate(front.tolist()) if best],
     }
     atomic_write_text(folder / "pareto.json", json.dumps(figures, indent=2) + "\n")
     draw(points, front, found, folder / "pareto.png")
@@ -264,7 +264,7 @@ def main() -> int:
 
 def _options() -> tuple[argparse.Namespace, dict[str, Any]]:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0], allow_abbrev=False)
-    parser.add_argument("--config", **place("FILE", "of the problem", default=str(CONFIG)))
+    parser.add_argument("--config", **path_option("FILE", "of the problem", default=str(CONFIG)))
     kind = parser.add_mutually_exclusive_group()
     kind.add_argument("--sweep", action="store_true", help="a policy per weights only")
     kind.add_argument("--conditioned", action="store_true", help="one policy that is told the weights only")

@@ -26,7 +26,7 @@ os.environ.setdefault("OMP_NUM_THREADS", "1")
 
 from camac_dra.training.studies.search import BEST, RESULTS, Search, Trial, num_grid_points, read_space
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
-from camac_dra.utils.command_line import parse_arguments, place, run_command
+from camac_dra.utils.command_line import parse_arguments, path_option, run_command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import available_cores
@@ -59,10 +59,10 @@ def _run(given: list[str]) -> int:
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(description=(__doc__ or "").splitlines()[0], allow_abbrev=False)
-    parser.add_argument("--config", "--scenario", **place("FILE", "without it, the default problem"))
-    parser.add_argument("--space", **place("FILE", "what may change, and how", required=True))
+    parser.add_argument("--config", "--scenario", **path_option("FILE", "without it, the default problem"))
+    parser.add_argument("--space", **path_option("FILE", "what may change, and how", required=True))
     parser.add_argument("--samples", type=int, default=16, metavar="N", help="draws of it (16)")
-    parser.add_argument("--output", **place("DIR", "of the search (runs/search)", default="runs/search"))
+    parser.add_argument("--output", **path_option("DIR", "of the search (runs/search)", default="runs/search"))
     parser.add_argument("--resume", action="store_true", help="go on with the search in DIR")
     parser.add_argument("--address", help="of a running Ray cluster: HOST:PORT, or auto")
     return parser

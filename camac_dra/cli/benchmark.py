@@ -12,14 +12,14 @@ from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import FAILED, Command, option, place
+from camac_dra.utils.command_line import FAILED, Command, option, path_option
 
 BENCHMARK = {
     "--scenarios": option("NAMES", "separated by commas, of our problems or files of yours", required=True),
     "--algorithms": option("NAMES", "values of model.type; without it, each scenario's own", default="own"),
     "--seeds": option("N", "runs of each (3)", type=int, default=3),
     "--size": CONFIG["--size"],
-    "--output": place("DIR", "of the benchmark (runs/benchmark)", default="runs/benchmark"),
+    "--output": path_option("DIR", "of the benchmark (runs/benchmark)", default="runs/benchmark"),
     "--loggers": option("NAMES", "wandb, mlflow: also write curves there", default=""),
 }
 

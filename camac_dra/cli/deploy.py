@@ -10,7 +10,7 @@ from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import SIGNALLED, Command, flag, option, place
+from camac_dra.utils.command_line import SIGNALLED, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
@@ -40,11 +40,11 @@ DEPLOY = {
     "--chaos": option("FAULTS", _CHAOS, default=""),
     "--plant": option("PLANT", _PLANT),
     "--evict": flag("on Kubernetes, evict a new pod that was admitted above its quota by mistake"),
-    "--price": place(
+    "--price": path_option(
         "FILE", "the plant's current price: one number, or a table of time and price; it is reread"
     ),
     "--learn": flag("let each agent keep learning in its actor; needs agents that bid by slack"),
-    "--log": place("DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"),
+    "--log": path_option("DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"),
 }
 
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command
 from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
-from camac_dra.utils.command_line import Command, option, place
+from camac_dra.utils.command_line import Command, option, path_option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
 
@@ -24,7 +24,7 @@ EVALUATE = {
     "--heuristics": option(
         "NAMES", "names separated by commas, all or none; by default, those that suit the problem"
     ),
-    "--record": place("FILE.hdf5", "also write what the trained agents saw and did in all episodes"),
+    "--record": path_option("FILE.hdf5", "also write what the trained agents saw and did in all episodes"),
 }
 
 

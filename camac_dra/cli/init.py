@@ -7,18 +7,18 @@ import sys
 from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, WORKLOAD
-from camac_dra.utils.command_line import Command, option, place, refuse_settings
+from camac_dra.utils.command_line import Command, option, path_option, refuse_settings
 
 INIT = {
     **DEMAND_TABLE,
     **WORKLOAD,
-    "--price": place(
+    "--price": path_option(
         "FILE", "table of time and price: a tariff, carbon, a spot price; a day or week repeats"
     ),
     "--price_column": option("COLUMN", "with the price, by name or number, if that is not clear"),
     "--price_time": option("COLUMN", "with the time of a price, as --time takes it, if that is not clear"),
     "--timezone": option("ZONE", "of times without an offset from UTC, such as Europe/Berlin"),
-    "--output": place("FILE", "of the configuration; without it, DEMAND.yaml here"),
+    "--output": path_option("FILE", "of the configuration; without it, DEMAND.yaml here"),
 }
 
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import argparse
 
-from camac_dra.utils.command_line import flag, option, place
+from camac_dra.utils.command_line import flag, option, path_option
 from camac_dra.utils.schema.model import ACTION_MODES
 
 CONFIG = {
-    "--config": place("FILE", "YAML or JSON; without it, the default problem, or the one trained on"),
-    "--scenario": place("NAME", "one that `scenarios` lists: short for --config of its file", dest="config"),
+    "--config": path_option("FILE", "YAML or JSON; without it, the default problem, or the one trained on"),
+    "--scenario": path_option("NAME", "one that `scenarios` lists: short for --config of its file", dest="config"),
     "--size": option("NAME", "one of the `sizes` in the configuration, as full"),
 }
 
 
 POLICY = {
-    "--checkpoint": place("RUN_OR_CHECKPOINT", "trained agents; of a run: its best"),
+    "--checkpoint": path_option("RUN_OR_CHECKPOINT", "trained agents; of a run: its best"),
     "--policy": option(
         "NAME", "a simple rule instead, as greedy; on the problem of --checkpoint or --config"
     ),
@@ -49,7 +49,7 @@ WAITING = {
 }
 
 
-JSON_OUTPUT = {"--json": place("FILE", "also write the figures there")}
+JSON_OUTPUT = {"--json": path_option("FILE", "also write the figures there")}
 
 
 _COLUMNS = {
@@ -62,7 +62,7 @@ _COLUMNS = {
 
 
 DEMAND_TABLE = {
-    "file": place("DEMAND.csv", "who asked for how much of what, and when"),
+    "file": path_option("DEMAND.csv", "who asked for how much of what, and when"),
     **{
         f"--{role}": option("COLUMN", f"that says {what}, by name or number, if that is not clear")
         for role, what in _COLUMNS.items()
@@ -77,7 +77,7 @@ DEMAND_TABLE = {
 
 
 WORKLOAD = {
-    "--quotas": place("FILE", "what each team has today: team,units; or a column of the table"),
+    "--quotas": path_option("FILE", "what each team has today: team,units; or a column of the table"),
     "--patience": option("TIMES", "how long work can wait: 4h, or by team or kind: large=12h,small=1h"),
     "--worth": option("NUMBERS", "what work in time is worth, by team or kind: research=1,web=4"),
 }

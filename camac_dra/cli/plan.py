@@ -9,7 +9,7 @@ from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, WORKLOAD
 from camac_dra.cli.output import current_command
-from camac_dra.utils.command_line import Command, option, place, refuse_settings
+from camac_dra.utils.command_line import Command, option, path_option, refuse_settings
 from camac_dra.utils.errors import TraceError
 
 PLAN = {
@@ -21,7 +21,7 @@ PLAN = {
     ),
     "--late_cost": option("MONEY", "of late work, in the same unit as --cost", type=float),
     "--growth": option("PERCENT", "by which work grows in a year", type=float),
-    "--output": place("DIR", "of the report; without it, runs/plan_DEMAND"),
+    "--output": path_option("DIR", "of the report; without it, runs/plan_DEMAND"),
 }
 
 

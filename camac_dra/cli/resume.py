@@ -10,7 +10,7 @@ from camac_dra.cli.output import print_location
 from camac_dra.cli.session import cluster_address, local_path, prepare_session
 from camac_dra.cli.train import train_and_evaluate
 from camac_dra.training.runs.stores import is_url
-from camac_dra.utils.command_line import Command, place
+from camac_dra.utils.command_line import Command, path_option
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -33,5 +33,5 @@ def _resume(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 COMMAND = Command(
     _resume,
     "resume a run from its latest checkpoint, or from another one",
-    {"path": place("RUN_OR_CHECKPOINT", "where it is"), **TRUST, **PROCESSES, **WAITING, **CLUSTER},
+    {"path": path_option("RUN_OR_CHECKPOINT", "where it is"), **TRUST, **PROCESSES, **WAITING, **CLUSTER},
 )

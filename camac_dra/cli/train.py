@@ -10,7 +10,7 @@ from camac_dra.cli.output import current_command, curves_command, format_command
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.runs.stores import is_url
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import SIGNALLED, Command, place
+from camac_dra.utils.command_line import SIGNALLED, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 
 STORAGE = {
-    "--storage": place(
+    "--storage": path_option(
         "DIR_OR_URL", "keep the run there, as in s3://bucket/runs; the same command resumes it"
     )
 }

@@ -6,7 +6,7 @@ import argparse
 from typing import Any
 
 from camac_dra.cli.options import CONFIG
-from camac_dra.utils.command_line import Command, place
+from camac_dra.utils.command_line import Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 
 
@@ -22,5 +22,5 @@ def _validate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 COMMAND = Command(
     _validate,
     "check a configuration, and that its problem can be built",
-    {"config": place("FILE", "YAML or JSON, or one of ours by name"), "--size": CONFIG["--size"]},
+    {"config": path_option("FILE", "YAML or JSON, or one of ours by name"), "--size": CONFIG["--size"]},
 )

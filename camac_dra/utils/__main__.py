@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from camac_dra.utils.command_line import Command, place, run_one_of
+from camac_dra.utils.command_line import Command, path_option, run_one_of
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_text
@@ -46,10 +46,10 @@ WRITTEN: dict[str, Callable[[], str]] = {
     "settings": settings_page,
     "default-config": lambda: as_yaml(Config()).rstrip(),
 }
-OUTPUT = {"--output": place("FILE", "write there instead of to the screen")}
+OUTPUT = {"--output": path_option("FILE", "write there instead of to the screen")}
 COMMANDS = {
     "validate-config": Command(
-        _validate, "check a configuration file", {"file": place("FILE", "YAML or JSON")}
+        _validate, "check a configuration file", {"file": path_option("FILE", "YAML or JSON")}
     ),
     "schema": Command(_write, "print the JSON schema, for editors", OUTPUT),
     "settings": Command(_write, "print a page with every setting: default, values, meaning", OUTPUT),

@@ -51,7 +51,7 @@ def option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
     return {"metavar": metavar, "help": summary, **more}
 
 
-def place(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
+def path_option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
     """Return what describes an argument that is the path of a file or folder; ``~`` is the home folder."""
     return option(metavar, summary, type=os.path.expanduser, **more)
 
