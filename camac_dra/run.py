@@ -33,7 +33,7 @@ from camac_dra.cli import (
     validate,
 )
 from camac_dra.cli.main_job import run_main_job
-from camac_dra.utils.command_line import Command, run_command, run_one_of
+from camac_dra.utils.command_line import Command, run_command, run_subcommand
 
 COMMANDS: dict[str, Command] = {
     "train": train.COMMAND,
@@ -52,15 +52,15 @@ COMMANDS: dict[str, Command] = {
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code."""
-    given = list(sys.argv[1:] if arguments is None else arguments)
-    if not given or (given[0].startswith("-") and given[0] not in ("-h", "--help", "--version")):
-        given = ["train", *given]
+    argv = list(sys.argv[1:] if arguments is None else arguments)
+    if not argv or (argv[0].startswith("-") and argv[0] not in ("-h", "--help", "--version")):
+        argv = ["train", *argv]
     description, _, more = (__doc__ or "").partition("\n\n")
     parser = argparse.ArgumentParser(
         "python -m camac_dra.run", description=description, epilog=more.replace("``", ""), allow_abbrev=False
     )
     parser.add_argument("--version", action="version", version=f"camac-dra {__version__}")
-    return run_one_of(COMMANDS, parser, given)
+    return run_subcommand(COMMANDS, parser, argv)
 
 
 def command() -> int:

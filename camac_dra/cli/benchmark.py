@@ -12,7 +12,7 @@ from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import FAILED, Command, option, path_option
+from camac_dra.utils.command_line import EXIT_FAILURE, Command, option, path_option
 
 BENCHMARK = {
     "--scenarios": option("NAMES", "separated by commas, of our problems or files of yours", required=True),
@@ -24,27 +24,27 @@ BENCHMARK = {
 }
 
 
-def _benchmark(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    display = prepare_session(quiet=known.quiet)
+def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    display = prepare_session(quiet=args.quiet)
     from camac_dra.training.studies.benchmark import carry_out, grid, loggers_of
     from camac_dra.training.studies.benchmark_report import NOTES, Findings
     from camac_dra.utils.reporting.progress import WIDTH, show
 
-    folder = Path(lasting(known.output))
-    address = cluster_address(known)
+    folder = Path(lasting(args.output))
+    address = cluster_address(args)
     scenarios, algorithms, loggers = (
         list(dict.fromkeys(filter(None, text.split(","))))
-        for text in (known.scenarios, known.algorithms, known.loggers)
+        for text in (args.scenarios, args.algorithms, args.loggers)
     )
     callbacks = loggers_of(loggers)
     scenarios = list(map(os.path.expanduser, scenarios))
     runs = grid(
         scenarios,
         algorithms,
-        known.seeds,
+        args.seeds,
         folder,
         overrides,
-        known.size,
+        args.size,
         display.say,
         on_cluster=bool(address),
     )
@@ -59,7 +59,7 @@ def _benchmark(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     print(f"Report:      {folder / 'report.html'}\nTables:      {folder}/*.csv")
     if address:
         print_location(folder)
-    return FAILED if failed else 0
+    return EXIT_FAILURE if failed else 0
 
 
 COMMAND = Command(

@@ -10,7 +10,7 @@ from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import SIGNALLED, Command, flag, option, path_option
+from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
@@ -48,14 +48,14 @@ DEPLOY = {
 }
 
 
-def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    display = prepare_session(quiet=known.quiet)
+def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    display = prepare_session(quiet=args.quiet)
     from camac_dra.deployment.runtime.deploy import deploy
     from camac_dra.deployment.runtime.ledger import FILE
     from camac_dra.deployment.trial import compare_trial
     from camac_dra.utils.reporting.progress import show
 
-    config, request = _deployment_request(known, overrides)
+    config, request = _build_request(args, overrides)
     log = Path(str(request.log_dir))
     deployed = deploy(config, request, display.say)
     print(deployed.text())
@@ -69,8 +69,8 @@ def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
         deployed.page(log.name, current_command(), as_yaml(config, changed_only=True)).write(
             log / "report.html"
         )
-    if known.json is not None:
-        atomic_write_bytes(known.json, json_bytes(figures))
+    if args.json is not None:
+        atomic_write_bytes(args.json, json_bytes(figures))
     if config.training.report:
         print(f"Report:      {log / 'report.html'}")
     if deployed.learned is not None:
@@ -81,42 +81,42 @@ def _deploy(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return deployment_exit_code(deployed)
 
 
-def _deployment_request(known: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
+def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
     """Return the problem and the request that the options of ``deploy`` describe."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, lasting_log_folder, log_folder
     from camac_dra.deployment.runtime.deployment import Options
 
-    chaos = ChaosSpec.parse(known.chaos)
-    given = ("agents_per_actor", "quorum", "interval", "shadow")
+    chaos = ChaosSpec.parse(args.chaos)
+    argv = ("agents_per_actor", "quorum", "interval", "shadow")
     try:
-        options = Options(**{name: getattr(known, name) for name in given}, chaos=chaos)
+        options = Options(**{name: getattr(args, name) for name in argv}, chaos=chaos)
     except ConfigurationError as error:  # begins with the option's name
         raise ConfigurationError(f"--{error}") from None
     settings = dict(overrides)
     learning_rate = None
-    if known.learn and "model.learning_rate" in settings:
+    if args.learn and "model.learning_rate" in settings:
         rate = {"model.learning_rate": settings.pop("model.learning_rate")}
         learning_rate = build_config(None, rate).model.learning_rate
-    folder, config = resolve_checkpoint_and_config(known, settings)
-    log = known.log or log_folder(folder)
-    if known.learn and known.log is None and known.plant is not None and folder is not None:
-        log = lasting_log_folder(folder, known.plant, shadow=known.shadow)
+    folder, config = resolve_checkpoint_and_config(args, settings)
+    log = args.log or log_folder(folder)
+    if args.learn and args.log is None and args.plant is not None and folder is not None:
+        log = lasting_log_folder(folder, args.plant, shadow=args.shadow)
     request = Request(
         checkpoint=folder,
-        rule=known.policy,
-        seed=known.seed,
-        steps=known.steps,
-        plant=known.plant,
+        rule=args.policy,
+        seed=args.seed,
+        steps=args.steps,
+        plant=args.plant,
         options=options,
-        address=cluster_address(known),
+        address=cluster_address(args),
         log_dir=Path(lasting(str(log))),
-        trust=known.trust,
-        learn=known.learn,
+        trust=args.trust,
+        learn=args.learn,
         learning_rate=learning_rate,
-        price_file=known.price,
-        action_mode=known.action_mode,
-        evict=known.evict,
+        price_file=args.price,
+        action_mode=args.action_mode,
+        evict=args.evict,
     )
     return config, request
 
@@ -131,7 +131,7 @@ def deployment_exit_code(deployed: Deployed) -> int:
     """Return the exit code of a deployment, or raise its failure."""
     if deployed.failure is not None:
         raise deployed.failure
-    return SIGNALLED + deployed.signal_number if deployed.signal_number else 0
+    return EXIT_SIGNAL_BASE + deployed.signal_number if deployed.signal_number else 0
 
 
 COMMAND = Command(

@@ -20,7 +20,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from camac_dra.cli.options import CONFIG, PROCESSES
-from camac_dra.utils.command_line import FAILED, Command
+from camac_dra.utils.command_line import EXIT_FAILURE, Command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import writable_directory
@@ -216,10 +216,10 @@ def check_ray() -> Check:
     return Check("ray", Severity.FAILURE, f"does not start: {last}", logs)
 
 
-def _doctor(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    checks = run_doctor(build_config(known.config, overrides, known.size))
+def _doctor(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    checks = run_doctor(build_config(args.config, overrides, args.size))
     print(format_checks(checks))
-    return FAILED if any(check.status is Severity.FAILURE for check in checks) else 0
+    return EXIT_FAILURE if any(check.status is Severity.FAILURE for check in checks) else 0
 
 
 COMMAND = Command(_doctor, "say what on this machine would fail, and how to fix it", {**CONFIG, **PROCESSES})

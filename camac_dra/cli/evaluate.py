@@ -28,7 +28,7 @@ EVALUATE = {
 }
 
 
-def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     prepare_session(quiet=True)
     from camac_dra.deployment.learning.store import SEEN_TIME, has_learned_online
     from camac_dra.deployment.runtime.deploy import log_folder
@@ -38,31 +38,31 @@ def _evaluate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.training.runs.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
 
-    if known.record is not None and Path(known.record).suffix != ".hdf5":
-        raise ConfigurationError(f"--record: must end in .hdf5, got {known.record!r}")
-    folder, config = resolve_checkpoint_and_config(known, overrides)
-    names = heuristics_for(config, known.heuristics)
+    if args.record is not None and Path(args.record).suffix != ".hdf5":
+        raise ConfigurationError(f"--record: must end in .hdf5, got {args.record!r}")
+    folder, config = resolve_checkpoint_and_config(args, overrides)
+    names = heuristics_for(config, args.heuristics)
     problem = config.environment.held_out()
     policy: RequestPolicy
-    if known.policy is not None or folder is None:
-        policy = make_heuristic(known.policy, config)
-        if known.record is not None:
-            raise ConfigurationError(f"--record: is of trained agents, got --policy {known.policy}")
+    if args.policy is not None or folder is None:
+        policy = make_heuristic(args.policy, config)
+        if args.record is not None:
+            raise ConfigurationError(f"--record: is of trained agents, got --policy {args.policy}")
     else:
-        policy = load_policy_for(folder, problem, trust=known.trust or config)
-        policy.action_mode = known.action_mode or policy.action_mode
-        if known.record is not None:
+        policy = load_policy_for(folder, problem, trust=args.trust or config)
+        policy.action_mode = args.action_mode or policy.action_mode
+        if args.record is not None:
             policy = RecordedPolicy(policy)
-    verdict = judge(policy, config, [name for name in names if name != policy.name], known.checkpoint)
+    verdict = judge(policy, config, [name for name in names if name != policy.name], args.checkpoint)
     show(verdict.table())  # first: what follows may fail
     caveats = []
-    if known.policy is None and folder is not None and has_learned_online(folder):
+    if args.policy is None and folder is not None and has_learned_online(folder):
         caveats.append(SEEN_TIME)
         print(fill(SEEN_TIME, 80, initial_indent="Note:".ljust(13), subsequent_indent=" " * 13))
     if isinstance(policy, RecordedPolicy):
-        FileHandler.save(policy.trajectories(), known.record)
-    if known.json is not None:
-        atomic_write_bytes(known.json, json_bytes({"checkpoint": str(folder), **verdict.to_dict()}))
+        FileHandler.save(policy.trajectories(), args.record)
+    if args.json is not None:
+        atomic_write_bytes(args.json, json_bytes({"checkpoint": str(folder), **verdict.to_dict()}))
     if config.training.report:
         from camac_dra.training.evaluation.report import page_of
 

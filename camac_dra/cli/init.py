@@ -7,7 +7,7 @@ import sys
 from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, WORKLOAD
-from camac_dra.utils.command_line import Command, option, path_option, refuse_settings
+from camac_dra.utils.command_line import Command, option, path_option, check_no_settings
 
 INIT = {
     **DEMAND_TABLE,
@@ -22,12 +22,12 @@ INIT = {
 }
 
 
-def _init(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    refuse_settings(known, overrides)
+def _init(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    check_no_settings(args, overrides)
     from camac_dra.cli.init_config import init
 
     in_terminal = sys.stdin.isatty() and sys.stdout.isatty()
-    print(*init(vars(known), input if in_terminal else None), sep="\n")
+    print(*init(vars(args), input if in_terminal else None), sep="\n")
     return 0
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, WORKLOAD
 from camac_dra.cli.output import current_command
-from camac_dra.utils.command_line import Command, option, path_option, refuse_settings
+from camac_dra.utils.command_line import Command, option, path_option, check_no_settings
 from camac_dra.utils.errors import TraceError
 
 PLAN = {
@@ -25,8 +25,8 @@ PLAN = {
 }
 
 
-def _plan(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    refuse_settings(known, overrides)
+def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    check_no_settings(args, overrides)
     # Arrow's default allocator reserves a gigabyte of address space, which `ulimit -v` counts.
     os.environ.setdefault("ARROW_DEFAULT_MEMORY_POOL", "system")
     from camac_dra.planning.progress import Screen
@@ -34,14 +34,14 @@ def _plan(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
     screen = Screen(sys.stdout, sys.stderr)
     try:
-        plan = Plan.of_options(vars(known), screen)
+        plan = Plan.of_options(vars(args), screen)
         screen.show([plan.text(reading=False)])
         with screen.working() as progress:
             progress.begin("drawing the report")
-            page = plan.write(known.output, known.json, current_command())
+            page = plan.write(args.output, args.json, current_command())
     except MemoryError:
         raise TraceError(
-            f"{known.file}: there is not enough memory to plan this table: take fewer teams (--agent), fewer "
+            f"{args.file}: there is not enough memory to plan this table: take fewer teams (--agent), fewer "
             "columns (--amount) or longer steps (--step), or export a shorter period"
         ) from None
     print(f"Report:      {page}")

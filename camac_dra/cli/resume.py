@@ -14,16 +14,16 @@ from camac_dra.utils.command_line import Command, path_option
 from camac_dra.utils.errors import ConfigurationError
 
 
-def _resume(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    if is_url(known.path):
+def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    if is_url(args.path):
         raise ConfigurationError(
             "resume: takes a folder; to resume a run at a URL, repeat its command with --storage"
         )
-    display = prepare_session(quiet=known.quiet)
+    display = prepare_session(quiet=args.quiet)
     from camac_dra.training.experiment import Experiment, SessionOptions
 
-    options = SessionOptions(display, address=cluster_address(known), trust=known.trust)
-    with Experiment.resume(local_path(known.path), overrides, options) as experiment:
+    options = SessionOptions(display, address=cluster_address(args), trust=args.trust)
+    with Experiment.resume(local_path(args.path), overrides, options) as experiment:
         code = train_and_evaluate(experiment, display)
     if options.address:
         print_location(experiment.run.path)

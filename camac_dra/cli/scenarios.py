@@ -6,12 +6,12 @@ import argparse
 from typing import Any
 
 from camac_dra.cli.output import format_command
-from camac_dra.utils.command_line import Command, refuse_settings
+from camac_dra.utils.command_line import Command, check_no_settings
 from camac_dra.utils.config.config_loader import scenarios
 
 
-def _scenarios(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    refuse_settings(known, overrides)
+def _scenarios(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    check_no_settings(args, overrides)
     for name, (about, config) in scenarios().items():
         size = f"agents: {config.environment.num_agents}, resources: {config.environment.num_resources}"
         print(f"{name:15}{about.problem}")

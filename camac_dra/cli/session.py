@@ -33,9 +33,9 @@ def prepare_session(*, quiet: bool) -> Display:
     return make_display(quiet=quiet)
 
 
-def cluster_address(known: argparse.Namespace) -> str | None:
+def cluster_address(args: argparse.Namespace) -> str | None:
     """Return the cluster to work on: that of ``--address``, or the one that runs this as a Ray job."""
-    return known.address or job_address()
+    return args.address or job_address()
 
 
 def local_path(path: str) -> str:
@@ -51,7 +51,7 @@ def local_path(path: str) -> str:
 
 
 def resolve_checkpoint_and_config(
-    known: argparse.Namespace, overrides: dict[str, Any]
+    args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
     """Return the checkpoint, if there is one, and the problem: that of ``--config``, or of the checkpoint.
 
@@ -61,23 +61,23 @@ def resolve_checkpoint_and_config(
     from camac_dra.models.checkpoints import config_text, find_checkpoint, read_manifest
     from camac_dra.models.policy_loading import changed, saved_config
 
-    if known.action_mode is not None and known.policy is not None:
-        raise ConfigurationError(f"--action_mode: is for trained agents, got --policy {known.policy}")
-    if known.checkpoint is None:
-        if known.policy is None:
+    if args.action_mode is not None and args.policy is not None:
+        raise ConfigurationError(f"--action_mode: is for trained agents, got --policy {args.policy}")
+    if args.checkpoint is None:
+        if args.policy is None:
             raise ConfigurationError(
                 "--checkpoint: must be given, or --policy with the name of a simple rule"
             )
-        return None, build_config(known.config, overrides, known.size)
-    folder = find_checkpoint(local_path(known.checkpoint), prefer_best=True)
+        return None, build_config(args.config, overrides, args.size)
+    folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
     text = config_text(read_manifest(folder))
     name = f"{folder}/config.yaml"
-    _refuse_what_is_trained(changed(text, name, overrides))
+    _check_no_training_settings(changed(text, name, overrides))
 
     def problem(settings: dict[str, Any]) -> Config:
-        if known.config is not None or known.size is not None:
-            return build_config(known.config, settings, known.size)
-        return saved_config(text, name, settings, trust=known.trust)
+        if args.config is not None or args.size is not None:
+            return build_config(args.config, settings, args.size)
+        return saved_config(text, name, settings, trust=args.trust)
 
     config = problem(overrides)
     if config.model.bidding == "slack":
@@ -87,7 +87,7 @@ def resolve_checkpoint_and_config(
     return folder, config
 
 
-def _refuse_what_is_trained(overrides: dict[str, Any]) -> None:
+def _check_no_training_settings(overrides: dict[str, Any]) -> None:
     """Raise `ConfigurationError` for settings that a trained policy has already."""
     for name in overrides:
         if re.match(r"(model|training)\.(?!evaluation_|report$)", name):

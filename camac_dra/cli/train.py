@@ -10,7 +10,7 @@ from camac_dra.cli.output import current_command, curves_command, format_command
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.runs.stores import is_url
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import SIGNALLED, Command, path_option
+from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -26,30 +26,30 @@ STORAGE = {
 }
 
 
-def _train(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = build_config(known.config, overrides, known.size)
-    display = prepare_session(quiet=known.quiet)
+def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    config = build_config(args.config, overrides, args.size)
+    display = prepare_session(quiet=args.quiet)
     from camac_dra.training.experiment import Experiment, SessionOptions
     from camac_dra.training.runs.storage import stored
 
-    options = SessionOptions(display, address=cluster_address(known))
-    if known.storage is not None and not is_url(known.storage) and "training.output_dir" in overrides:
+    options = SessionOptions(display, address=cluster_address(args))
+    if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(
             "--storage: a folder takes the place of --training.output_dir: give one of them"
         )
     config = config.with_value("training.output_dir", lasting(config.training.output_dir))
-    if known.storage is None:
+    if args.storage is None:
         with Experiment.start(config, options) as experiment:
             code = train_and_evaluate(experiment, display)
             url = None
     else:
         with (
-            stored(config, known.storage) as run,
+            stored(config, args.storage) as run,
             Experiment.begin_or_resume(run.config, options, run.changes) as experiment,
         ):
             code = train_and_evaluate(experiment, display, current_command())
             url = run.url
-    if options.address or known.storage:
+    if options.address or args.storage:
         print_location(experiment.run.path, url)
     return code
 
@@ -61,11 +61,11 @@ def run_training(experiment: Experiment, display: Display, resume: str | None = 
     path = experiment.run.path
     display.say(f"Writing to {path}; curves: {curves_command(path)}")
     status = experiment.train()
-    if status is Status.INTERRUPTED:
+    if status is Status.EXIT_INTERRUPTED:
         latest = experiment.run.checkpoints.latest()
         go_on = resume or format_command("resume", path, *_trust_flag(experiment))
         print(f"Stopped with a checkpoint in {latest}\nResume:      {go_on}")
-        return SIGNALLED + (experiment.loop.signal_number or 0)
+        return EXIT_SIGNAL_BASE + (experiment.loop.signal_number or 0)
     display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
     return 0
 

@@ -10,12 +10,12 @@ from camac_dra.utils.command_line import Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 
 
-def _validate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    config = build_config(known.config, overrides, known.size)
+def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    config = build_config(args.config, overrides, args.size)
     from camac_dra.training.environments import prove
 
     prove(config)
-    print(f"{known.config}: valid")
+    print(f"{args.config}: valid")
     return 0
 
 

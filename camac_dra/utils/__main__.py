@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from camac_dra.utils.command_line import Command, path_option, run_one_of
+from camac_dra.utils.command_line import Command, path_option, run_subcommand
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_text
@@ -24,24 +24,24 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import file_schema, settings_page
 
 
-def _validate(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
-    build_config(known.file, overrides)
-    print(f"{known.file}: valid")
+def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
+    build_config(args.file, overrides)
+    print(f"{args.file}: valid")
     return 0
 
 
-def _write(known: argparse.Namespace, overrides: dict[str, Any]) -> int:
+def _write(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if overrides:
-        raise ConfigurationError(f"{known.command}: takes no settings, got {', '.join(overrides)}")
-    text = WRITTEN[known.command]()
-    if known.output is None:
+        raise ConfigurationError(f"{args.command}: takes no settings, got {', '.join(overrides)}")
+    text = GENERATORS[args.command]()
+    if args.output is None:
         print(text)
     else:
-        atomic_write_text(known.output, f"{text}\n")
+        atomic_write_text(args.output, f"{text}\n")
     return 0
 
 
-WRITTEN: dict[str, Callable[[], str]] = {
+GENERATORS: dict[str, Callable[[], str]] = {
     "schema": lambda: json.dumps(file_schema(), indent=2),
     "settings": settings_page,
     "default-config": lambda: as_yaml(Config()).rstrip(),
@@ -60,7 +60,7 @@ COMMANDS = {
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code: 0, or 2 for bad input."""
     parser = argparse.ArgumentParser("python -m camac_dra.utils", description="Check configurations.")
-    return run_one_of(COMMANDS, parser, sys.argv[1:] if arguments is None else arguments)
+    return run_subcommand(COMMANDS, parser, sys.argv[1:] if arguments is None else arguments)
 
 
 if __name__ == "__main__":

@@ -26,11 +26,11 @@ from camac_dra.utils.schema.reading import read_value
 from camac_dra.utils.signals import HANGUP, as_ctrl_c
 from camac_dra.utils.streams import TolerantStream, tolerant_output
 
-PLAINER = "camac_dra.plainer"  # error handler for characters that the terminal's encoding lacks
-_PLAIN = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "---------||''\"\"", strict=True))
-FAILED = 1
-SIGNALLED = 128  # plus the signal's number, as shells report it
-INTERRUPTED = 130  # what shells report for a program ended by Ctrl-C
+ASCII_FALLBACK = "camac_dra.plainer"  # error handler for characters that the terminal's encoding lacks
+_ASCII_EQUIVALENTS = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "---------||''\"\"", strict=True))
+EXIT_FAILURE = 1
+EXIT_SIGNAL_BASE = 128  # plus the signal's number, as shells report it
+EXIT_INTERRUPTED = 130  # what shells report for a program ended by Ctrl-C
 
 
 @dataclass(frozen=True)
@@ -69,19 +69,19 @@ def module_command(module: str, *arguments: object) -> str:
     return shell.join([str(python), "-m", module, *map(str, arguments)])
 
 
-def run_one_of(commands: Mapping[str, Command], parser: argparse.ArgumentParser, given: Sequence[str]) -> int:
+def run_subcommand(commands: Mapping[str, Command], parser: argparse.ArgumentParser, argv: Sequence[str]) -> int:
     """Run the command that is named first, as `run_command` does."""
     below = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, command in commands.items():
         own = below.add_parser(name, help=command.summary, allow_abbrev=False)
         for argument, options in command.arguments.items():
             own.add_argument(argument, **options)
-    if given and given[0].startswith("validate"):  # whose file may also be given as --config FILE
-        given = [word.removeprefix("--config=") for word in given if word != "--config"]
+    if argv and argv[0].startswith("validate"):  # whose file may also be given as --config FILE
+        argv = [word.removeprefix("--config=") for word in argv if word != "--config"]
 
     def run() -> int:
-        known, overrides = parse_arguments(parser, given)
-        return commands[known.command].run(known, overrides)
+        args, overrides = parse_arguments(parser, argv)
+        return commands[args.command].run(args, overrides)
 
     return run_command(run)
 
@@ -97,26 +97,26 @@ def run_command(command: Callable[[], int]) -> int:
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not stream.closed:
-            stream.reconfigure(errors=PLAINER)
+            stream.reconfigure(errors=ASCII_FALLBACK)
     with tolerant_output() as stdout, as_ctrl_c(HANGUP) as signals:
         try:
             code = command()
         except CamacError as error:
-            _say_last(f"error: {error}")
+            _print_error(f"error: {error}")
             return error.exit_code
         except KeyboardInterrupt:
-            _say_last("interrupted")
-            return SIGNALLED + signals[0] if signals else INTERRUPTED
+            _print_error("interrupted")
+            return EXIT_SIGNAL_BASE + signals[0] if signals else EXIT_INTERRUPTED
         except OSError as error:
             if error.errno != errno.ENOSPC or error.filename is not None:
                 raise
-            _say_last("error: a file cannot be written, the disk is full")
+            _print_error("error: a file cannot be written, the disk is full")
             return OutputError.exit_code
         except SystemExit as error:
-            if not error.code and (code := _early_exit_code(error) or _output_code(stdout)):
+            if not error.code and (code := _early_exit_code(error) or _stdout_exit_code(stdout)):
                 return code
             raise
-        lost = _output_code(stdout)
+        lost = _stdout_exit_code(stdout)
         return code or lost
 
 
@@ -125,28 +125,28 @@ def _early_exit_code(error: SystemExit) -> int:
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):
         return 0
-    _say_last(f"error: {frame.f_code.co_filename}, line {line}, called exit() before the command finished")
+    _print_error(f"error: {frame.f_code.co_filename}, line {line}, called exit() before the command finished")
     return 1
 
 
-def _output_code(stdout: TolerantStream) -> int:
+def _stdout_exit_code(stdout: TolerantStream) -> int:
     """Report results that could not be written and return the exit code for that, or 0."""
     stdout.flush()
     error = stdout.loss()
     if error is None:
         return 0
     reason = "the disk is full" if getattr(error, "errno", None) == errno.ENOSPC else error
-    _say_last(f"error: standard output cannot be written, {reason}")
+    _print_error(f"error: standard output cannot be written, {reason}")
     return OutputError.exit_code
 
 
-def _say_last(message: str) -> None:
+def _print_error(message: str) -> None:
     """Write to standard error, after all standard output: in a log of both, that would follow at exit."""
     sys.stdout.flush()
     sys.stderr.write(f"{message}\n")
 
 
-def _plainer(error: UnicodeError) -> tuple[str | bytes, int]:
+def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
     """Return what replaces a character that the encoding lacks, and where to go on.
 
     Dashes and lines become ``-``, accented letters lose their accents, and other letters are escaped, so that
@@ -158,16 +158,16 @@ def _plainer(error: UnicodeError) -> tuple[str | bytes, int]:
     if "\udc80" <= character <= "\udcff":
         return character.encode("utf-8", "surrogateescape"), after
     plain = (
-        _PLAIN.get(character) or unicodedata.normalize("NFKD", character).encode("ascii", "ignore").decode()
+        _ASCII_EQUIVALENTS.get(character) or unicodedata.normalize("NFKD", character).encode("ascii", "ignore").decode()
     )
     return plain or character.encode("ascii", "backslashreplace").decode(), after
 
 
-codecs.register_error(PLAINER, _plainer)
+codecs.register_error(ASCII_FALLBACK, _replace_unencodable)
 
 
 def parse_arguments(
-    parser: argparse.ArgumentParser, given: Sequence[str]
+    parser: argparse.ArgumentParser, argv: Sequence[str]
 ) -> tuple[argparse.Namespace, dict[str, Any]]:
     """Return a program's own arguments, and settings by dotted path.
 
@@ -180,7 +180,7 @@ def parse_arguments(
     """
     own: list[str] = []
     found: list[tuple[str, Any]] = []
-    rest = list(given)
+    rest = list(argv)
     while rest:
         token = rest.pop(0)
         option, equals, text = token.partition("=")
@@ -192,10 +192,10 @@ def parse_arguments(
         if not text.strip():
             raise ConfigurationError(f"{option}: needs a value, as in {option} VALUE; write null for none")
         found.append((option[2:], read_value(option[2:], text)))
-    known, unknown = parser.parse_known_args(own)
+    args, unknown = parser.parse_known_args(own)
     if unknown:
-        raise _stray(unknown[0].partition("=")[0], vars(known))
-    found += [(name, value) for name, value in vars(known).items() if "." in name and value is not None]
+        raise _unknown_argument_error(unknown[0].partition("=")[0], vars(args))
+    found += [(name, value) for name, value in vars(args).items() if "." in name and value is not None]
     names = [name for name, _ in found]
     for name in names:
         if names.count(name) > 1:
@@ -203,16 +203,16 @@ def parse_arguments(
     overrides, retired = judged(dict(found))
     for name, reason in retired.ignored.items():
         say_once(f"--{name}: {reason}")
-    return known, overrides
+    return args, overrides
 
 
-def refuse_settings(known: argparse.Namespace, overrides: Mapping[str, Any]) -> None:
+def check_no_settings(args: argparse.Namespace, overrides: Mapping[str, Any]) -> None:
     """Raise `ConfigurationError` where settings are given to a command that has no use for any."""
     if overrides:
-        raise ConfigurationError(f"{known.command}: takes no settings, got --{', --'.join(overrides)}")
+        raise ConfigurationError(f"{args.command}: takes no settings, got --{', --'.join(overrides)}")
 
 
-def _stray(option: str, known: Mapping[str, Any]) -> ConfigurationError:
+def _unknown_argument_error(option: str, args: Mapping[str, Any]) -> ConfigurationError:
     name = option.removeprefix("--")
     if name == option:
         return ConfigurationError(f"command line: must be --section.setting VALUE, got {option!r}")
@@ -220,5 +220,5 @@ def _stray(option: str, known: Mapping[str, Any]) -> ConfigurationError:
         return ConfigurationError(f"{option}: must be one of its settings, as {option}.NAME VALUE")
     hint = nearest(name)
     if not hint.startswith(" Did"):
-        hint = did_you_mean(option, [f"--{own}" for own in known if "." not in own])
+        hint = did_you_mean(option, [f"--{own}" for own in args if "." not in own])
     return ConfigurationError(f"{option}: is not a setting.{hint}")
