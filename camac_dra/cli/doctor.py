@@ -27,11 +27,11 @@ from camac_dra.utils.file_handler import writable_directory
 from camac_dra.utils.machine import available_cores, gib, gpu_names, memory_bytes
 from camac_dra.utils.schema import Config
 
-LEAST_MEMORY = 4 * 2**30
-LEAST_SHARED = 512 * 2**20
-LEAST_DISK = 2 * 2**30
-SHARED = Path("/dev/shm")
-RAY_SECONDS = 90.0
+RECOMMENDED_MEMORY = 4 * 2**30
+RECOMMENDED_SHARED_MEMORY = 512 * 2**20
+RECOMMENDED_DISK = 2 * 2**30
+SHARED_MEMORY_DIR = Path("/dev/shm")
+RAY_START_TIMEOUT = 90.0
 
 _START_RAY = """
 import ray
@@ -98,7 +98,7 @@ def format_checks(checks: list[Check]) -> str:
 def check_packages() -> Check:
     """All packages must be there in versions that fit."""
     versions = [f"Python {platform.python_version()}"]
-    wrong = []
+    problems = []
     for needed in map(Requirement, importlib.metadata.requires("camac-dra") or ()):
         if needed.marker is not None and not needed.marker.evaluate({"extra": ""}):
             continue
@@ -108,9 +108,9 @@ def check_packages() -> Check:
             version = "missing"
         versions.append(f"{needed.name} {version}")
         if version == "missing" or not needed.specifier.contains(version, prereleases=True):
-            wrong.append(f"{versions[-1]}, must be {needed.specifier}")
-    if wrong:
-        return Check("packages", Severity.FAILURE, "; ".join(wrong), "pip install -r requirements.txt")
+            problems.append(f"{versions[-1]}, must be {needed.specifier}")
+    if problems:
+        return Check("packages", Severity.FAILURE, "; ".join(problems), "pip install -r requirements.txt")
     return Check("packages", Severity.OK, ", ".join(versions))
 
 
@@ -129,7 +129,7 @@ def check_memory() -> Check:
     total = memory_bytes()
     if total is None:
         return Check("memory", Severity.OK, "the system does not tell")
-    return _enough("memory", total, LEAST_MEMORY, "", "fewer --training.num_workers and --training.num_envs")
+    return _check_size("memory", total, RECOMMENDED_MEMORY, "", "fewer --training.num_workers and --training.num_envs")
 
 
 def check_gpu(needed: float) -> Check:
@@ -144,11 +144,11 @@ def check_gpu(needed: float) -> Check:
 
 def check_shared_memory() -> Check:
     """Ray keeps objects in shared memory; without enough it falls back to the disk and crawls."""
-    if not SHARED.is_dir():
+    if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
-    remedy = f"in a container: --shm-size=2g; else: mount -o remount,size=2G {SHARED}"
-    return _enough(
-        "shared memory", shutil.disk_usage(SHARED).free, LEAST_SHARED, f" free in {SHARED}", remedy
+    remedy = f"in a container: --shm-size=2g; else: mount -o remount,size=2G {SHARED_MEMORY_DIR}"
+    return _check_size(
+        "shared memory", shutil.disk_usage(SHARED_MEMORY_DIR).free, RECOMMENDED_SHARED_MEMORY, f" free in {SHARED_MEMORY_DIR}", remedy
     )
 
 
@@ -162,12 +162,12 @@ def check_output(folder: Path) -> Check:
         return Check("output", Severity.FAILURE, str(error), remedy)
     free = shutil.disk_usage(nearest).free
     remedy = "free space, or --training.output_dir on another disk"
-    return _enough("output", free, LEAST_DISK, f" free for {folder.absolute()}", remedy)
+    return _check_size("output", free, RECOMMENDED_DISK, f" free for {folder.absolute()}", remedy)
 
 
-def _enough(name: str, size: int, least: int, where: str, remedy: str) -> Check:
-    if size < least:
-        found = f"{gib(size)}{where}, {gib(least)} are comfortable"
+def _check_size(name: str, size: int, recommended: int, where: str, remedy: str) -> Check:
+    if size < recommended:
+        found = f"{gib(size)}{where}, {gib(recommended)} are comfortable"
         return Check(name, Severity.WARNING, found, remedy)
     return Check(name, Severity.OK, f"{gib(size)}{where}")
 
@@ -205,11 +205,11 @@ def check_ray() -> Check:
     logs = "look at the logs under /tmp/ray/session_latest/logs"
     try:
         done = subprocess.run(
-            command, capture_output=True, text=True, timeout=RAY_SECONDS, check=False, env=environment
+            command, capture_output=True, text=True, timeout=RAY_START_TIMEOUT, check=False, env=environment
         )
     except subprocess.TimeoutExpired:
         remedy = f"{logs}; a firewall on loopback is the usual cause"
-        return Check("ray", Severity.FAILURE, f"did not start within {RAY_SECONDS:g} s", remedy)
+        return Check("ray", Severity.FAILURE, f"did not start within {RAY_START_TIMEOUT:g} s", remedy)
     if done.returncode == 0 and "answer 42" in done.stdout:
         return Check("ray", Severity.OK, "starts and runs a task")
     last = (done.stderr.strip() or "no message").splitlines()[-1]

@@ -20,8 +20,8 @@ def test_a_machine_is_judged_for_a_configuration(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     config = build_config({"training": {"output_dir": str(tmp_path / "file"), "torch_threads": 10**3}})
     checks = {check.name: check for check in run_doctor(config)}
-    wrong = {name for name, check in checks.items() if check.status is Severity.FAILURE}
-    assert wrong == {"output"}, format_checks([*checks.values()])
+    problems = {name for name, check in checks.items() if check.status is Severity.FAILURE}
+    assert problems == {"output"}, format_checks([*checks.values()])
     assert checks["cores"].status is Severity.WARNING
     assert checks["ray"] == Check("ray", Severity.OK, "starts and runs a task")
 
