@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 MOST_NAMES = 30  # that a message lists
-_FEW_NAMES = 5  # that a warning lists
+_MAX_WARNING_NAMES = 5  # that a warning lists
 _T = TypeVar("_T")
 
 
@@ -179,8 +179,8 @@ def case_twins(names: Iterable[str]) -> tuple[str, str] | None:
 def some_names(names: Iterable[str]) -> str:
     """Return the first names for a message, and the number of the others."""
     listed = [repr(str(name)) for name in names]
-    others = len(listed) - _FEW_NAMES
-    return ", ".join(listed[:_FEW_NAMES]) + f" and {others:,} more" * (others > 0)
+    others = len(listed) - _MAX_WARNING_NAMES
+    return ", ".join(listed[:_MAX_WARNING_NAMES]) + f" and {others:,} more" * (others > 0)
 
 
 # Each check returns the value, or raises ``error``. ``name`` comes first in the message, before "must".

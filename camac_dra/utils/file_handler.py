@@ -27,18 +27,18 @@ if TYPE_CHECKING:
     import pandas as pd
 
 SUFFIXES = (".json", ".csv", ".hdf5")
-_OTHER_TABLES = (".csv.gz", ".tsv", ".tsv.gz", ".xlsx", ".xls")  # that are read, but not written
+_READ_ONLY_TABLE_SUFFIXES = (".csv.gz", ".tsv", ".tsv.gz", ".xlsx", ".xls")  # that are read, but not written
 PARTIAL = ".partial"
 REPLACED = ".replaced"
 OPEN_SECONDS = 5.0  # to wait on Windows for another program to close a file
 StrPath = str | os.PathLike[str]
 Result = TypeVar("Result")
 
-_FULL = ", the disk is full: free space or write elsewhere"
-_FORBIDDEN = ", permission is missing: choose another place"
+_DISK_FULL = ", the disk is full: free space or write elsewhere"
+_PERMISSION_DENIED = ", permission is missing: choose another place"
 _OPEN_ELSEWHERE = ", another program has it open or permission is missing: close it, or choose another place"
-_REASONS = dict.fromkeys((errno.ENOSPC, errno.EDQUOT, errno.EFBIG), _FULL) | dict.fromkeys(
-    (errno.EACCES, errno.EPERM, errno.EROFS), _FORBIDDEN
+_REASONS = dict.fromkeys((errno.ENOSPC, errno.EDQUOT, errno.EFBIG), _DISK_FULL) | dict.fromkeys(
+    (errno.EACCES, errno.EPERM, errno.EROFS), _PERMISSION_DENIED
 )
 
 
@@ -59,7 +59,7 @@ class FileHandler:
         try:
             if suffix == ".json":
                 text = Path(path).read_text(encoding="utf-8")
-                return json.loads(text, parse_constant=_refuse_constant)
+                return json.loads(text, parse_constant=_reject_non_finite)
             if suffix == ".csv":
                 from camac_dra.utils.tabular.frames import read_frame  # pandas takes long to import
 
@@ -131,7 +131,7 @@ class DataLoader:
 
 
 def _is_table(path: StrPath) -> bool:
-    return os.fspath(path).lower().endswith((".csv", *_OTHER_TABLES))
+    return os.fspath(path).lower().endswith((".csv", *_READ_ONLY_TABLE_SUFFIXES))
 
 
 def _suffix(path: StrPath) -> str:
@@ -141,7 +141,7 @@ def _suffix(path: StrPath) -> str:
     return suffix
 
 
-def _refuse_constant(name: str) -> None:
+def _reject_non_finite(name: str) -> None:
     raise ValueError(f"{name}, which JSON does not have: write null")
 
 
@@ -186,9 +186,9 @@ def _json(value: Any, newline: str) -> str:
         entries = [f"{json.dumps(str(key))}: {_json(entry, deeper)}" for key, entry in value.items()]
         return "{" + deeper + f",{deeper}".join(entries) + newline + "}"
     if isinstance(value, list | tuple) and value and isinstance(value[0], Mapping):
-        entries = [_in_line(entry) if _is_flat(entry) else _json(entry, deeper) for entry in value]
+        entries = [_inline_json(entry) if _is_flat(entry) else _json(entry, deeper) for entry in value]
         return "[" + deeper + f",{deeper}".join(entries) + newline + "]"
-    return _in_line(value)
+    return _inline_json(value)
 
 
 def _is_flat(value: Any) -> bool:
@@ -198,22 +198,22 @@ def _is_flat(value: Any) -> bool:
 _encode = json.JSONEncoder(allow_nan=False).encode  # `json.dumps` would make one for every value
 
 
-def _in_line(value: Any) -> str:
+def _inline_json(value: Any) -> str:
     try:
         return _encode(value)
     except (TypeError, ValueError):  # there is an array in it, or something that is not finite
-        return _encode(_finite(value))
+        return _encode(_to_json_compatible(value))
 
 
-def _finite(value: Any) -> Any:
+def _to_json_compatible(value: Any) -> Any:
     if hasattr(value, "tolist"):  # of NumPy
         value = value.tolist()
     if isinstance(value, float):
         return value if math.isfinite(value) else None
     if isinstance(value, dict):
-        return {str(key): _finite(entry) for key, entry in value.items()}
+        return {str(key): _to_json_compatible(entry) for key, entry in value.items()}
     if isinstance(value, list | tuple):
-        return [_finite(entry) for entry in value]
+        return [_to_json_compatible(entry) for entry in value]
     return value
 
 
@@ -237,17 +237,17 @@ def atomic_write_bytes(path: StrPath, data: bytes) -> None:
             return
         target = Path(os.path.realpath(path))
         target.parent.mkdir(parents=True, exist_ok=True)
-        aside = _aside(target)
+        temporary = _temporary_path(target)
         try:
-            with aside.open("xb") as file:
+            with temporary.open("xb") as file:
                 file.write(data)
             if target.exists() and sys.platform != "win32":  # there a read-only copy could not be removed
-                shutil.copymode(target, aside)
-            _sync(aside)
-            retry_while_open(aside.replace, target)
+                shutil.copymode(target, temporary)
+            _sync(temporary)
+            retry_while_open(temporary.replace, target)
             _sync(target.parent)
         except BaseException:
-            aside.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
             raise
 
 
@@ -263,23 +263,23 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
         OutputError: it cannot be written, the disk is full, or ``path`` exists and is not to be replaced.
     """
     target = Path(os.path.abspath(path))
-    aside = _aside(target)
+    temporary = _temporary_path(target)
     old = target.with_name(f".{target.name}{REPLACED}")
     with output_errors(path):
         recover_directory(target)
         if os.path.lexists(target) and not (replace and target.is_dir()):
             raise OutputError(f"{path}: must not exist yet, or be a folder that is to be replaced")
         try:
-            aside.mkdir(parents=True)
-            yield aside
-            for written in (*aside.rglob("*"), aside):
+            temporary.mkdir(parents=True)
+            yield temporary
+            for written in (*temporary.rglob("*"), temporary):
                 _sync(written)
             if target.exists():
                 retry_while_open(target.rename, old)
-            retry_while_open(aside.rename, target)
+            retry_while_open(temporary.rename, target)
             _sync(target.parent)
         except BaseException:
-            shutil.rmtree(aside, ignore_errors=True)
+            shutil.rmtree(temporary, ignore_errors=True)
             recover_directory(target)
             raise
         recover_directory(target)
@@ -305,7 +305,7 @@ def writable_directory(path: StrPath) -> Path:
     with output_errors(path):
         folder.mkdir(parents=True, exist_ok=True)
         # Not tempfile: on Windows it answers a missing permission by trying two billion other names.
-        probe = _aside(folder / "probe")
+        probe = _temporary_path(folder / "probe")
         try:
             probe.write_bytes(bytes(4096))
             _sync(probe)
@@ -329,7 +329,7 @@ def retry_while_open(operation: Callable[[Path], Result], path: Path) -> Result:
     return operation(path)
 
 
-def _aside(target: Path) -> Path:
+def _temporary_path(target: Path) -> Path:
     return target.with_name(f".{target.name}.{secrets.token_hex(4)}{PARTIAL}")
 
 

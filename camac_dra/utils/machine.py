@@ -24,7 +24,7 @@ CGROUPS = Path("/sys/fs/cgroup")
 OWN_CGROUPS = Path("/proc/self/cgroup")  # lines of ID:CONTROLLERS:PATH; version 2 names no controllers
 MMAP_THRESHOLD = -3  # glibc's names for mallopt are not exported
 TRIM_THRESHOLD = -1
-LARGEST_POOLED = 32 * 2**20  # bytes; larger arrays still go back to the system at once
+MAX_POOLED_BYTES = 32 * 2**20  # bytes; larger arrays still go back to the system at once
 LARGEST_KEPT = 512 * 2**20  # bytes of free memory that a process keeps at most
 
 
@@ -75,7 +75,7 @@ def keep_freed_memory() -> None:
     """
     with suppress(OSError, AttributeError):
         mallopt = ctypes.CDLL("libc.so.6").mallopt
-        mallopt(MMAP_THRESHOLD, LARGEST_POOLED)
+        mallopt(MMAP_THRESHOLD, MAX_POOLED_BYTES)
         mallopt(TRIM_THRESHOLD, LARGEST_KEPT)
 
 
@@ -84,7 +84,7 @@ def provenance() -> dict[str, Any]:
     return {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "command": shlex.join([sys.executable, *sys.argv]),
-        "commit": own_commit(),
+        "commit": package_commit(),
         "python": platform.python_version(),
         "packages": {found.name: found.version for found in importlib.metadata.distributions()},
         "machine": {
@@ -98,7 +98,7 @@ def provenance() -> dict[str, Any]:
 
 
 @cache
-def own_commit() -> str | None:
+def package_commit() -> str | None:
     """Return the commit of this package: its repository's, or the one that it was built from and installed.
 
     None where it is neither.
@@ -115,7 +115,7 @@ def own_commit() -> str | None:
 
 def made_by() -> str:
     """Return the version that writes a file, as ``camac-dra 0.1.0 (74f5e3e)``."""
-    commit = own_commit()
+    commit = package_commit()
     return f"camac-dra {__version__}" + (f" ({commit[:7]}{commit[40:]})" if commit else "")
 
 
@@ -154,9 +154,9 @@ def _processor() -> str:
 
 def _cpu_limit() -> float:
     """Return the CPU quota in cores, which may be fractional; infinity where there is none."""
-    quotas = [_words(group / "cpu.max") for group in _groups("")]
+    quotas = [_read_words(group / "cpu.max") for group in _cgroup_folders("")]
     quotas += [
-        _words(group / "cpu.cfs_quota_us") + _words(group / "cpu.cfs_period_us") for group in _groups("cpu")
+        _read_words(group / "cpu.cfs_quota_us") + _read_words(group / "cpu.cfs_period_us") for group in _cgroup_folders("cpu")
     ]
     cores = [int(quota[0]) / int(quota[1]) for quota in quotas if _is_limit(quota, 2)]
     return min(cores, default=math.inf)
@@ -164,18 +164,18 @@ def _cpu_limit() -> float:
 
 def _memory_limit() -> float:
     """Return the memory limit in bytes; infinity, or in version 1 about 2**63, where there is none."""
-    limits = [_words(group / "memory.max") for group in _groups("")]
-    limits += [_words(group / "memory.limit_in_bytes") for group in _groups("memory")]
+    limits = [_read_words(group / "memory.max") for group in _cgroup_folders("")]
+    limits += [_read_words(group / "memory.limit_in_bytes") for group in _cgroup_folders("memory")]
     return min((int(limit[0]) for limit in limits if _is_limit(limit, 1)), default=math.inf)
 
 
-def _groups(controller: str) -> Iterator[Path]:
+def _cgroup_folders(controller: str) -> Iterator[Path]:
     """Yield the folders of this process's group and its parents, for a controller of version 1 or ``""``.
 
     Some may not exist: a container can see its group's path on the host, but has that group as its root.
     """
     yield CGROUPS / controller
-    for line in _text(OWN_CGROUPS).splitlines():
+    for line in _read_text(OWN_CGROUPS).splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         if controller in controllers.split(","):
             group = PurePosixPath(path.lstrip("/"))
@@ -188,11 +188,11 @@ def _is_limit(words: list[str], count: int) -> bool:
     return len(words) == count and all(word.isdecimal() and int(word) > 0 for word in words)
 
 
-def _words(file: Path) -> list[str]:
-    return _text(file).split()
+def _read_words(file: Path) -> list[str]:
+    return _read_text(file).split()
 
 
-def _text(file: Path) -> str:
+def _read_text(file: Path) -> str:
     try:
         return file.read_text(encoding="utf-8", errors="surrogateescape")
     except OSError:

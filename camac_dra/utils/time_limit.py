@@ -14,8 +14,8 @@ from dataclasses import dataclass
 
 from camac_dra.utils.errors import OutOfTimeError
 
-PATIENCE = 4.0  # times its even part of what is left that a step may take, since steps differ
-FIRST_PART = 0.1  # of all steps, after which their pace is known
+MAX_STEP_OVERRUN = 4.0  # times its even part of what is left that a step may take, since steps differ
+WARMUP_FRACTION = 0.1  # of all steps, after which their pace is known
 
 
 @dataclass
@@ -78,7 +78,7 @@ class Pace:
     def __init__(self, steps: int) -> None:
         self._steps = steps
         self._done = 0
-        self._begun = time.monotonic()
+        self._start_time = time.monotonic()
 
     @contextmanager
     def step(self) -> Iterator[None]:
@@ -87,10 +87,10 @@ class Pace:
         Raises:
             OutOfTimeError: this one took too long, or all of them would.
         """
-        with time_limit(PATIENCE * seconds_left() / (self._steps - self._done)):
+        with time_limit(MAX_STEP_OVERRUN * seconds_left() / (self._steps - self._done)):
             yield
             refuse_late()
         self._done += 1
-        if self._done >= FIRST_PART * self._steps:
-            took = time.monotonic() - self._begun
-            refuse_late(took / self._done * (self._steps - self._done))
+        if self._done >= WARMUP_FRACTION * self._steps:
+            elapsed = time.monotonic() - self._start_time
+            refuse_late(elapsed / self._done * (self._steps - self._done))
