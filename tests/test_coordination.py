@@ -14,7 +14,7 @@ from camac_dra.environment import Environment
 PROBLEM = {"num_agents": 4, "topology": "ring", "max_episode_length": 10}
 
 
-class AsksForAll:
+class GreedyPolicy:
     """A policy that always asks for as much as it can."""
 
     def act(self, observation: np.ndarray) -> int:
@@ -29,7 +29,7 @@ def bus() -> Iterator[MessageBus]:
 
 def team(bus: MessageBus) -> list[Agent]:
     env = Environment(PROBLEM)
-    return [Agent(agent_id, env, AsksForAll(), bus=bus) for agent_id in env.agent_ids]
+    return [Agent(agent_id, env, GreedyPolicy(), bus=bus) for agent_id in env.agent_ids]
 
 
 def test_messages_arrive_once_and_in_order(bus: MessageBus) -> None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from camac_dra.coordination.scheduler import Scheduler as Scheduler
     from camac_dra.coordination.state_sync import StateSync as StateSync
 
-_PLACES = {
+_MODULES = {
     "Agent": "agent",
     "ConflictResolver": "conflict_resolver",
     "MeasuredPlant": "plant",
@@ -35,14 +35,14 @@ _PLACES = {
     "make_agreement": "agreement",
 }
 
-__all__ = list(_PLACES)
+__all__ = list(_MODULES)
 
-for _gone in MOVED:
-    if _gone.startswith(f"{__name__}."):
-        keep_importable(_gone)
+for _moved in MOVED:
+    if _moved.startswith(f"{__name__}."):
+        keep_importable(_moved)
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _PLACES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(f"{__name__}.{_PLACES[name]}"), name)
+    return getattr(import_module(f"{__name__}.{_MODULES[name]}"), name)

@@ -32,13 +32,13 @@ from camac_dra.utils.errors import (
 STATE_UPDATE = "state_update"
 """Type of the messages whose `data` is the sender's state."""
 TOPIC = "state of an Agent"  # programs have topics of their own on the same bus
-STATE, TIME = "state", "time"  # what is said there
+STATE, TIME = "state", "time"  # keys of the published value
 
-_FRESH = 1.0  # seconds in which others' states are not read again without need
+_CACHE_SECONDS = 1.0  # seconds in which others' states are not read again without need
 _log = logging.getLogger(__name__)
 
 
-_HERE: WeakValueDictionary[tuple[int, str], Agent] = WeakValueDictionary()
+_LOCAL_AGENTS: WeakValueDictionary[tuple[int, str], Agent] = WeakValueDictionary()
 """The agents of this process, by the identity of their bus, and their name."""
 
 
@@ -104,7 +104,7 @@ class Agent:
         self.model = model
         if isinstance(model, BaseModel):
             must_take(model, env.observation_space.shape)
-        self._policy = _policy_for(model, env.action_space, seed)
+        self._policy = _make_policy(model, env.action_space, seed)
         self.bus = default_bus() if bus is None else bus
         self._shape = env.observation_space.shape
         self.state: np.ndarray = np.zeros(self._shape, np.float32)
@@ -114,16 +114,16 @@ class Agent:
         # Times are in seconds since 1970, which other machines count too.
         self._shared = 0.0, self.state  # what was shared last, and when
         self._read_at = 0.0  # when it last read what others have shared
-        self._told_at: dict[str, float] = {}  # when a message brought the state of an agent
+        self._received_at: dict[str, float] = {}  # when a message brought the state of an agent
         self._neighbor_states: dict[str, np.ndarray] = {}
         self.messages: deque[tuple[str | None, dict[str, Any]]] = deque(maxlen=keep_messages)
         self._counts: Counter[str] = Counter()
-        earlier = _HERE.get((id(self.bus), agent_id))
-        if earlier is not None and earlier._acts:
-            earlier.close()
+        previous = _LOCAL_AGENTS.get((id(self.bus), agent_id))
+        if previous is not None and previous._is_active:
+            previous.close()
             _log.warning("%s acts in a new environment, and has left its earlier one", agent_id)
         self.bus.register(agent_id)
-        env.agents[agent_id] = _HERE[id(self.bus), agent_id] = self
+        env.agents[agent_id] = _LOCAL_AGENTS[id(self.bus), agent_id] = self
 
     @property
     def neighbors(self) -> list[str]:
@@ -138,7 +138,7 @@ class Agent:
         its own.
         """
         now = time.time()
-        if self._read_at <= max(self._shared[0], now - _FRESH):
+        if self._read_at <= max(self._shared[0], now - _CACHE_SECONDS):
             self._read_at = now
             with contextlib.suppress(BusClosedError):
                 self.read_states(self.neighbors)
@@ -149,7 +149,7 @@ class Agent:
         self._neighbor_states = states
 
     @property
-    def _acts(self) -> bool:
+    def _is_active(self) -> bool:
         """Whether it is in its environment: who has left has no voice on the bus."""
         return self.env.agents.get(self.agent_id) is self
 
@@ -189,29 +189,31 @@ class Agent:
 
     def share_state(self) -> None:
         """Have others know of its state at once, and not only every ``sync_interval`` steps."""
-        if self._acts:
+        if self._is_active:
             self._shared = time.time(), self.state.copy()
             self._sync.update(dict(zip((TIME, STATE), self._shared, strict=True)))
             self._sync.share()
 
     def read_states(self, agent_ids: Sequence[str]) -> None:
         """Take in the states that these agents have shared last, but for those that told a newer one."""
-        here = self.env.agents
-        elsewhere = []
-        found: dict[str, tuple[float, np.ndarray]] = {}
+        local_agents = self.env.agents
+        remote_ids = []
+        states: dict[str, tuple[float, np.ndarray]] = {}
         for name in agent_ids:
-            agent = here.get(name)
+            agent = local_agents.get(name)
             if isinstance(agent, Agent) and agent.bus is self.bus:  # in this process: nothing has to travel
-                found[name] = agent._shared
+                states[name] = agent._shared
             else:
-                elsewhere.append(name)
-        self._sync.read(elsewhere)
-        for name in elsewhere:
+                remote_ids.append(name)
+        self._sync.read(remote_ids)
+        for name in remote_ids:
             if shared := self._sync.get(name):
-                found[name] = shared[TIME], shared[STATE]
-        found.pop(self.agent_id, None)
-        told_at = self._told_at
-        self._neighbor_states |= {n: state for n, (at, state) in found.items() if at > told_at.get(n, 0.0)}
+                states[name] = shared[TIME], shared[STATE]
+        states.pop(self.agent_id, None)
+        received_at = self._received_at
+        self._neighbor_states |= {
+            n: state for n, (at, state) in states.items() if at > received_at.get(n, 0.0)
+        }
 
     def send_message(self, recipient_id: str, content: dict[str, Any]) -> bool:
         """Send a message; return whether the bus admitted it, after which it is not lost."""
@@ -228,7 +230,7 @@ class Agent:
         if not isinstance(message, dict):
             raise AgentError(f"{self.agent_id}: message must be a dict, got {type(message).__name__}")
         if message.get("type") == STATE_UPDATE:
-            self._take_state(sender_id, message)
+            self._store_state(sender_id, message)
         else:
             self.messages.append((sender_id, message))
         self._counts["received"] += 1
@@ -261,7 +263,7 @@ class Agent:
 
     def close(self) -> None:
         """Leave environment and bus; messages that still wait become dead letters."""
-        if self._acts:  # another may have its name by now
+        if self._is_active:  # another may have its name by now
             del self.env.agents[self.agent_id]
             with contextlib.suppress(BusClosedError):  # with the bus went its mailboxes
                 self.bus.unregister(self.agent_id)
@@ -269,17 +271,18 @@ class Agent:
     def __repr__(self) -> str:
         return f"Agent({self.agent_id!r}, {type(self.model).__name__})"
 
-    def _take_state(self, sender_id: str | None, message: dict[str, Any]) -> None:
+    def _store_state(self, sender_id: str | None, message: dict[str, Any]) -> None:
         data = np.asarray(message.get("data"))
         if data.dtype.kind not in "fiub":
             raise AgentError(f"{self.agent_id}: data of a state_update must be numbers, got {data.dtype}")
         if not np.isfinite(data).all():
             raise AgentError(f"{self.agent_id}: data of a state_update must be finite, got {data}")
         if sender_id is not None:
-            self._neighbor_states[sender_id], self._told_at[sender_id] = data, time.time()
+            self._neighbor_states[sender_id] = data
+            self._received_at[sender_id] = time.time()
 
 
-def _policy_for(model: Any, space: spaces.Space[Any], seed: int | None) -> Policy:
+def _make_policy(model: Any, space: spaces.Space[Any], seed: int | None) -> Policy:
     """Return what acts with ``model`` on one observation at a time."""
     if isinstance(space, spaces.Discrete):
         return as_policy(model, int(space.n), seed=seed)

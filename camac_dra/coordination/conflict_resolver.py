@@ -61,7 +61,7 @@ class ConflictResolver:
                 amount or weight out of range.
             ResourceError: the capacity of the resource is not known.
         """
-        claims = _claims(conflicts)
+        claims = _parse_claims(conflicts)
         if not claims:
             return {}
         agents, resources, requests, weights = zip(*claims, strict=True)
@@ -71,8 +71,8 @@ class ConflictResolver:
                 f"got {conflicts}"
             )
         amounts = np.array(requests)[:, None]  # (N, 1)
-        lot = [self._lot(resources[0], max(requests))]
-        granted = allocate(amounts, lot, self.strategy, weights=np.array(weights), rng=self._rng)
+        capacity = [self._capacity_of(resources[0], max(requests))]
+        granted = allocate(amounts, capacity, self.strategy, weights=np.array(weights), rng=self._rng)
         return dict(zip(agents, granted[:, 0].tolist(), strict=True))
 
     def resolve_all(self, conflicts: Sequence[Conflict]) -> dict[str, dict[str, float]]:
@@ -80,30 +80,32 @@ class ConflictResolver:
 
         Raises as `resolve` does.
         """
-        claims = _claims(conflicts)
+        claims = _parse_claims(conflicts)
         resources = dict.fromkeys(claim[1] for claim in claims)
         return {name: self.resolve([claim for claim in claims if claim[1] == name]) for name in resources}
 
-    def _lot(self, resource: str, largest: float) -> float:
+    def _capacity_of(self, resource: str, largest: float) -> float:
         """Return what there is to share of a resource."""
         if not isinstance(self._capacity, Mapping):
             return largest if self._capacity is None else float(self._capacity)
         return float(self._capacity[check_one_of("resource", resource, self._capacity, ResourceError)])
 
 
-def _claims(conflicts: Sequence[Conflict]) -> list[Conflict]:
-    return [_checked(conflict) for conflict in check_list("conflicts", conflicts, _CLAIM, AllocationError)]
+def _parse_claims(conflicts: Sequence[Conflict]) -> list[Conflict]:
+    return [
+        _parse_claim(conflict) for conflict in check_list("conflicts", conflicts, _CLAIM, AllocationError)
+    ]
 
 
-def _checked(conflict: Conflict) -> Conflict:
+def _parse_claim(conflict: Conflict) -> Conflict:
     """Return a conflict that is well-formed, or say what is wrong with it."""
     try:
         agent, resource, requested, weight = conflict
         requested, weight = float(requested), float(weight)
-        fits = isinstance(agent, str) and isinstance(resource, str)
+        valid = isinstance(agent, str) and isinstance(resource, str)
     except (TypeError, ValueError):
-        fits = False
-    if not fits:
+        valid = False
+    if not valid:
         raise AllocationError(f"a conflict must be {_CLAIM}, got {conflict!r}")
     if not (0.0 <= requested <= 1e100 and 1e-100 <= weight <= 1e100):
         rule = "finite numbers from 0 up and above 0"

@@ -82,25 +82,25 @@ class LivePrice:
             self.known = True
             return
         self.expected = self._traced
-        price = _NOT_REPORTED if reading is None else self._checked(reading)
+        price = _NOT_REPORTED if reading is None else self._validate(reading)
         self.known = not isinstance(price, NoPrice)
         if not isinstance(price, NoPrice):
             self.value = np.minimum(price, self._cap)
             if price.max() > self._cap:
-                self._count(
+                self._record_fault(
                     Fault.CAPPED,
                     f"The price {price.max():g} would make it cheaper to miss deadlines, so it counts as "
                     f"{self._cap:g}. Check that it is in the unit of the training's prices",
                 )
             return
-        self._count(price.fault, f"{price.message}. Decisions continue without a current price")
+        self._record_fault(price.fault, f"{price.message}. Decisions continue without a current price")
 
-    def _count(self, fault: Fault, message: str) -> None:
+    def _record_fault(self, fault: Fault, message: str) -> None:
         if fault.value not in self.incidents:
             _log.warning("%s", message)
         self.incidents[fault.value] += 1
 
-    def _checked(self, reading: np.ndarray | NoPrice) -> np.ndarray | NoPrice:
+    def _validate(self, reading: np.ndarray | NoPrice) -> np.ndarray | NoPrice:
         """Return a plausible price (R,), or its fault."""
         if isinstance(reading, NoPrice):
             return reading

@@ -65,20 +65,20 @@ class MeasuredQueues(Queues):
 
     def offer(self, world: World, draw: Draw) -> Offer:
         """Let agents ask for the measured demand."""
-        return super().offer(*_reconciled(world, draw))
+        return super().offer(*_reconcile(world, draw))
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
         """Serve the measured demand, oldest first."""
         pending = draw.arrivals
-        world, draw = _reconciled(world, draw)
+        world, draw = _reconcile(world, draw)
         if self.patience is None:
             return super().settle(world, draw, grants)
         served = self._served(pending, grants if self.served is None else self.served, None)
         waiting = np.maximum(pending - served, 0.0)
         recent = with_new(world["recent"], draw.arrivals)
         overdue = np.maximum(waiting - young(recent, self.patience), 0.0)
-        counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)  # in an earlier step
-        outcome = Outcome(draw.arrivals, served, waiting, overdue - counted)
+        already_counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)  # in an earlier step
+        outcome = Outcome(draw.arrivals, served, waiting, overdue - already_counted)
         return {"waiting": waiting, "recent": recent}, outcome
 
     def clock(self, time: int) -> tuple[float, float]:
@@ -88,7 +88,7 @@ class MeasuredQueues(Queues):
         return math.sin(angle), math.cos(angle)
 
 
-def _reconciled(world: World, draw: Draw) -> tuple[World, Draw]:
+def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
     """Return the world without withdrawn work's ages, and the new demand, negative if some was withdrawn."""
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:

@@ -18,9 +18,9 @@ from typing import Any, Literal
 from camac_dra.coordination.bus.client import NO_OFFSETS, Envelope
 from camac_dra.coordination.bus.inbox import Delivery, Inbox, normalize_offsets
 from camac_dra.coordination.bus.opening import (
-    OPEN_BUSES,
-    LOCK,
     CHECK_SECONDS,
+    LOCK,
+    OPEN_BUSES,
     BusSettings,
     OpenBus,
     check_seconds,
@@ -117,12 +117,16 @@ class MessageBus(OpenBus):
         if acknowledge not in ("auto", "manual"):
             raise BusArgumentError(f"acknowledge: must be 'auto' or 'manual', got {acknowledge!r}")
         self._client.check_open()
-        self._register_inbox(self._client.open_inbox(agent_id, acknowledge == "auto", normalize_offsets(marks or {})))
+        self._register_inbox(
+            self._client.open_inbox(agent_id, acknowledge == "auto", normalize_offsets(marks or {}))
+        )
 
     def _register_inbox(self, inbox: Inbox) -> None:
         """Have the shard know that an inbox is here; wait while another process that has it may be dead."""
         deadline = time.monotonic() + max(self._settings.timeout, 5.0)
-        taken_before = False  # what a killed process had said last may arrive after the question whether it lives
+        taken_before = (
+            False  # what a killed process had said last may arrive after the question whether it lives
+        )
         try:
             while not inbox.hosted:
                 status, session = self._transport.register(inbox.shard, inbox.agent_id)
@@ -148,12 +152,12 @@ class MessageBus(OpenBus):
         """Return the inbox of an agent; whoever receives is known from then on."""
         if type(agent_id) is not str or not agent_id:
             _check_name("agent_id", agent_id)
-        found = self._client.inboxes.get(agent_id)
-        if found is None or not found.hosted:
+        inbox = self._client.inboxes.get(agent_id)
+        if inbox is None or not inbox.hosted:
             self._client.check_open()
-            found = self._client.open_inbox(agent_id, True, NO_OFFSETS, implicit=True)
-            self._register_inbox(found)
-        return found
+            inbox = self._client.open_inbox(agent_id, True, NO_OFFSETS, implicit=True)
+            self._register_inbox(inbox)
+        return inbox
 
     def unregister(self, agent_id: str) -> None:
         """End an agent's life: what it was not handed, and what is sent to it before it comes again, becomes
@@ -162,8 +166,8 @@ class MessageBus(OpenBus):
         _check_name("agent_id", agent_id)
         self._client.check_open()
         shard = shard_of(agent_id, self.num_shards)
-        marks = self._client.unregister(agent_id)
-        arguments = self._client.name, agent_id, marks
+        offsets = self._client.unregister(agent_id)
+        arguments = self._client.name, agent_id, offsets
         self._transport.call_shard("unregister", *arguments, timeout=self._settings.timeout, shard=shard)
 
     # -- reliable messages ----
@@ -236,8 +240,8 @@ class MessageBus(OpenBus):
             self._journal.check()
         deadline = time.monotonic() + seconds
         admitted: list[bool] = []
-        for recipient, some in groupby(items, itemgetter(0)):
-            payloads = [payload for _, payload in some]
+        for recipient, group in groupby(items, itemgetter(0)):
+            payloads = [payload for _, payload in group]
             count = self._send_until(deadline, sender, recipient, payloads)
             admitted += [True] * count + [False] * (len(payloads) - count)
         if self._journal is not None and any(admitted):
@@ -249,15 +253,15 @@ class MessageBus(OpenBus):
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):
-            queue = outbox.queue(recipient)
-            left = deadline - time.monotonic()
+            queue = outbox.queue_for(recipient)
+            remaining = deadline - time.monotonic()
             self._transport.pump(queue.shard)
             count += outbox.send(sender, recipient, payloads[count:])
-            if left <= 0:
+            if remaining <= 0:
                 break
             with queue.lock:
                 if queue.full:
-                    queue.changed.wait(min(left, CHECK_SECONDS))
+                    queue.changed.wait(min(remaining, CHECK_SECONDS))
             self._client.check_open()
         return count
 
@@ -271,8 +275,8 @@ class MessageBus(OpenBus):
             message = self._client.take_one(inbox)
             if message is not None:
                 return message
-        found = self._receive_batch(agent_id, 1, seconds)
-        return found[0][1] if found else None
+        batch = self._receive_batch(agent_id, 1, seconds)
+        return batch[0][1] if batch else None
 
     def receive_envelopes(
         self, agent_id: str, max_messages: int | None = None, timeout: float | None = None
@@ -280,27 +284,29 @@ class MessageBus(OpenBus):
         """Wait for a message; return it with whatever else is there, and who sent each as which number."""
         check_whole("max_messages:", max_messages, 1, BusArgumentError, optional="for all")
         max_count = max_messages or self._settings.max_queue_size
-        found = self._receive_batch(agent_id, max_count, self._resolve_timeout(timeout))
-        return [Envelope(delivery.envelope[0], agent_id, message, delivery) for delivery, message in found]
+        batch = self._receive_batch(agent_id, max_count, self._resolve_timeout(timeout))
+        return [Envelope(delivery.envelope[0], agent_id, message, delivery) for delivery, message in batch]
 
-    def _receive_batch(self, agent_id: str, max_count: int, seconds: float) -> list[tuple[Delivery, dict[str, Any]]]:
+    def _receive_batch(
+        self, agent_id: str, max_count: int, seconds: float
+    ) -> list[tuple[Delivery, dict[str, Any]]]:
         """Wait for a message for so many seconds; return up to ``most`` that are there."""
         inbox = self._inbox(agent_id)
         if not inbox.size:
             self._transport.pump(inbox.shard)
-        found = self._client.take(inbox, max_count)
-        if not found and seconds:
+        batch = self._client.take(inbox, max_count)
+        if not batch and seconds:
             deadline = time.monotonic() + seconds
             with self._client.waiting():
                 self._transport.pump(inbox.shard)
-                while not found and not inbox.closed and time.monotonic() < deadline:
+                while not batch and not inbox.closed and time.monotonic() < deadline:
                     with inbox.lock:
                         inbox.wait(deadline)
-                    found = self._client.take(inbox, max_count)
-        if not found and inbox.closed:
+                    batch = self._client.take(inbox, max_count)
+        if not batch and inbox.closed:
             self._client.check_open()
             raise UnknownAgentError(f"{agent_id!r} does not receive any more: {inbox.closed}")
-        return found
+        return batch
 
     def acknowledge(self, agent_id: str, marks: Mapping[str, Any] | None = None) -> None:
         """Confirm (``manual``) everything handed over so far, or what earlier ``marks`` cover of it."""
@@ -324,12 +330,12 @@ class MessageBus(OpenBus):
         """Return what was handed over so far, to be kept with the state that it led to (plain dicts)."""
         inbox = self._client.inbox(_check_name("agent_id", agent_id))
         with inbox.lock:
-            return inbox.marks()
+            return inbox.offsets()
 
     def get_message_queue(self, agent_id: str) -> list[dict[str, Any]]:
         """Return the messages that wait for an agent, without handing them over."""
         inbox = self._inbox(agent_id)
-        queue = self._client.outbox.queue(agent_id)
+        queue = self._client.outbox.queue_for(agent_id)
         deadline = time.monotonic() + self._settings.timeout
         while True:  # until what this process has sent is there
             self._transport.pump(inbox.shard)
@@ -373,13 +379,20 @@ class MessageBus(OpenBus):
         check_whole("at_least:", at_least, 0, BusArgumentError, optional="for any")
         seconds = check_seconds("timeout", timeout)
         self._client.check_open()
-        own = self._client.topics
-        elsewhere = [s for s in dict.fromkeys(slots) if own.get(s) is None or not own.have_version([s], at_least)]
+        local_topics = self._client.topics
+        remote_slots = [
+            s
+            for s in dict.fromkeys(slots)
+            if local_topics.get(s) is None or not local_topics.have_version([s], at_least)
+        ]
         with self._client.waiting():
-            found = self._transport.read_latest(elsewhere, at_least, seconds) if elsewhere else {}
-        here = zip(slots, own.read(slots), strict=True)
+            remote_values = (
+                self._transport.read_latest(remote_slots, at_least, seconds) if remote_slots else {}
+            )
+        local_values = zip(slots, local_topics.read(slots), strict=True)
         values = [
-            max(filter(None, (found.get(slot), held)), key=itemgetter(0), default=None) for slot, held in here
+            max(filter(None, (remote_values.get(slot), local)), key=itemgetter(0), default=None)
+            for slot, local in local_values
         ]
         return [None if value is None else (value[0], pickle.loads(value[1])) for value in values]
 
@@ -387,10 +400,10 @@ class MessageBus(OpenBus):
 def default_bus() -> MessageBus:
     """Return this process's own bus for agents that were made without one; it is local."""
     with LOCK:
-        found = OPEN_BUSES.get("default")
-        if not isinstance(found, MessageBus) or found._client.closed:
-            found = OPEN_BUSES["default"] = MessageBus(backend="local")
-        return found
+        bus = OPEN_BUSES.get("default")
+        if not isinstance(bus, MessageBus) or bus._client.closed:
+            bus = OPEN_BUSES["default"] = MessageBus(backend="local")
+        return bus
 
 
 def _check_name(name: str, value: Any) -> str:

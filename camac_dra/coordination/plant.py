@@ -28,7 +28,7 @@ from camac_dra.utils.errors import ConfigurationError, PlantError, check_array, 
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _ROUNDING = 1e-9
-_MOST = 1e15  # units that anybody needs: more is an error of measurement
+_MAX_AMOUNT = 1e15  # units that anybody needs: more is an error of measurement
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,14 +49,14 @@ class PlantState:
     def __post_init__(self) -> None:
         """Raise `PlantError` where an amount is NaN or negative. An observation that is costs its agent."""
         for name in ("askable", "fair_share", "weights", "capacity"):
-            _checked(f"observed {name}", getattr(self, name), getattr(self, name).shape)
+            _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
 
     def of(self, agents: np.ndarray) -> PlantState:
         """Return what the agents with these numbers (n,) are told of it."""
         rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
-        told = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
-        told["observations"] = np.nan_to_num(told["observations"], posinf=0.0, neginf=0.0)
-        return replace(self, **told)
+        subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
+        subset["observations"] = np.nan_to_num(subset["observations"], posinf=0.0, neginf=0.0)
+        return replace(self, **subset)
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,8 +109,8 @@ class Plant(ABC):
         section = environment_section(config).model_copy(update={"credit": "individual", "agreement": None})
         self.env = VectorEnvironment(section, num_envs=1, dynamics=dynamics, endless=endless)
         self._step = 0
-        self._asked: np.ndarray | None = None  # (N, R) what `allocate` was last asked for
-        self._granted: np.ndarray | None = None  # (N, R) what it answered
+        self._last_requests: np.ndarray | None = None  # (N, R) what `allocate` was last asked for
+        self._last_grants: np.ndarray | None = None  # (N, R) what it answered
 
     def observe(self) -> PlantState:
         """Return what can be known now."""
@@ -137,9 +137,9 @@ class Plant(ABC):
         Raises:
             ActionError: a request is negative or NaN, or the shape is wrong.
         """
-        self._asked = requests.copy()
-        self._granted = self.env.grants_of(requests[None])[0]
-        return self._granted.copy()
+        self._last_requests = requests.copy()
+        self._last_grants = self.env.grants_of(requests[None])[0]
+        return self._last_grants.copy()
 
     @abstractmethod
     def apply(self, grants: np.ndarray) -> Effect:
@@ -174,9 +174,9 @@ class Plant(ABC):
         Where the grants are those of the last `allocate`, what was asked for then is asked for again, so that
         conflicts are seen; other grants are asked for as they are.
         """
-        as_allocated = self._granted is not None and np.array_equal(grants, self._granted)
-        requests = self._asked if as_allocated and self._asked is not None else grants
-        self._asked = self._granted = None
+        as_allocated = self._last_grants is not None and np.array_equal(grants, self._last_grants)
+        requests = self._last_requests if as_allocated and self._last_requests is not None else grants
+        self._last_requests = self._last_grants = None
         before = self.env.state
         result = self.env.step_requests(requests[None])
         self._step += 1
@@ -219,7 +219,7 @@ class SimulatedPlant(Plant):
 
     def watch(self) -> Effect:
         """Step the environment; left to itself, it gives everybody the fair share."""
-        self._granted = None
+        self._last_grants = None
         effect = self._advance(np.minimum(self.env.state.offer.most[0], self.env.state.fair_share[0]))
         return replace(effect, used=effect.grants)
 
@@ -283,7 +283,7 @@ class MeasuredPlant(Plant):
         self._sleep = sleep
         self._wall_clock = wall_clock
         self._price_source: PriceSource | None = None
-        self._measurement = self._take(first=True)
+        self._measurement = self._measure_and_validate(first=True)
         self._reset_model()
         self._next = clock() + interval
 
@@ -321,7 +321,7 @@ class MeasuredPlant(Plant):
     def apply(self, grants: np.ndarray) -> Effect:
         """Set the grants, wait for the end of the step, measure."""
         self.actuate(grants)
-        self._finish()
+        self._wait_and_measure()
         self._measured_queues.served = self._work_done(grants)
         try:
             return replace(self._advance(grants), used=self._measurement.used)
@@ -331,17 +331,17 @@ class MeasuredPlant(Plant):
     def watch(self) -> Effect:
         """Wait for the end of the step and measure."""
         before = self._measurement.demand
-        self._finish()
+        self._wait_and_measure()
         used = self._measurement.used
         if used is None:
             used = np.maximum(before - self._measurement.demand, 0.0)
-        self._granted = None
+        self._last_grants = None
         return replace(self._advance(used), grants=used, used=used)
 
-    def _finish(self) -> None:
+    def _wait_and_measure(self) -> None:
         """Wait for the end of the step and measure. The model goes on only after that, since it may fail."""
         self._sleep(max(0.0, self._next - self._clock()))
-        self._measurement = self._take()
+        self._measurement = self._measure_and_validate()
         self._next = max(self._next, self._clock()) + self.interval
         self._publish_measurement()
 
@@ -380,32 +380,34 @@ class MeasuredPlant(Plant):
         self._measured_queues.measured = Draw(demand, self._live_price.value[None], capacity, present)
         self._measured_queues.timestamp = now
 
-    def _take(self, *, first: bool = False) -> Measurement:
+    def _measure_and_validate(self, *, first: bool = False) -> Measurement:
         """Measure, and check every amount; a bad price is NaN, or an error in the ``first`` measurement."""
-        got = self.measure()
+        measurement = self.measure()
         groups = self.env.constraints.capacity.shape
         cells = (self.env.num_agents, self.env.num_resources)
         shapes = {"used": cells, "capacity": groups, "present": cells[:1]}
-        given = {name: value for name in shapes if (value := getattr(got, name)) is not None}
-        checked = {name: _checked(f"measured {name}", value, shapes[name]) for name, value in given.items()}
-        if got.price is not None:
+        provided = {name: value for name in shapes if (value := getattr(measurement, name)) is not None}
+        checked = {
+            name: _check_amounts(f"measured {name}", value, shapes[name]) for name, value in provided.items()
+        }
+        if measurement.price is not None:
             try:
-                checked["price"] = _checked("measured price", got.price, groups[1:])
+                checked["price"] = _check_amounts("measured price", measurement.price, groups[1:])
             except PlantError:
                 if first:
                     raise
                 checked["price"] = np.full(groups[1:], np.nan)
-        return Measurement(_checked("measured demand", got.demand, cells), **checked)
+        return Measurement(_check_amounts("measured demand", measurement.demand, cells), **checked)
 
 
-def _checked(name: str, given: Any, shape: tuple[int, ...]) -> np.ndarray:
+def _check_amounts(name: str, value: Any, shape: tuple[int, ...]) -> np.ndarray:
     """Return an array of that shape, or say what is wrong: capacities may be infinite, prices negative."""
-    values = check_array(name, given, PlantError, shape).copy()  # plants may measure into the same again
+    values = check_array(name, value, PlantError, shape).copy()  # plants may measure into the same again
     if name.endswith("price"):
         check_each(name, values, np.isfinite(values), "finite", PlantError)
         return values
-    fits = (values >= 0.0) & (np.isfinite(values) | name.endswith("capacity"))
-    check_each(name, values, fits, "zero or more, and no NaN", PlantError)
+    valid = (values >= 0.0) & (np.isfinite(values) | name.endswith("capacity"))
+    check_each(name, values, valid, "zero or more, and no NaN", PlantError)
     if name.endswith(("demand", "used")):
-        check_each(name, values, values <= _MOST, f"at most {_MOST:g}", PlantError)
+        check_each(name, values, values <= _MAX_AMOUNT, f"at most {_MAX_AMOUNT:g}", PlantError)
     return values

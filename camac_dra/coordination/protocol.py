@@ -24,8 +24,10 @@ from camac_dra.utils.schema import CoordinationConfig
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)
 
-_MOST_SHOWN = 5  # agents in a warning
-_READING = 0.5  # share of a decision's time in which messages are taken in; what is left waits for the next
+_MAX_LOGGED_FAULTS = 5  # agents in a warning
+_POLL_FRACTION = (
+    0.5  # share of a decision's time in which messages are taken in; what is left waits for the next
+)
 
 _log = logging.getLogger(__name__)
 
@@ -85,9 +87,9 @@ class Protocol:
         )
         self.scheduler = check_kind("scheduler", scheduler or Scheduler(), Scheduler, ProtocolError)
         self._team: list[Agent] = []
-        self._numbers: dict[str, int] = {}  # of these agents in the environment, ascending
+        self._indices: dict[str, int] = {}  # of these agents in the environment, ascending
         self._agreement: ProtocolAgreement
-        self._connected = 0  # version of the topology that it is of
+        self._topology_version = 0  # version of the topology that it is of
 
     def initiate(self, agents: Sequence[Agent] | None = None) -> bool:
         """Make ready for decisions of these agents (None: of those coordinated last); return whether it is.
@@ -98,10 +100,10 @@ class Protocol:
             ProtocolError: agents of several environments or buses, or one twice.
             ConfigurationError: the topology does not suit the strategy.
         """
-        team = self._team if agents is None else _agents(agents)
+        team = self._team if agents is None else _check_agents(agents)
         if not team:
             return False
-        env = _common(team)
+        env = _shared_environment(team)
         core = env.core
         if core.config.action_type == "bids":
             raise ProtocolError(
@@ -109,11 +111,11 @@ class Protocol:
                 "finds the price; `python -m camac_dra.run deploy` lets agents find it by messages"
             )
         names = {agent.id for agent in team}
-        self._numbers = {name: number for number, name in enumerate(core.agent_ids) if name in names}
-        numbers = list(self._numbers.values())
-        self._agreement = agreement_among(numbers, self._settings, core.constraints, core.topology)
+        self._indices = {name: index for index, name in enumerate(core.agent_ids) if name in names}
+        indices = list(self._indices.values())
+        self._agreement = agreement_among(indices, self._settings, core.constraints, core.topology)
         self._team = team
-        self._connected = core.topology.version
+        self._topology_version = core.topology.version
         return True
 
     def coordinate(self, agents: Sequence[Agent]) -> dict[str, Any]:
@@ -130,26 +132,26 @@ class Protocol:
         Raises:
             ProtocolError: agents of several environments or buses, or one twice.
         """
-        agents = _agents(agents)
+        agents = _check_agents(agents)
         if not agents:
             empty = ("allocation", "requests", "intended", "rewards", "dones")
             costs = {"rounds": 0, "messages": 0, "bytes": 0, "residual": 0.0}
             return {**{name: {} for name in empty}, **costs, "faults": {}}
-        begun = time.monotonic()
+        start = time.monotonic()
         seconds = self._settings.message_timeout
-        if agents != self._team or agents[0].env.topology.version != self._connected:
+        if agents != self._team or agents[0].env.topology.version != self._topology_version:
             self.initiate(agents)
         env = self._team[0].env
-        self._take_in_messages(begun + _READING * seconds)
-        intended, faults, late = self._decide(env, begun + seconds)
+        self._poll_messages(start + _POLL_FRACTION * seconds)
+        intended, faults, late = self._decide(env, start + seconds)
         agreed = self._agree(env, intended)
-        asked, meant = (dict(zip(env.agent_ids, rows, strict=True)) for rows in (agreed, intended))
-        _, rewards, dones, info = env.step_requests(asked)
+        requests, intentions = (dict(zip(env.agent_ids, rows, strict=True)) for rows in (agreed, intended))
+        _, rewards, dones, info = env.step_requests(requests)
         names = env.resource_ids
         return {
-            "allocation": {a.id: _named(names, info[a.id]["granted"]) for a in self._team},
-            "requests": {a.id: _named(names, asked[a.id]) for a in self._team},
-            "intended": {a.id: _named(names, meant[a.id]) for a in self._team},
+            "allocation": {a.id: _by_name(names, info[a.id]["granted"]) for a in self._team},
+            "requests": {a.id: _by_name(names, requests[a.id]) for a in self._team},
+            "intended": {a.id: _by_name(names, intentions[a.id]) for a in self._team},
             "rewards": rewards,
             "dones": dones,
             "rounds": self._agreement.rounds,
@@ -175,7 +177,7 @@ class Protocol:
             agent.read_states(names)
         return all(agent.env.agents.get(agent.id) is agent for agent in self._team)
 
-    def _take_in_messages(self, until: float) -> None:
+    def _poll_messages(self, until: float) -> None:
         """Have agents take in what waits for them on the bus; what is left at that time waits on."""
         for agent in self._team:
             while time.monotonic() < until and agent.poll():
@@ -189,25 +191,28 @@ class Protocol:
         by_id = {agent.id: agent for agent in self._team if agent.id in observations}
         core = env.core
         reader = RequestReader(env.core.config, env.core.constraints, 1)
-        most, menu = core.state.offer.most[0], core.state.offer.menu  # (N, R)
-        share = np.broadcast_to(core.state.fair_share[0], most.shape)
-        intended = np.zeros(most.shape)
+        max_request = core.state.offer.most[0]  # (N, R)
+        menu = core.state.offer.menu
+        share = np.broadcast_to(core.state.fair_share[0], max_request.shape)
+        intended = np.zeros(max_request.shape)
         faults = dict[str, str]()
         late = 0
         for name in chain.from_iterable(self.scheduler.schedule(list(by_id))):
-            number = np.array([self._numbers[name]])
-            few = None if menu is None else menu[0][number]
+            index = np.array([self._indices[name]])
+            agent_menu = None if menu is None else menu[0][index]
             try:
                 if time.monotonic() > deadline:
                     late += 1
                     raise TimeoutError(f"no turn within {self._settings.message_timeout:g} s")
                 action = np.asarray(by_id[name].act(observations[name]))[None]
-                intended[number] = reader.of_agents(action, number, most[number], share[number], few)
+                intended[index] = reader.of_agents(
+                    action, index, max_request[index], share[index], agent_menu
+                )
             except Exception as error:  # noqa: BLE001 - a model's fault is no reason to stop the others
                 faults[name] = f"{type(error).__name__}: {error}"
-                intended[number] = np.minimum(most, share)[number]
+                intended[index] = np.minimum(max_request, share)[index]
         if faults:
-            shown = dict(islice(faults.items(), _MOST_SHOWN))
+            shown = dict(islice(faults.items(), _MAX_LOGGED_FAULTS))
             _log.warning("%d agents did not decide and ask for their fair share: %s", len(faults), shown)
         return intended, faults, late
 
@@ -220,14 +225,14 @@ class Protocol:
         return self._agreement(intended[None], context)[0]
 
 
-def _agents(given: Sequence[Agent]) -> list[Agent]:
+def _check_agents(agents: Sequence[Agent]) -> list[Agent]:
     return [
         check_kind("each of agents", agent, Agent, ProtocolError)
-        for agent in check_list("agents", given, "Agent", ProtocolError)
+        for agent in check_list("agents", agents, "Agent", ProtocolError)
     ]
 
 
-def _common(team: Sequence[Agent]) -> Environment:
+def _shared_environment(team: Sequence[Agent]) -> Environment:
     """Return the environment that all agents share, as they do a bus."""
     if len({agent.id for agent in team}) != len(team):
         raise ProtocolError(f"agents must be given once each, got {[agent.id for agent in team]}")
@@ -241,5 +246,5 @@ def _common(team: Sequence[Agent]) -> Environment:
     return team[0].env
 
 
-def _named(names: Sequence[str], amounts: np.ndarray) -> dict[str, float]:
+def _by_name(names: Sequence[str], amounts: np.ndarray) -> dict[str, float]:
     return dict(zip(names, np.asarray(amounts).tolist(), strict=True))

@@ -55,7 +55,7 @@ class Scheduler:
         self._slots: int | None = check_whole("slots", slots, 1, ConfigurationError, optional="for all")
         check_whole("seed", seed, 0, ConfigurationError, optional="for other draws in every run")
         self._rng = np.random.default_rng(seed)
-        self._last: dict[str, int] = {}  # number of each agent's last turn, for `round_robin`
+        self._last_turn: dict[str, int] = {}  # number of each agent's last turn, for `round_robin`
         self._turns = itertools.count(1)
 
     def schedule(
@@ -70,21 +70,25 @@ class Scheduler:
         Raises:
             ConfigurationError: an agent twice, or a priority that is no number.
         """
-        named = check_list("agents", agents, "agents' ids", ConfigurationError)
-        ready = list(dict.fromkeys(check_text("an agent's id", name, ConfigurationError) for name in named))
-        if len(ready) != len(named):
-            raise ConfigurationError(f"agents must be named once each, got {named}")
+        agent_ids = check_list("agents", agents, "agents' ids", ConfigurationError)
+        ready = list(
+            dict.fromkeys(check_text("an agent's id", name, ConfigurationError) for name in agent_ids)
+        )
+        if len(ready) != len(agent_ids):
+            raise ConfigurationError(f"agents must be named once each, got {agent_ids}")
         if self.order == "simultaneous":
             return [tuple(ready)] if ready else []
         if self.order == "round_robin":
-            ready.sort(key=lambda agent: self._last.get(agent, 0))
+            ready.sort(key=lambda agent: self._last_turn.get(agent, 0))
         elif self.order == "random":
-            ready = [ready[place] for place in self._rng.permutation(len(ready))]
+            ready = [ready[index] for index in self._rng.permutation(len(ready))]
         else:
-            given = check_kind("priorities", priorities or {}, dict, ConfigurationError)
-            ranks = {a: check_number(f"priority of {a!r}", r, ConfigurationError) for a, r in given.items()}
+            by_agent = check_kind("priorities", priorities or {}, dict, ConfigurationError)
+            ranks = {
+                a: check_number(f"priority of {a!r}", r, ConfigurationError) for a, r in by_agent.items()
+            }
             ready.sort(key=lambda agent: -ranks.get(agent, 0.0))
         chosen = ready[: self._slots]
-        again = chosen[:1] if chosen == ready else []  # else the same one would always be first
-        self._last.update((agent, next(self._turns)) for agent in [*chosen, *again])
+        moved_back = chosen[:1] if chosen == ready else []  # else the same one would always be first
+        self._last_turn.update((agent, next(self._turns)) for agent in [*chosen, *moved_back])
         return [(agent,) for agent in chosen]

@@ -64,7 +64,7 @@ class StateSync:
     def read(self, others: Iterable[str]) -> None:
         """Take in what others have shared last."""
         names = [name for name in others if name != self.agent_id]
-        found = self._bus.latest_many([(name, self._topic) for name in names])
+        values = self._bus.latest_many([(name, self._topic) for name in names])
         self._states |= {
-            name: value[1] for name, value in zip(names, found, strict=True) if value is not None
+            name: value[1] for name, value in zip(names, values, strict=True) if value is not None
         }

@@ -39,7 +39,7 @@ class TrainingClock:
                 return cls(error=str(error))
             zone = UTC if replay.timezone is None else ZoneInfo(replay.timezone)
             return cls(None, replay.day_length, zone, str(error))
-        return cls(queues.step_seconds, queues.steps_per_day, _zone(queues))
+        return cls(queues.step_seconds, queues.steps_per_day, _training_timezone(queues))
 
     @property
     def zone_name(self) -> str:
@@ -55,7 +55,7 @@ class TrainingClock:
         return (local - midnight).total_seconds() / SECONDS["d"]
 
 
-def _zone(queues: Queues) -> tzinfo | None:
+def _training_timezone(queues: Queues) -> tzinfo | None:
     """Return the zone of the training's clock: None for dates without a zone, and UTC without dates."""
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC

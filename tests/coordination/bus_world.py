@@ -53,7 +53,7 @@ class Process:
         self.world = world
         self.journal = journal
         self.core = BusClient(name, len(world.shards), world.max_queue_size, lambda shard: None, journal)
-        self.under_way: list[list[Upload]] = [[] for _ in world.shards]
+        self.in_flight: list[list[Upload]] = [[] for _ in world.shards]
 
 
 class World:
@@ -81,17 +81,17 @@ class World:
 
     def _start(self, agent: str, journal: Journal) -> None:
         process = self.processes[agent] = Process(self, self._name(), journal)
-        for lost in journal.streams():
-            process.core.outbox.adopt(*lost)
+        for stream in journal.streams():
+            process.core.outbox.adopt(*stream)
         for number in range(len(self.shards)):
-            self.greet(agent, number)
+            self.connect(agent, number)
         self.register(agent)
 
     def register(self, agent: str) -> None:
         core = self.processes[agent].core
-        count, marks = self.snapshots.get(agent, (0, NO_OFFSETS))
+        count, offsets = self.snapshots.get(agent, (0, NO_OFFSETS))
         self.handled[agent] = self.handled[agent][:count]
-        inbox = core.open_inbox(agent, False, marks)
+        inbox = core.open_inbox(agent, False, offsets)
         link = core.links[inbox.shard]
         shard = self.shards[inbox.shard]
         status = "wait"
@@ -103,23 +103,23 @@ class World:
 
     # -- what may happen ----
 
-    def greet(self, agent: str, number: int) -> None:
+    def connect(self, agent: str, number: int) -> None:
         """Begin a session; nothing of an older one arrives after it."""
         process = self.processes[agent]
-        process.under_way[number].clear()
+        process.in_flight[number].clear()
         self.shards[number].hello(self.now, process.core.begin_session(number))
         process.core.activate_session(number)
 
     def kill_shard(self, number: int) -> None:
         self.shards[number] = self._new_shard(GRACE)
         for process in self.processes.values():
-            process.under_way[number].clear()
+            process.in_flight[number].clear()
             process.core.suspend(number)
 
     def kill_agent(self, agent: str) -> None:
         """Kill a process; another one takes over its agent, its snapshot and its journal."""
         process = self.processes.pop(agent)
-        self.note_dead_letters(process)
+        self.record_dead_letters(process)
         self._start(agent, process.journal)
 
     def leave_and_return(self, agent: str) -> None:
@@ -127,9 +127,9 @@ class World:
         core = self.processes[agent].core
         number = core.inboxes[agent].shard
         if not core.links[number].ready:
-            self.greet(agent, number)
+            self.connect(agent, number)
         count = len(self.handled[agent])
-        marks = core.inboxes[agent].marks()
+        marks = core.inboxes[agent].offsets()
         self.shards[number].unregister(core.name, agent, core.unregister(agent))
         self.snapshots[agent] = count, NO_OFFSETS
         self.register(agent)
@@ -160,26 +160,26 @@ class World:
         """Keep the agent's state with its marks, then acknowledge."""
         core = self.processes[agent].core
         inbox = core.inboxes[agent]
-        self.snapshots[agent] = len(self.handled[agent]), inbox.marks()
+        self.snapshots[agent] = len(self.handled[agent]), inbox.offsets()
         inbox.confirm(None)
-        core.report(inbox)
+        core.schedule_acks(inbox)
 
     def push(self, agent: str, number: int) -> None:
         """Send what there is to be said, once what was sent before has arrived."""
         process = self.processes[agent]
-        upload = None if process.under_way[number] else process.core.collect(number)
+        upload = None if process.in_flight[number] else process.core.collect(number)
         if upload is not None:
-            process.under_way[number].append(upload)
+            process.in_flight[number].append(upload)
 
-    def carry_up(self, agent: str, number: int) -> None:
+    def deliver_upload(self, agent: str, number: int) -> None:
         """Let an upload arrive."""
         process = self.processes[agent]
-        if process.under_way[number]:
-            upload = process.under_way[number].pop()
+        if process.in_flight[number]:
+            upload = process.in_flight[number].pop()
             if not self.shards[number].push(self.now, upload):
                 process.core.suspend(number)
 
-    def carry_down(self, agent: str, number: int) -> None:
+    def deliver_download(self, agent: str, number: int) -> None:
         process = self.processes[agent]
         if process.core.links[number].ready:
             download = self.shards[number].collect(process.core.name)
@@ -202,10 +202,10 @@ class World:
     def unsettled(self) -> int:
         return sum(process.core.stats()["outstanding"] for process in self.processes.values())
 
-    def note_dead_letters(self, process: Process) -> None:
-        for envelope in process.core.outbox.dead_letters():
-            assert envelope.message is not None
-            self.history.dead(envelope.sender, envelope.recipient, envelope.message["value"])
+    def record_dead_letters(self, process: Process) -> None:
+        for letter in process.core.outbox.dead_letters():
+            assert letter.message is not None
+            self.history.dead(letter.sender, letter.recipient, letter.message["value"])
 
     def heal_connections(self) -> None:
         """Let everything be carried, to the shards and back."""
@@ -213,11 +213,11 @@ class World:
             for agent, process in self.processes.items():
                 for number, link in enumerate(process.core.links):
                     if not link.ready:
-                        self.greet(agent, number)
+                        self.connect(agent, number)
                     self.push(agent, number)
-                    while process.under_way[number]:
-                        self.carry_up(agent, number)
-                    self.carry_down(agent, number)
+                    while process.in_flight[number]:
+                        self.deliver_upload(agent, number)
+                    self.deliver_download(agent, number)
 
     def heal(self) -> None:
         """Let everything be carried, handled and acknowledged."""
@@ -235,7 +235,7 @@ class World:
     def check(self) -> None:
         """Hold what was handled against the promise."""
         for process in self.processes.values():
-            self.note_dead_letters(process)
+            self.record_dead_letters(process)
         for agent, handled in self.handled.items():
             for sender, value in handled:
                 self.history.received(sender, agent, value)

@@ -48,14 +48,14 @@ class Report:
             name.replace("_", " "): getattr(self, name)
             for name in ("lost", "duplicated", "reordered", "never_sent", "contradictory")
         }
-        found = [
+        parts = [
             f"{len(entries)} {name} ({', '.join(map(repr, entries[:SHOWN]))}"
             f"{', ...' if len(entries) > SHOWN else ''})"
             for name, entries in faults.items()
             if entries
         ]
-        verdict = "; ".join(found) or "nothing lost, duplicated, reordered or never sent"
-        return f"{self.sent} sent, {self.received} received, {self.dead} dead letters: {verdict}"
+        summary = "; ".join(parts) or "nothing lost, duplicated, reordered or never sent"
+        return f"{self.sent} sent, {self.received} received, {self.dead} dead letters: {summary}"
 
 
 @dataclass
@@ -98,13 +98,13 @@ class History:
                         f"value: must be unique from {sender!r} to {recipient!r}, got {value!r} twice"
                     )
                 orders[route][value] = len(orders[route])
-        found: dict[str, list[tuple[str, str, Any]]] = defaultdict(list)
+        violations: dict[str, list[tuple[str, str, Any]]] = defaultdict(list)
         for route, kinds in routes.items():
             for name, values in _check_route(kinds, orders[route]).items():
-                found[name].extend((*route, value) for value in values)
+                violations[name].extend((*route, value) for value in values)
         counts = Counter(event[0] for event in self.events)
         names = ("lost", "duplicated", "reordered", "never_sent", "contradictory")
-        faults = {name: found[name] for name in names}
+        faults = {name: violations[name] for name in names}
         return Report(**faults, sent=counts[SENT], received=counts[RECEIVED], dead=counts[DEAD])
 
 

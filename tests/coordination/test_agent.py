@@ -79,7 +79,7 @@ def test_states_are_told_to_neighbours(env, bus) -> None:
     assert agents[0].get_status()["not_sent"] == 0
 
 
-class Watch:
+class TickingClock:
     """A clock that moves by a second when it is looked at."""
 
     def __init__(self) -> None:
@@ -90,11 +90,11 @@ class Watch:
         return self.now
 
 
-def numbered(agent: Agent, number: float) -> np.ndarray:
+def filled_state(agent: Agent, number: float) -> np.ndarray:
     return np.full_like(agent.state, number)
 
 
-def known(agent: Agent) -> dict[str, float]:
+def known_states(agent: Agent) -> dict[str, float]:
     """Return the first number of each state that an agent knows."""
     return {name: float(state[0]) for name, state in agent.neighbor_states.items()}
 
@@ -105,9 +105,9 @@ def test_neighbours_know_each_others_states_every_few_steps_without_messages(bus
     assert agents[0].get_status()["known_states"] == 0
     for step in range(5):
         for agent in agents:
-            agent.update_state(numbered(agent, step))
+            agent.update_state(filled_state(agent, step))
     for agent in agents:
-        assert known(agent) == dict.fromkeys(agent.neighbors, 3.0)
+        assert known_states(agent) == dict.fromkeys(agent.neighbors, 3.0)
         status = agent.get_status()
         assert (status["known_states"], status["neighbors"], status["received"]) == (2, 2, 0)
 
@@ -116,42 +116,42 @@ def test_who_was_away_knows_its_neighbours_states_again_and_they_its_own(bus) ->
     env = Environment({"environment": RING, "coordination": {"sync_interval": 3}})
     agents = team(env, bus)
     for agent in agents:
-        agent.update_state(numbered(agent, 1.0))
+        agent.update_state(filled_state(agent, 1.0))
     agents[1].close()
-    agents[1].update_state(numbered(agents[1], 2.0))
+    agents[1].update_state(filled_state(agents[1], 2.0))
     assert "agent_1" not in bus.broadcast("agent_0", {"note": "who is there?"})
     back = Agent("agent_1", env, agents[1].model, bus=bus)
-    assert known(back) == {"agent_0": 1.0, "agent_2": 1.0}
+    assert known_states(back) == {"agent_0": 1.0, "agent_2": 1.0}
     for step in range(3):  # after so many, everybody has shared once more
         for agent in (back, *agents[::2]):
-            agent.update_state(numbered(agent, 5.0 + step))
-    assert known(agents[0])["agent_1"] == 5.0
-    assert set(known(back).values()) == {7.0}
+            agent.update_state(filled_state(agent, 5.0 + step))
+    assert known_states(agents[0])["agent_1"] == 5.0
+    assert set(known_states(back).values()) == {7.0}
 
 
 def test_agents_of_other_processes_share_their_states_over_the_bus(bus, monkeypatch) -> None:
-    monkeypatch.setattr(module, "time", Watch())
+    monkeypatch.setattr(module, "time", TickingClock())
     first, second = (Environment(RING) for _ in range(2))  # as each process has its own
     model = DQNAgent(64, 10, seed=0)
-    one = Agent("agent_0", first, model, bus=bus)
+    reader = Agent("agent_0", first, model, bus=bus)
     other = Agent("agent_1", second, model, bus=bus)
     for number in (1.0, 2.0):
-        other.update_state(numbered(other, number))
-    assert known(one) == {"agent_1": 1.0}
+        other.update_state(filled_state(other, number))
+    assert known_states(reader) == {"agent_1": 1.0}
     other.share_state()
-    assert known(one) == {"agent_1": 2.0}  # also where it has no state of its own to share
-    one.receive_message({"type": "state_update", "data": numbered(one, 3.0)}, "agent_1")
-    assert known(one) == {"agent_1": 3.0}  # what came later is newer
-    other.update_state(numbered(other, 4.0))
+    assert known_states(reader) == {"agent_1": 2.0}  # also where it has no state of its own to share
+    reader.receive_message({"type": "state_update", "data": filled_state(reader, 3.0)}, "agent_1")
+    assert known_states(reader) == {"agent_1": 3.0}  # what came later is newer
+    other.update_state(filled_state(other, 4.0))
     other.share_state()
-    assert known(one) == {"agent_1": 4.0}
+    assert known_states(reader) == {"agent_1": 4.0}
 
 
 def test_agents_decide_on_after_their_bus_was_closed(env) -> None:
     with MessageBus(backend="local") as bus:
         agents = team(env, bus)
     for agent in agents:
-        agent.act(numbered(agent, 1.0))
+        agent.act(filled_state(agent, 1.0))
         assert agent.get_status()["decisions"] == 1
 
 
@@ -211,12 +211,12 @@ def test_programs_keep_their_own_topics_and_states(env, bus) -> None:
     agents[0].close()
     other = Agent("agent_0", elsewhere, agents[0].model, bus=bus)
     bus.publish("agent_0", "state", {"mine": 1})
-    assert known(agents[1]) == {}
-    other.act(numbered(other, 2.0))
+    assert known_states(agents[1]) == {}
+    other.act(filled_state(other, 2.0))
     assert bus.latest("agent_0", "state") == (1, {"mine": 1})
     agents[1].neighbor_states = {}
     agents[1].share_state()
-    assert known(agents[1]) == {"agent_0": 2.0}
+    assert known_states(agents[1]) == {"agent_0": 2.0}
 
 
 def test_leaving_takes_an_agent_out_of_environment_and_bus(env, bus) -> None:

@@ -51,15 +51,15 @@ def kill_one(class_name: str) -> None:
 
 
 @pytest.fixture(scope="module")
-def one_bus(ray_session: Any) -> Iterator[MessageBus]:
+def shared_bus(ray_session: Any) -> Iterator[MessageBus]:
     """Give one bus to all tests that need none of their own: starting it takes longer than they do."""
     with MessageBus(timeout=60.0, num_shards=1) as opened:
         yield opened
 
 
 @pytest.fixture
-def bus(one_bus: MessageBus, ray_cluster: Any) -> MessageBus:
-    return one_bus
+def bus(shared_bus: MessageBus, ray_cluster: Any) -> MessageBus:
+    return shared_bus
 
 
 def remote(cluster: Any, cls: type, *arguments: Any, **options: Any) -> Any:
@@ -88,7 +88,7 @@ def test_nothing_is_lost_doubled_or_reordered_when_actors_and_recipients_are_kil
             if value in kills:
                 kill_one(kills[value])
         bus.flush(timeout=60.0)
-        figures = bus.stats()
+        bus_stats = bus.stats()
         assert bus.dead_letters() == []
         for recipient in recipients:
             ray_cluster.kill(recipient)
@@ -98,7 +98,7 @@ def test_nothing_is_lost_doubled_or_reordered_when_actors_and_recipients_are_kil
     report = history.check()
     assert report.ok, str(report)
     assert report.sent == report.received == MESSAGES
-    assert figures["shard_restarts"] >= 1
+    assert bus_stats["shard_restarts"] >= 1
 
 
 def test_an_actor_of_the_bus_that_dies_makes_nobody_wait_and_is_back_with_all_that_it_knew(
@@ -118,8 +118,8 @@ def test_an_actor_of_the_bus_that_dies_makes_nobody_wait_and_is_back_with_all_th
     assert bus.stats()["shard_restarts"] == restarts + 1
     caller = remote(ray_cluster, Caller, bus)
     last = [("a", "topic 4999")]
-    found = ray_cluster.get(caller.call.remote("latest_many", last, at_least=4, timeout=30.0))
-    assert found == [(4, {"x": "y" * 4_000})]
+    latest = ray_cluster.get(caller.call.remote("latest_many", last, at_least=4, timeout=30.0))
+    assert latest == [(4, {"x": "y" * 4_000})]
     ray_cluster.kill(caller)
 
 
@@ -192,19 +192,19 @@ def test_a_bus_whose_cluster_is_gone_says_so_and_starts_no_other(ray_cluster: An
     script = """
 import threading, time, ray
 from camac_dra.coordination import MessageBus
-from camac_dra.coordination.bus.ray_transport import RayCarrier
+from camac_dra.coordination.bus.ray_transport import RayTransport
 from camac_dra.utils.errors import BusClosedError
 failed = []
 threading.excepthook = failed.append
-look, noticed = RayCarrier._left_alone, threading.Event()
-def notice(carrier):
-    return (noticed.is_set() or threading.current_thread() not in carrier._threads) and look(carrier)
-RayCarrier._left_alone = notice
+look, noticed = RayTransport._ray_is_shutting_down, threading.Event()
+def notice(transport):
+    return (noticed.is_set() or threading.current_thread() not in transport._threads) and look(transport)
+RayTransport._ray_is_shutting_down = notice
 bus = MessageBus(timeout=30.0)
 bus.register("a")
 bus.register("b")
-receiver = threading.Thread(target=lambda: said.append(call(bus.receive, "b")))
-said = []
+receiver = threading.Thread(target=lambda: errors.append(call(bus.receive, "b")))
+errors = []
 def call(function, *arguments):
     try:
         return function(*arguments)
@@ -218,16 +218,18 @@ for function, *arguments in (
     (bus.send, "a", "b", {}), (bus.register, "c"), (bus.broadcast, "a", {}), (bus.latest, "a", "t"),
     (bus.stats,), (bus.flush,),
 ):
-    said.append(call(function, *arguments))
+    errors.append(call(function, *arguments))
 bus.close()
 for thread in threading.enumerate():
     if "camac" in thread.name:
         thread.join(20.0)
-print(set(said), failed, ray.is_initialized(), [t.name for t in threading.enumerate() if "camac" in t.name])
+print(set(errors), failed, ray.is_initialized(), [t.name for t in threading.enumerate() if "camac" in t.name])
 """
-    done = in_another_process(ray_cluster, script)
-    why = "the message bus cannot be used: ray.shutdown() was called under it: close the bus before"
-    assert done.stdout.splitlines()[-1:] == [f"{ {why} } [] False []"], done.stdout + done.stderr
+    completed = in_another_process(ray_cluster, script)
+    reason = "the message bus cannot be used: ray.shutdown() was called under it: close the bus before"
+    assert completed.stdout.splitlines()[-1:] == [f"{ {reason} } [] False []"], (
+        completed.stdout + completed.stderr
+    )
 
 
 SHUTS_DOWN = """
@@ -259,8 +261,10 @@ print("reader waits:", reader.is_alive())
 
 def test_no_thread_is_inside_ray_when_its_core_worker_is_freed(ray_cluster: Any) -> None:
     """Such a thread wakes up in freed memory, and hangs or crashes depending on what is there by then."""
-    done = in_another_process(ray_cluster, SHUTS_DOWN)
-    assert (done.returncode, done.stdout) == (0, "inside Ray: []\nreader waits: False\n"), done.stderr
+    completed = in_another_process(ray_cluster, SHUTS_DOWN)
+    assert (completed.returncode, completed.stdout) == (0, "inside Ray: []\nreader waits: False\n"), (
+        completed.stderr
+    )
 
 
 SENDS_ITS_CLASSES = """
@@ -298,8 +302,10 @@ with MessageBus(timeout=30.0, num_shards=1) as bus:
 
 
 def test_classes_of_a_script_reach_another_process_and_come_back(ray_cluster: Any) -> None:
-    done = in_another_process(ray_cluster, SENDS_ITS_CLASSES)
-    assert done.stdout.splitlines()[-2:] == ["True 15 3 True", "True 22 []"], done.stdout + done.stderr
+    completed = in_another_process(ray_cluster, SENDS_ITS_CLASSES)
+    assert completed.stdout.splitlines()[-2:] == ["True 15 3 True", "True 22 []"], (
+        completed.stdout + completed.stderr
+    )
 
 
 def test_a_local_bus_does_not_reach_other_processes() -> None:
@@ -324,5 +330,5 @@ bus.send("a", "b", {"n": 1})
 
 def test_a_process_that_just_ends_closes_its_bus_before_ray(ray_cluster: Any) -> None:
     """A thread that asks Ray after its end would end the process with exit code 1."""
-    done = in_another_process(ray_cluster, ENDS)
-    assert (done.returncode, done.stdout) == (0, "left: []\n"), done.stderr
+    completed = in_another_process(ray_cluster, ENDS)
+    assert (completed.returncode, completed.stdout) == (0, "left: []\n"), completed.stderr

@@ -24,7 +24,7 @@ from camac_dra.coordination.bus.journal import Journal
 from camac_dra.coordination.bus.outbox import encode
 from camac_dra.utils.errors import JournalError, MessageError
 
-LIFE = "life"
+SENDER_SESSION = "life"
 SENDER = """
 import os, signal, sys
 from camac_dra.coordination import MessageBus
@@ -42,20 +42,20 @@ os.kill(os.getpid(), signal.SIGKILL)
 def add(journal: Journal, recipient: str, *numbers: int) -> None:
     """Add messages whose numbers are what they say."""
     for number in numbers:
-        journal.add(recipient, LIFE, number, [("a", encode({"n": number}))])
+        journal.add(recipient, SENDER_SESSION, number, [("a", encode({"n": number}))])
 
 
 def recovered(folder: Path) -> dict[str, list[int]]:
     """Return what a new journal in the folder takes over, by recipient; keep it there."""
     journal = Journal(folder)
-    found = {}
+    by_recipient = {}
     for recipient, runs, settled in journal.recover():
         numbered = [item for run in runs for item in enumerate(pickle.loads(run.block), run.first)]
-        found[recipient] = [
+        by_recipient[recipient] = [
             pickle.loads(payload)["n"] for number, (_, payload) in numbered if number > settled
         ]
     journal.close()
-    return found
+    return by_recipient
 
 
 def test_synced_messages_are_there_again_until_they_are_settled(tmp_path: Path) -> None:
@@ -64,8 +64,8 @@ def test_synced_messages_are_there_again_until_they_are_settled(tmp_path: Path) 
     add(journal, "b", 1, 2, 3)
     add(journal, "c", 1)
     add(journal, "b", 4, 5)
-    journal.settle("b", LIFE, 2)
-    journal.settle("c", LIFE, 1)
+    journal.settle("b", SENDER_SESSION, 2)
+    journal.settle("c", SENDER_SESSION, 1)
     journal.sync()
     journal.close()
     for _ in range(2):
@@ -76,7 +76,7 @@ def test_what_is_settled_needs_no_file(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1)
-    journal.settle("b", LIFE, 1)
+    journal.settle("b", SENDER_SESSION, 1)
     journal.sync()
     journal.close()
     assert list(tmp_path.iterdir()) == []
@@ -118,10 +118,10 @@ def test_a_quiet_stream_loses_nothing_beside_a_slow_one(tmp_path: Path) -> None:
     add(journal, "slow", 1)  # never acknowledged
     for first in (1, 4):
         add(journal, "b", first, first + 1, first + 2)
-        journal.settle("b", LIFE, first + 2)
+        journal.settle("b", SENDER_SESSION, first + 2)
         for number in range(first * 100, first * 100 + 50):
             add(journal, "x", number)
-            journal.settle("x", LIFE, number)
+            journal.settle("x", SENDER_SESSION, number)
             journal.sync()
     add(journal, "b", 7, 8, 9)
     journal.sync()
@@ -147,20 +147,20 @@ def test_threads_that_wait_together_lose_nothing(tmp_path: Path) -> None:
     assert recovered(tmp_path) == {name: list(range(1, 51)) for name in "bcde"}
 
 
-class Interrupted:
+class InterruptedDatabase:
     """A database that is interrupted by hand once, at the n-th statement."""
 
     def __init__(self, database: sqlite3.Connection, after: int) -> None:
         self._database = database
-        self._left = after
+        self._remaining = after
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._database, name)
+        attribute = getattr(self._database, name)
         if name in ("execute", "executemany"):
-            self._left -= 1
-            if self._left == 0:
+            self._remaining -= 1
+            if self._remaining == 0:
                 raise KeyboardInterrupt("by hand")
-        return found
+        return attribute
 
 
 @pytest.offset.parametrize("after", range(1, 6))
@@ -169,10 +169,10 @@ def test_a_write_that_a_signal_interrupts_is_done_again(tmp_path: Path, after: i
     journal.recover()
     add(journal, "b", 1, 2)
     journal.sync()
-    journal.settle("b", LIFE, 1)
+    journal.settle("b", SENDER_SESSION, 1)
     add(journal, "b", 3, 4)
     add(journal, "c", 1, 2)
-    journal._database = Interrupted(journal._database, after)  # type: ignore[assignment]
+    journal._database = InterruptedDatabase(journal._database, after)  # type: ignore[assignment]
     with pytest.raises(KeyboardInterrupt, match="by hand"):
         journal.sync()
     add(journal, "b", 5)
@@ -185,7 +185,7 @@ def test_a_disk_that_fails_is_said_to_everybody(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     journal._database.execute("PRAGMA max_page_count = 4")
-    journal.add("b", LIFE, 1, [("a", b"x" * 10**6)])
+    journal.add("b", SENDER_SESSION, 1, [("a", b"x" * 10**6)])
     for _ in range(2):
         with pytest.raises(JournalError, match=r"journal: .* cannot be written: .* full"):
             journal.sync()
@@ -227,7 +227,7 @@ def test_a_stream_may_fall_silent_any_number_of_times(tmp_path: Path) -> None:
     journal.recover()
     for number in range(1, 4):
         add(journal, "b", number)
-        journal.settle("b", LIFE, number - 1)
+        journal.settle("b", SENDER_SESSION, number - 1)
         journal.sync()
     journal.close()
     assert recovered(tmp_path) == {"b": [3]}
@@ -278,9 +278,11 @@ def test_a_killed_process_loses_nothing_that_was_admitted(root: Path, tmp_path: 
         [sys.executable, "-c", SENDER, str(tmp_path)], cwd=root, capture_output=True, text=True, timeout=60
     )
     assert result.returncode == -signal.SIGKILL, result.stderr
-    found = recovered(tmp_path)["b"]
-    assert found[-190:] == list(range(10, 200))
-    assert found == list(range(found[0], 200)), "marks may be lost with the process, messages not"
+    numbers_recovered = recovered(tmp_path)["b"]
+    assert numbers_recovered[-190:] == list(range(10, 200))
+    assert numbers_recovered == list(range(numbers_recovered[0], 200)), (
+        "marks may be lost with the process, messages not"
+    )
 
 
 def test_a_folder_that_cannot_be_written(tmp_path: Path) -> None:
@@ -289,7 +291,7 @@ def test_a_folder_that_cannot_be_written(tmp_path: Path) -> None:
         Journal(tmp_path / "file")
 
 
-class Runs:
+class RunsCommand:
     """Runs a command when it is unpickled."""
 
     def __init__(self, command: str) -> None:
@@ -303,8 +305,8 @@ class Runs:
 def test_what_is_read_from_the_disk_runs_no_code(tmp_path: Path, wrap: Any) -> None:
     journal = Journal(tmp_path / "journal")
     journal.recover()
-    bad = Runs(f"touch {tmp_path / 'ran'}")
-    journal.add("b", LIFE, 1, [("a", wrap(bad))])
+    bad = RunsCommand(f"touch {tmp_path / 'ran'}")
+    journal.add("b", SENDER_SESSION, 1, [("a", wrap(bad))])
     journal.sync()
     journal.close()
     with pytest.raises(
@@ -323,7 +325,7 @@ def test_a_bus_with_a_journal_takes_plain_data(tmp_path: Path) -> None:
         with pytest.raises(MessageError, match=r"must be plain data .* collections\.Counter is no"):
             bus.send("a", "b", Counter("aab"))
     with MessageBus(backend="local", journal=tmp_path) as bus:
-        got = bus.receive("b")
-    assert got is not None
-    assert got["array"].tolist() == [0, 1, 2]
-    assert (got["set"], got["large"].shape) == ({1}, (10**5,))
+        received = bus.receive("b")
+    assert received is not None
+    assert received["array"].tolist() == [0, 1, 2]
+    assert (received["set"], received["large"].shape) == ({1}, (10**5,))

@@ -43,26 +43,26 @@ class BusMachine(RuleBasedStateMachine):
         self.world.push(agent, number)
 
     @rule(agent=agents, number=shards)
-    def carry_up(self, agent: str, number: int) -> None:
-        self.world.carry_up(agent, number)
+    def deliver_upload(self, agent: str, number: int) -> None:
+        self.world.deliver_upload(agent, number)
 
     @rule(agent=agents, number=shards)
-    def carry_down(self, agent: str, number: int) -> None:
-        self.world.carry_down(agent, number)
+    def deliver_download(self, agent: str, number: int) -> None:
+        self.world.deliver_download(agent, number)
 
     @rule(seconds=st.sampled_from([0.1, 1.5, 30.0]))
     def pass_time(self, seconds: float) -> None:
         self.world.pass_time(seconds)
 
     @rule()
-    def carry_everything(self) -> None:
+    def deliver_everything(self) -> None:
         for agent in AGENTS:
             for number in range(SHARDS):
                 self.world.push(agent, number)
-                self.world.carry_up(agent, number)
+                self.world.deliver_upload(agent, number)
         for agent in AGENTS:
             for number in range(SHARDS):
-                self.world.carry_down(agent, number)
+                self.world.deliver_download(agent, number)
 
     @rule(number=shards)
     def kill_shard(self, number: int) -> None:
@@ -79,13 +79,13 @@ class BusMachine(RuleBasedStateMachine):
     @rule(agent=agents, number=shards)
     def lose_connection(self, agent: str, number: int) -> None:
         """What was under way is lost though both ends live."""
-        self.world.processes[agent].under_way[number].clear()
-        self.world.greet(agent, number)
+        self.world.processes[agent].in_flight[number].clear()
+        self.world.connect(agent, number)
 
     @rule(agent=agents, number=shards)
-    def greet(self, agent: str, number: int) -> None:
+    def connect(self, agent: str, number: int) -> None:
         if not self.world.processes[agent].core.links[number].ready:
-            self.world.greet(agent, number)
+            self.world.connect(agent, number)
 
     @invariant()
     def every_queue_is_bounded(self) -> None:
@@ -107,10 +107,10 @@ def test_what_was_rejected_is_no_dead_letter_before_it_is_acknowledged() -> None
     """Else a recipient that dies in between is handed it once more, and it is dead and received."""
     machine = BusMachine()
     machine.send(sender="a", recipient="a", count=2)
-    machine.carry_everything()
+    machine.deliver_everything()
     machine.lose_connection(agent="a", number=1)
     machine.handle(agent="a", max_count=1, reject=True)
-    machine.carry_everything()
+    machine.deliver_everything()
     machine.kill_agent(agent="a")
     machine.teardown()
 
@@ -118,10 +118,10 @@ def test_what_was_rejected_is_no_dead_letter_before_it_is_acknowledged() -> None
 def test_what_was_rejected_and_acknowledged_is_a_dead_letter() -> None:
     machine = BusMachine()
     machine.send(sender="a", recipient="b", count=2)
-    machine.carry_everything()
+    machine.deliver_everything()
     machine.handle(agent="b", max_count=1, reject=True)
     machine.snapshot(agent="b")
-    machine.carry_everything()
+    machine.deliver_everything()
     assert len(machine.world.processes["a"].core.outbox.dead_letters()) == 1
     machine.kill_agent(agent="b")
     machine.teardown()
@@ -162,7 +162,7 @@ def test_many_lives_of_a_sender_between_two_acknowledgements() -> None:
         world.heal_connections()
         world.handle("b", 100)
         world.kill_agent("a")
-    world.greet("b", 0)
+    world.connect("b", 0)
     world.heal()
     world.check()
 
@@ -173,8 +173,8 @@ def test_the_newest_value_is_the_one_that_came_last_whatever_clocks_say() -> Non
     for sender_session, version in enumerate([1000, 1]):
         world.processes["a"].core.publish("a", "state", encode({"life": sender_session}), version)
         world.heal_connections()
-        ((found, value),) = filter(None, world.shards[0].topics.read([("a", "state")]))
-        assert (found, pickle.loads(value)) == (version, {"life": sender_session})
+        ((seen_version, value),) = filter(None, world.shards[0].topics.read([("a", "state")]))
+        assert (seen_version, pickle.loads(value)) == (version, {"life": sender_session})
         world.kill_agent("a")
 
 
@@ -188,8 +188,8 @@ def test_a_restarted_shard_is_told_everything_piece_by_piece() -> None:
         core.outbox.send("a", "b", [large])
     world.heal_connections()
     world.kill_shard(0)
-    world.greet("a", 0)
-    world.greet("b", 0)
+    world.connect("a", 0)
+    world.connect("b", 0)
     uploads = 0
     while (upload := core.collect(0)) is not None:
         assert len(pickle.dumps(upload)) < 7 * 2**20
@@ -220,8 +220,8 @@ def test_agents_that_come_and_go_leave_nothing_behind() -> None:
             world.heal()
             world.pass_time(10.0)
             world.pass_time(10.0)
-            figures = world.shards[0].stats()
+            shard_stats = world.shards[0].stats()
             sizes.append(
-                (len(core.outbox.queues), len(core.outbox.names), len(core.topics), figures["recipients"])
+                (len(core.outbox.queues), len(core.outbox.names), len(core.topics), shard_stats["recipients"])
             )
     assert sizes == [sizes[0]] * 3

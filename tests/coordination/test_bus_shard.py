@@ -8,21 +8,26 @@ import pytest
 
 from camac_dra.coordination.bus.client import NO_OFFSETS, BusClient
 from camac_dra.coordination.bus.shard import CHALLENGE_SECONDS, DEAD_AFTER_SECONDS, Shard
-from camac_dra.coordination.bus.wire import Ack, Download, Hello, EnvelopeRun, Segment, Upload, TopicValue
+from camac_dra.coordination.bus.wire import Ack, Download, EnvelopeRun, Hello, Segment, TopicValue, Upload
 
 
-def greet(shard: Shard, client: str, now: float = 0.0, hosted: list[str] | None = None) -> None:
+def connect(shard: Shard, client: str, now: float = 0.0, hosted: list[str] | None = None) -> None:
     shard.hello(now, Hello(client, 1, [], hosted or [], {}))
 
 
-def push(shard: Shard, client: str, now: float = 0.0, **said: Any) -> None:
-    assert shard.push(now, Upload(client, 1, **said))
+def push(shard: Shard, client: str, now: float = 0.0, **fields: Any) -> None:
+    assert shard.push(now, Upload(client, 1, **fields))
 
 
-def run(first: int, *, settled: int = 0, sender_session: str = "one", starts_resend: bool | None = None) -> Segment:
+def run(
+    first: int, *, settled: int = 0, sender_session: str = "one", starts_resend: bool | None = None
+) -> Segment:
     """Return a letter on its way to r; by itself the first begins anew."""
     return Segment(
-        "r", EnvelopeRun(sender_session, first, 1, b""), settled, first == settled + 1 if starts_resend is None else starts_resend
+        "r",
+        EnvelopeRun(sender_session, first, 1, b""),
+        settled,
+        first == settled + 1 if starts_resend is None else starts_resend,
     )
 
 
@@ -37,12 +42,12 @@ def arrived(shard: Shard, client: str) -> list[int]:
 @pytest.fixture
 def shard() -> Shard:
     """Return a shard with clients one, two, and three, which receives for r."""
-    made = Shard(now=0.0)
+    new_shard = Shard(now=0.0)
     for client in ("one", "two", "three"):
-        greet(made, client)
-    assert made.register(0.0, "three", 1, "r") == "ok"
-    made.collect("three")
-    return made
+        connect(new_shard, client)
+    assert new_shard.register(0.0, "three", 1, "r") == "ok"
+    new_shard.collect("three")
+    return new_shard
 
 
 def test_what_is_said_to_nobody_is_asked_for_when_somebody_receives(shard: Shard) -> None:
@@ -101,7 +106,10 @@ def test_what_an_agent_leaves_behind_is_returned_and_what_comes_late(shard: Shar
     push(shard, "one", segments=[run(1), run(2), run(3)])
     acks = collect(shard, "one").acks
     assert [ack.offset for ack in acks] == [1, 2, 3]
-    assert {(r.number, r.reason) for ack in acks for r in ack.rejections} == {(1, "no"), (3, "recipient gone")}
+    assert {(r.number, r.reason) for ack in acks for r in ack.rejections} == {
+        (1, "no"),
+        (3, "recipient gone"),
+    }
     assert shard.recipients() == []
 
 
@@ -127,13 +135,13 @@ def test_values_of_an_earlier_life_end_with_it(shard: Shard) -> None:
 def test_a_restarted_shard_gives_nobody_up_before_all_could_report() -> None:
     shard = Shard(now=0.0, grace=1.0)
     shard.hello(0.0, Hello("one", 1, [], [], {"r": NO_OFFSETS}))
-    greet(shard, "two")
+    connect(shard, "two")
     push(shard, "one", segments=[run(1)])
     shard.tick(0.5)
     assert shard.register(0.5, "two", 1, "r") == "wait"
-    greet(shard, "three", 0.6, hosted=["r"])
-    said = collect(shard, "one")
-    assert (said.resend, said.acks, said.moved) == (["r"], [], ["r"])
+    connect(shard, "three", 0.6, hosted=["r"])
+    download = collect(shard, "one")
+    assert (download.resend, download.acks, download.moved) == (["r"], [], ["r"])
     assert shard.register(1.5, "two", 1, "r") == "wait", "three is asked first"
 
 
@@ -156,13 +164,13 @@ def test_an_agent_that_returned_elsewhere_is_not_given_up_because_it_once_left()
     """Not even where the shard, and the process to which it returned, die after that."""
     here, there, sender = (BusClient(name, 1, 10, lambda shard: None) for name in ("one", "two", "three"))
 
-    def greet_all(shard: Shard, *clients: BusClient) -> None:
+    def connect_all(shard: Shard, *clients: BusClient) -> None:
         for client in clients:
             shard.hello(0.0, client.begin_session(0))
             client.activate_session(0)
 
     shard = Shard(now=0.0)
-    greet_all(shard, here, there, sender)
+    connect_all(shard, here, there, sender)
     for client in (here, there):
         inbox = client.open_inbox("r", True, NO_OFFSETS)
         assert shard.register(0.0, client.name, 1, "r") == "ok"
@@ -171,7 +179,7 @@ def test_an_agent_that_returned_elsewhere_is_not_given_up_because_it_once_left()
             shard.unregister("one", "r", here.unregister("r"))
     here.deliver(0, collect(shard, "one"))
     shard = Shard(now=0.0)
-    greet_all(shard, here, sender)
+    connect_all(shard, here, sender)
     assert sender.outbox.send("s", "r", [b""]) == 1
     upload = sender.collect(0)
     assert upload is not None

@@ -17,8 +17,8 @@ from camac_dra.environment.topology import Topology
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
 
 SECONDS = 4.0  # that a decision may take
-GLANCE = 0.01  # that it takes more where somebody is silent and nobody waits for it
-both = pytest.mark.parametrize("protocol", ["distributed_consensus", "gossip"])
+SLACK_SECONDS = 0.01  # that it takes more where somebody is silent and nobody waits for it
+both_protocols = pytest.mark.parametrize("protocol", ["distributed_consensus", "gossip"])
 
 
 @dataclass
@@ -27,10 +27,10 @@ class Decision:
 
     seconds: float
     totals: dict[int, float]
-    tolls: dict[int, Toll]
+    costs: dict[int, Toll]
 
     def knows_all(self) -> bool:
-        return all(toll.residual == 0.0 for toll in self.tolls.values())
+        return all(cost.residual == 0.0 for cost in self.costs.values())
 
 
 class Parties:
@@ -55,9 +55,11 @@ class Parties:
         channel = Channel([party], homes, TOPIC, self.bus, self.faults, clock=clock, sleep=sleep)
         return Exchange(channel, self.partners, usual)
 
-    def wanted(self, but: Collection[int] = ()) -> float:
+    def total_demand(self, excluding: Collection[int] = ()) -> float:
         """Return what all want in the decision that was made last."""
-        return sum(party + 10.0 * self.step - 9.0 for party in range(len(self.names)) if party not in but)
+        return sum(
+            party + 10.0 * self.step - 9.0 for party in range(len(self.names)) if party not in excluding
+        )
 
     def decide(
         self,
@@ -68,24 +70,24 @@ class Parties:
     ) -> Decision:
         """Make a decision without the silent and those that are known to be gone."""
         names = [frozenset(self.names[party] for party in parties) for parties in (gone, cut)]
-        here = [party for party in range(len(self.names)) if party not in {*silent, *gone}]
-        begun = self.time.now
+        active = [party for party in range(len(self.names)) if party not in {*silent, *gone}]
+        start_time = self.time.now
         step = self.step
 
         def run(party: int) -> tuple[np.ndarray, Toll]:
             own = np.full((1, 1, 1), party + 1.0 + 10.0 * step)
-            deadline = begun + seconds(party)
+            deadline = start_time + seconds(party)
             play = self.exchanges[party].play(step, own, deadline, gone=names[0], cut=names[1])
             return play_together([play])[0]
 
-        results = self.time.run([lambda party=party: run(party) for party in here])
+        results = self.time.run([lambda party=party: run(party) for party in active])
         self.step += 1
-        totals = {party: total.item() for party, (total, _) in zip(here, results, strict=True)}
-        tolls = {party: toll for party, (_, toll) in zip(here, results, strict=True)}
-        return Decision(self.time.now - begun, totals, tolls)
+        totals = {party: total.item() for party, (total, _) in zip(active, results, strict=True)}
+        costs = {party: cost for party, (_, cost) in zip(active, results, strict=True)}
+        return Decision(self.time.now - start_time, totals, costs)
 
 
-@both
+@both_protocols
 @pytest.mark.parametrize(("kind", "count"), [("ring", 6), ("fully_connected", 5), ("star", 7), ("ring", 1)])
 def test_all_know_the_sum_and_it_costs_what_the_environment_says(protocol, kind, count) -> None:
     environment = {"num_agents": count, "topology": kind}
@@ -94,13 +96,13 @@ def test_all_know_the_sum_and_it_costs_what_the_environment_says(protocol, kind,
     parties = Parties(protocol, kind, count)
     for _ in range(3):
         decision = parties.decide()
-        assert set(decision.totals.values()) == {parties.wanted()}
+        assert set(decision.totals.values()) == {parties.total_demand()}
         assert decision.knows_all()
-        assert max(toll.rounds for toll in decision.tolls.values()) <= agreement.rounds
-        assert sum(toll.messages for toll in decision.tolls.values()) <= agreement.messages
+        assert max(cost.rounds for cost in decision.costs.values()) <= agreement.rounds
+        assert sum(cost.messages for cost in decision.costs.values()) <= agreement.messages
 
 
-@both
+@both_protocols
 @pytest.mark.parametrize("kind", ["ring", "star", "fully_connected"])
 @pytest.mark.parametrize("count", [2, 4, 10])
 def test_who_is_silent_makes_one_decision_late_and_the_next_ones_are_as_fast_as_before(
@@ -110,55 +112,57 @@ def test_who_is_silent_makes_one_decision_late_and_the_next_ones_are_as_fast_as_
     usual = max(parties.decide().seconds for _ in range(5))
     late, *others = [parties.decide(silent=[1]) for _ in range(10)]
     assert late.seconds < SECONDS / 4
-    assert max(decision.seconds for decision in others) < usual + GLANCE
+    assert max(decision.seconds for decision in others) < usual + SLACK_SECONDS
     for decision in (late, *others):  # everybody knows what all others want
-        assert {round(toll.residual * count) for toll in decision.tolls.values()} == {1}
-    assert set(others[-1].totals.values()) == {parties.wanted(but=[1]) + 2.0 + 40.0}  # what it wanted last
+        assert {round(cost.residual * count) for cost in decision.costs.values()} == {1}
+    assert set(others[-1].totals.values()) == {
+        parties.total_demand(excluding=[1]) + 2.0 + 40.0
+    }  # what it wanted last
     back = [parties.decide() for _ in range(6)]
-    assert max(decision.seconds for decision in back) < usual + GLANCE
+    assert max(decision.seconds for decision in back) < usual + SLACK_SECONDS
     assert all(decision.knows_all() for decision in back[2:])
 
 
-@both
+@both_protocols
 def test_a_bus_that_is_down_makes_one_decision_late(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 8)
     usual = max(parties.decide().seconds for _ in range(5))
     parties.bus.down = True
     late, *others = [parties.decide() for _ in range(5)]
     assert late.seconds < SECONDS / 4
-    assert max(decision.seconds for decision in others) < usual + GLANCE
+    assert max(decision.seconds for decision in others) < usual + SLACK_SECONDS
     parties.bus.down = False
     back = [parties.decide() for _ in range(6)]
-    assert max(decision.seconds for decision in back) < usual + GLANCE
+    assert max(decision.seconds for decision in back) < usual + SLACK_SECONDS
     assert all(decision.knows_all() for decision in back[2:])
 
 
-@both
+@both_protocols
 def test_who_is_known_to_be_dead_wants_nothing_and_its_heir_is_heard(protocol) -> None:
     parties = Parties(protocol)
     usual = max(parties.decide().seconds for _ in range(5))
     dead = [parties.decide(gone=[2]) for _ in range(3)]
-    assert max(decision.seconds for decision in dead) < usual + GLANCE
-    assert set(dead[-1].totals.values()) == {parties.wanted(but=[2])}
+    assert max(decision.seconds for decision in dead) < usual + SLACK_SECONDS
+    assert set(dead[-1].totals.values()) == {parties.total_demand(excluding=[2])}
     parties.exchanges[2] = parties.start(2)
     back = [parties.decide() for _ in range(6)]
-    assert max(decision.seconds for decision in back) < usual + GLANCE
+    assert max(decision.seconds for decision in back) < usual + SLACK_SECONDS
     assert all(decision.knows_all() for decision in back[2:])
 
 
-@both
+@both_protocols
 @pytest.mark.parametrize("count", [6, 10])
 def test_lost_and_late_messages_cost_little(protocol, count) -> None:
     parties = Parties(protocol, "ring", count, MessageFaults(drop=0.2, delay=0.001, seed=1))
     for _ in range(10):
         decision = parties.decide()
-        assert set(decision.totals.values()) == {parties.wanted()}
+        assert set(decision.totals.values()) == {parties.total_demand()}
         assert decision.seconds < 0.2
     silent = [parties.decide(silent=[0]) for _ in range(20)]
     assert sum(decision.seconds > 0.2 for decision in silent) <= 2
 
 
-@both
+@both_protocols
 def test_nothing_passes_a_cut_and_each_side_agrees(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 6)
     late, *others = [parties.decide(cut=[0, 1, 2]) for _ in range(4)]
@@ -168,7 +172,7 @@ def test_nothing_passes_a_cut_and_each_side_agrees(protocol) -> None:
     assert all(decision.knows_all() for decision in [parties.decide() for _ in range(6)][2:])
 
 
-@both
+@both_protocols
 @pytest.mark.parametrize("kind", ["fully_connected", "star"])
 @pytest.mark.parametrize("count", [2, 5])
 def test_who_had_no_time_hears_of_all_again(protocol, kind, count) -> None:
@@ -199,5 +203,5 @@ def test_messages_without_sense_are_ignored(message) -> None:
         exchange = Exchange(
             Channel([0], dict(zip(names, names, strict=True)), TOPIC, bus), partners, np.ones((2, 1, 1, 1))
         )
-        ((total, toll),) = play_together([exchange.play(0, np.full((1, 1, 1), 5.0), 0.0)])
-    assert (total.item(), toll.residual, toll.messages) == (6.0, 0.5, 0)
+        ((total, cost),) = play_together([exchange.play(0, np.full((1, 1, 1), 5.0), 0.0)])
+    assert (total.item(), cost.residual, cost.messages) == (6.0, 0.5, 0)

@@ -345,17 +345,17 @@ def test_a_message_that_cannot_be_decoded_goes_back(make_bus: MakeBus) -> None:
 
 def interrupt(call: Callable[[], object], at: int) -> bool:
     """Press Ctrl-C where Python looks for it for the n-th time in the bus; return whether it came so far."""
-    left = at
+    remaining = at
 
-    def look(frame: FrameType, event: str, _: object) -> None:
-        nonlocal left
+    def on_event(frame: FrameType, event: str, _: object) -> None:
+        nonlocal remaining
         if event in ("call", "c_return") and "coordination" in frame.f_code.co_filename:
-            left -= 1
-            if left == 0:
+            remaining -= 1
+            if remaining == 0:
                 sys.setprofile(None)
                 raise KeyboardInterrupt
 
-    sys.setprofile(look)
+    sys.setprofile(on_event)
     try:
         call()
     except KeyboardInterrupt:
@@ -400,11 +400,11 @@ def test_a_forked_process_is_told_to_open_a_bus_of_its_own(make_bus: MakeBus, tm
         try:
             bus.send("a", "b", {"n": 2})
         except BusClosedError as error:
-            (tmp_path / "said").write_text(str(error))
+            (tmp_path / "error").write_text(str(error))
         finally:
             os._exit(0)
     os.waitpid(child, 0)
-    assert "was forked from the one that opened it" in (tmp_path / "said").read_text()
+    assert "was forked from the one that opened it" in (tmp_path / "error").read_text()
     assert bus.send("a", "b", {"n": 3})
     assert [bus.receive("b"), bus.receive("b")] == [{"n": 1}, {"n": 3}]
 
@@ -452,7 +452,7 @@ def test_topics_end_with_their_agent(make_bus: MakeBus) -> None:
 
 
 def test_of_too_many_topics_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("camac_dra.coordination.bus.wire.TOPICS_KEPT", 3)
+    monkeypatch.setattr("camac_dra.coordination.bus.wire.MAX_TOPICS", 3)
     with MessageBus(backend="local") as bus:
         for topic in "xyzxu":
             bus.publish("a", topic, {})
@@ -522,7 +522,7 @@ def test_arguments_out_of_range(make_bus: MakeBus) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "said"),
+    ("options", "message"),
     [
         ({"timeout": -1.0}, "timeout: must be seconds above 0, got -1.0"),
         ({"backend": "carrier pigeon"}, "backend: must be 'ray' or 'local', got 'carrier pigeon'"),
@@ -530,8 +530,8 @@ def test_arguments_out_of_range(make_bus: MakeBus) -> None:
         ({"num_shards": 1.5}, "num_shards: must be a whole number of at least 1, or None .* got 1.5"),
     ],
 )
-def test_settings_out_of_range(options: dict[str, Any], said: str) -> None:
-    with pytest.raises(BusArgumentError, match=said):
+def test_settings_out_of_range(options: dict[str, Any], message: str) -> None:
+    with pytest.raises(BusArgumentError, match=message):
         MessageBus(**({"backend": "local"} | options))
 
 

@@ -159,12 +159,12 @@ def test_what_a_plant_does_by_itself_is_seen_from_the_shadow_and_nothing_is_set(
 
 
 def test_a_plant_that_can_only_be_written_to_has_no_shadow() -> None:
-    class Written(Plant):
+    class WriteOnly(Plant):
         def apply(self, grants: np.ndarray) -> Effect:
             raise AssertionError
 
-    with pytest.raises(ConfigurationError, match=r"--shadow: Written must define watch\(\)"):
-        Written(small()).watch()
+    with pytest.raises(ConfigurationError, match=r"--shadow: WriteOnly must define watch\(\)"):
+        WriteOnly(small()).watch()
 
 
 def test_a_measurement_that_fails_leaves_the_model_as_it_was() -> None:

@@ -67,15 +67,15 @@ def test_agents_agree_on_what_the_vectorised_protocol_says(bus, strategy: str) -
     agents = team(env, bus)
     protocol = Protocol(strategy)
     section = env.core.config.model_dump()
-    whole = {"environment": section, "coordination": {"protocol": strategy}}
-    other = Environment(section, agreement=make_agreement(whole))
+    full_config = {"environment": section, "coordination": {"protocol": strategy}}
+    other = Environment(section, agreement=make_agreement(full_config))
     other.reset()
     for _ in range(3):
         outcome = protocol.coordinate(agents)
         _, rewards, _, info = other.step(dict.fromkeys(env.agent_ids, 9))
-        asked = np.array([list(outcome["requests"][name].values()) for name in env.agent_ids])
+        requested = np.array([list(outcome["requests"][name].values()) for name in env.agent_ids])
         expected = np.array([info[name]["requested"] for name in env.agent_ids])
-        np.testing.assert_allclose(asked, expected, rtol=1e-9)
+        np.testing.assert_allclose(requested, expected, rtol=1e-9)
         assert outcome["residual"] == 0.0
         assert list(outcome["rewards"].values()) == pytest.approx(list(rewards.values()))
         assert outcome["rounds"] == other.core.agreement.rounds > 0
@@ -109,18 +109,18 @@ def test_agents_that_hear_of_each_other_by_messages_agree_on_the_same(
     demand = OBJECTIVES[objective].demand(intended, state.weights[0, list(present)], queues)
     gone = frozenset(core.agent_ids) - set(names)
     with MessageBus(backend="local") as other:
-        voices = [
+        negotiators = [
             Negotiator(Channel([number], homes, TOPIC, other), settings, core.topology, core.constraints)
             for number in present
         ]
         deadline = time.monotonic() + 60.0
-        played = play_together(
-            voice.agree(0, wanted[None], state.capacity[0], deadline, gone=gone)
-            for voice, wanted in zip(voices, demand, strict=True)
+        results = play_together(
+            negotiator.agree(0, wanted[None], state.capacity[0], deadline, gone=gone)
+            for negotiator, wanted in zip(negotiators, demand, strict=True)
         )
-    asked = [list(outcome["requests"][name].values()) for name in names]
-    np.testing.assert_allclose(asked, np.concatenate([taken for taken, _ in played]), rtol=1e-12)
-    assert (np.array(asked) < intended).any()
+    requested = [list(outcome["requests"][name].values()) for name in names]
+    np.testing.assert_allclose(requested, np.concatenate([taken for taken, _ in results]), rtol=1e-12)
+    assert (np.array(requested) < intended).any()
 
 
 @pytest.mark.parametrize(
@@ -263,9 +263,9 @@ def test_a_model_that_answers_nonsense_costs_its_own_agent_only(bus, answer, cap
     outcome = Protocol("centralized").coordinate(agents)
     assert list(outcome["faults"]) == [first]
     share = env.core.state.capacity[0, 0] / len(agents)
-    asked = np.array(list(outcome["intended"][first].values()))
-    assert (asked > 0.0).any()
-    assert (asked <= share * (1 + 1e-9)).all()
+    requested = np.array(list(outcome["intended"][first].values()))
+    assert (requested > 0.0).any()
+    assert (requested <= share * (1 + 1e-9)).all()
     assert "their fair share" in caplog.text
 
 
@@ -284,7 +284,7 @@ def test_agents_decide_in_their_turns(bus) -> None:
     env = make_env()
     order: list[str] = []
 
-    class Noting:
+    class Recording:
         def __init__(self, name: str) -> None:
             self.name = name
 
@@ -292,7 +292,7 @@ def test_agents_decide_in_their_turns(bus) -> None:
             order.append(self.name)
             return 0
 
-    agents = [Agent(name, env, Noting(name), bus=bus) for name in env.agent_ids]
+    agents = [Agent(name, env, Recording(name), bus=bus) for name in env.agent_ids]
     protocol = Protocol("centralized", scheduler=Scheduler("round_robin"))
     protocol.coordinate(agents)
     protocol.coordinate(agents)

@@ -9,8 +9,8 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any
 
-HOP = 0.0005  # seconds from one party to the bus
-LOOK = 0.001  # seconds between two looks at whether what is waited for is there
+HOP_SECONDS = 0.0005  # seconds from one party to the bus
+POLL_SECONDS = 0.001  # seconds between two looks at whether what is waited for is there
 
 
 class VirtualTime:
@@ -31,24 +31,24 @@ class VirtualTime:
         self._next()
         turn.acquire()
 
-    def run(self, works: Sequence[Callable[[], Any]]) -> list[Any]:
+    def run(self, functions: Sequence[Callable[[], Any]]) -> list[Any]:
         """Return what the functions return, all begun at the same time."""
         results: dict[int, Any] = {}
 
         def work(number: int, turn: threading.Semaphore) -> None:
             turn.acquire()
             try:
-                results[number] = works[number]()
+                results[number] = functions[number]()
             finally:
                 self._next()
 
-        threads = [threading.Thread(target=work, args=(n, self._queue(0.0))) for n in range(len(works))]
+        threads = [threading.Thread(target=work, args=(n, self._queue(0.0))) for n in range(len(functions))]
         for thread in threads:
             thread.start()
         self._next()
         for thread in threads:
             thread.join()
-        return [results[number] for number in range(len(works))]
+        return [results[number] for number in range(len(functions))]
 
     def _queue(self, seconds: float) -> threading.Semaphore:
         turn = threading.Semaphore(0)
@@ -70,12 +70,12 @@ class VirtualBus:
         self.down = False
         self.late: dict[str, float] = {}
         self._time = time
-        self._said: dict[tuple[str, str], list[tuple[float, int, Any]]] = defaultdict(list)
+        self._published: dict[tuple[str, str], list[tuple[float, int, Any]]] = defaultdict(list)
 
     def publish(self, sender: str, topic: str, message: Any, *, version: int) -> None:
         """Say something, which is there a little later."""
-        self._said[sender, topic].append(
-            (self._time.now + HOP + self.late.get(sender, 0.0), version, message)
+        self._published[sender, topic].append(
+            (self._time.now + HOP_SECONDS + self.late.get(sender, 0.0), version, message)
         )
 
     def latest_many(
@@ -83,15 +83,17 @@ class VirtualBus:
     ) -> list[tuple[int, Any] | None]:
         """Return what was said last, once it is new enough or time is up."""
         end = self._time.now + timeout
-        self._time.sleep(HOP)
+        self._time.sleep(HOP_SECONDS)
         while True:
-            found = [self._newest(key) for key in keys]
-            fresh = all(value is not None and value[0] >= (at_least or 0) for value in found)
+            values = [self._newest(key) for key in keys]
+            fresh = all(value is not None and value[0] >= (at_least or 0) for value in values)
             if fresh or self._time.now >= end:
-                self._time.sleep(HOP)
-                return found
-            self._time.sleep(min(LOOK, end - self._time.now))
+                self._time.sleep(HOP_SECONDS)
+                return values
+            self._time.sleep(min(POLL_SECONDS, end - self._time.now))
 
     def _newest(self, key: tuple[str, str]) -> tuple[int, Any] | None:
-        there = [(version, message) for when, version, message in self._said[key] if when <= self._time.now]
-        return None if self.down or not there else max(there, key=lambda item: item[0])
+        arrived = [
+            (version, message) for when, version, message in self._published[key] if when <= self._time.now
+        ]
+        return None if self.down or not arrived else max(arrived, key=lambda item: item[0])

@@ -32,13 +32,15 @@ from camac_dra.utils.schema.base import NonNegative, Probability, Section, Seed
 TOPIC = "demand"
 """Of the tables on the newest-value channel."""
 
-Said: TypeAlias = tuple[int, Mapping[str, Any]]  # version, message
+VersionedMessage: TypeAlias = tuple[int, Mapping[str, Any]]  # version, message
 Result = TypeVar("Result")
 Play: TypeAlias = Generator[None, None, Result]
 """One party's part in a decision; it pauses whenever it has told something that others may wait for."""
 
-_PATIENCE = 0.2  # share of a decision's time in which somebody silent is waited for
-_AT_ONCE = 0.005  # seconds in which an answer that is there arrives, and after which a lost one is asked for
+_WAIT_FRACTION = 0.2  # share of a decision's time in which somebody silent is waited for
+_RETRY_SECONDS = (
+    0.005  # seconds in which an answer that is there arrives, and after which a lost one is asked for
+)
 
 
 class MessageFaults(Section):
@@ -92,9 +94,10 @@ class Channel:
         self.clock = clock
         self.steps = np.full(len(names), -1)
         self.awaited = np.ones(len(names), bool)
-        self._step, self._before = -1, self.steps.copy()  # the last decision, and ``steps`` when it began
+        self._step = -1  # the most recent decision
+        self._previous_steps = self.steps.copy()  # ``steps`` at the start of that decision
         self._answered = np.zeros(len(names), bool)  # whether each said in time what was asked of it
-        self._apart = np.zeros(len(names), bool)
+        self._in_partition = np.zeros(len(names), bool)
         self._topic = topic
         self._bus = bus
         self._sleep = sleep
@@ -112,50 +115,55 @@ class Channel:
 
         Nothing passes between the parties in ``cut`` and the others.
         """
-        self.awaited = self._answered | (self.steps >= self._step) | (self.steps > self._before)
-        self._step, self._before, self._answered = step, self.steps.copy(), np.zeros_like(self._answered)
-        self._apart = np.array([name in cut for name in self.names])
+        self.awaited = self._answered | (self.steps >= self._step) | (self.steps > self._previous_steps)
+        self._step = step
+        self._previous_steps = self.steps.copy()
+        self._answered = np.zeros_like(self._answered)
+        self._in_partition = np.array([name in cut for name in self.names])
         now = self.clock()
-        return now + _PATIENCE * (deadline - now)
+        return now + _WAIT_FRACTION * (deadline - now)
 
     def tell(self, version: int, message: dict[str, Any]) -> None:
         """Say something, in the place of what was said before."""
         self._bus.publish(self.names[self.party], self._topic, message, version=version)
 
-    def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, Said]:
+    def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
         """Return what each of these parties said last, where there is anything.
 
         They have ``until`` to say something of at least this ``version``.
         """
-        found = self._read(parties, version, until)
-        self._answered[[party for party, (said, _) in found.items() if said >= version]] = True
-        return found
+        received = self._read(parties, version, until)
+        self._answered[
+            [party for party, (seen_version, _) in received.items() if seen_version >= version]
+        ] = True
+        return received
 
-    def look(self, parties: Collection[int]) -> dict[int, Said]:
+    def look(self, parties: Collection[int]) -> dict[int, VersionedMessage]:
         """Return what each of these parties said last, without waiting for more."""
-        return self._read(parties, 0, self.clock() + _AT_ONCE)
+        return self._read(parties, 0, self.clock() + _RETRY_SECONDS)
 
-    def _read(self, parties: Collection[int], version: int, until: float) -> dict[int, Said]:
-        found: dict[int, Said] = {}
-        missing = [party for party in parties if self._apart[party] == self._apart[self.party]]
+    def _read(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
+        received: dict[int, VersionedMessage] = {}
+        missing = [party for party in parties if self._in_partition[party] == self._in_partition[self.party]]
         while missing:
             keys = [(self.names[party], self._topic) for party in missing]
             seconds = max(0.0, until - self.clock())
             values = self._bus.latest_many(keys, at_least=version, timeout=seconds)
-            left = max(0.0, until - self.clock())
+            remaining = max(0.0, until - self.clock())
             slowest = 0.0
             for party, value in zip(missing, values, strict=True):
-                lateness = self._lateness()
-                if value is not None and lateness <= left:
-                    found[party], slowest = value, max(slowest, lateness)
+                injected_delay = self._draw_delay()
+                if value is not None and injected_delay <= remaining:
+                    received[party] = value
+                    slowest = max(slowest, injected_delay)
             self._sleep(slowest)
-            missing = [party for party in missing if party not in found or found[party][0] < version]
-            if not missing or self.clock() + _AT_ONCE > until:
+            missing = [party for party in missing if party not in received or received[party][0] < version]
+            if not missing or self.clock() + _RETRY_SECONDS > until:
                 break
-            self._sleep(_AT_ONCE)
-        return found
+            self._sleep(_RETRY_SECONDS)
+        return received
 
-    def _lateness(self) -> float:
+    def _draw_delay(self) -> float:
         """Draw the seconds by which a message comes late on purpose; infinite where it is lost."""
         if self._faults.drop and self._rng.random() < self._faults.drop:
             return math.inf
@@ -227,33 +235,36 @@ class Exchange:
         self._bytes = 0
         rounds = 0
         alive = np.array([name not in gone for name in channel.names])  # (P,)
-        speaking = np.flatnonzero(alive & channel.awaited).tolist()
+        responsive = np.flatnonzero(alive & channel.awaited).tolist()
         first = step * self._versions
         last = (step + 1) * self._versions - 1
-        at_once = self._partners.at_once  # then nobody has to wait for more than the first word
-        while (channel.steps[speaking] < step).any() and rounds < len(speaking) and channel.clock() < until:
-            self._tell(last if at_once else first + rounds)
+        single_round = self._partners.is_single_round  # then nobody has to wait for more than the first word
+        while (
+            (channel.steps[responsive] < step).any() and rounds < len(responsive) and channel.clock() < until
+        ):
+            self._publish(last if single_round else first + rounds)
             yield
-            partners = self._partners.heard_by(me, rounds, speaking)
-            self._take(channel.hear(partners, first + rounds, until))
+            partners = self._partners.heard_by(me, rounds, responsive)
+            self._merge(channel.hear(partners, first + rounds, until))
             rounds += 1
-        if not at_once or not rounds:
-            self._tell(last)  # nobody has to wait for more
+        if not single_round or not rounds:
+            self._publish(last)  # nobody has to wait for more
             yield
-        self._take(channel.look(np.flatnonzero(alive & (channel.steps < step)).tolist()))
+        self._merge(channel.look(np.flatnonzero(alive & (channel.steps < step)).tolist()))
         missing = float((channel.steps[alive] < step).mean())
         return self._demand[alive].sum(axis=0), Toll(rounds, self._messages, self._bytes, missing)
 
-    def _tell(self, version: int) -> None:
+    def _publish(self, version: int) -> None:
         """Tell what is known of this decision."""
-        step, known = self._step, self._channel.steps >= self._step  # (P,)
+        step = self._step
+        known = self._channel.steps >= step  # (P,)
         message = {"step": step, "parties": np.flatnonzero(known), "demand": self._demand[known]}
         self._channel.tell(version, message)
 
-    def _take(self, found: Mapping[int, Said]) -> None:
+    def _merge(self, received: Mapping[int, VersionedMessage]) -> None:
         """Keep what is newer than what is known; ignore what makes no sense."""
         known = self._channel.steps
-        for _, message in found.values():
+        for _, message in received.values():
             step, parties, demand = (message.get(name) for name in ("step", "parties", "demand"))
             if (
                 not isinstance(step, int)
@@ -265,7 +276,8 @@ class Exchange:
                 or not (np.isin(parties, np.arange(len(known))).all() and np.isfinite(demand).all())
             ):
                 continue
-            self._messages, self._bytes = self._messages + 1, self._bytes + demand.nbytes
+            self._messages += 1
+            self._bytes += demand.nbytes
             step = min(step, self._step + 1)  # others may be ahead, by one decision
             newer = known[parties] < step
             self._demand[parties[newer]] = demand[newer]
@@ -344,21 +356,21 @@ class Negotiator:
         if not (np.isfinite(demand) & (demand >= 0.0)).all():
             raise ActionError(f"demand must be finite numbers from 0 up, got {demand}")
         own = self._clearing.total(demand[None])[0]  # (C, L, R)
-        total, toll = yield from self._exchange.play(step, own, deadline, gone=gone, cut=cut)
+        total, cost = yield from self._exchange.play(step, own, deadline, gone=gone, cut=cut)
         taken, level = self._clearing.taken(demand[None], total[None], capacity[None], self._prices)
         self.level = level[0]
-        return taken[0], toll
+        return taken[0], cost
 
 
 def play_together(plays: Iterable[Play[Result]]) -> list[Result]:
     """Play the parts of several parties in one thread, by turns; return what each comes to."""
     results: dict[int, Result] = {}
-    playing = dict(enumerate(plays))
-    while playing:
-        for number, play in list(playing.items()):
+    running = dict(enumerate(plays))
+    while running:
+        for index, play in list(running.items()):
             try:
                 next(play)
             except StopIteration as end:
-                results[number] = end.value
-                del playing[number]
-    return [results[number] for number in sorted(results)]
+                results[index] = end.value
+                del running[index]
+    return [results[index] for index in sorted(results)]

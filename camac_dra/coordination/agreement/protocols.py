@@ -25,7 +25,7 @@ from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
-NUMBER = 8  # bytes
+FLOAT_BYTES = 8  # bytes
 OBJECTIVES = AGREEMENTS
 """What gives way, by `coordination.objective`."""
 
@@ -60,8 +60,8 @@ def make_agreement(config: Config | Mapping[str, Any]) -> Agreement | None:
         ConfigurationError: a setting is wrong, or the topology does not suit the protocol.
         TopologyError: a graph file is wrong.
     """
-    whole = config if isinstance(config, Config) else validated(config)
-    return agreement_for(whole.coordination, whole.environment)
+    full_config = config if isinstance(config, Config) else validated(config)
+    return agreement_for(full_config.coordination, full_config.environment)
 
 
 def agreement_for(coordination: CoordinationConfig, environment: EnvironmentConfig) -> Agreement | None:
@@ -97,7 +97,7 @@ def agreement_among(
     resources = constraints.fair_share.shape[1]
     if coordination.protocol == "centralized":
         messages = 2 * len(agents)  # there and back
-        return ProtocolAgreement(objective, 2, messages, messages * resources * NUMBER)
+        return ProtocolAgreement(objective, 2, messages, messages * resources * FLOAT_BYTES)
     if topology is None or coordination.protocol == "gossip":
         rounds = gossip_rounds(len(agents))
         messages = rounds * len(agents)
@@ -106,22 +106,22 @@ def agreement_among(
         messages = rounds * 2 * pairs
     rows = 1 if rounds == 1 else len(agents)  # of everybody that the sender has heard of, at most
     demand = constraints.num_groups * len(objective.prices) * resources
-    return ProtocolAgreement(objective, rounds, messages, messages * rows * demand * NUMBER)
+    return ProtocolAgreement(objective, rounds, messages, messages * rows * demand * FLOAT_BYTES)
 
 
 def _rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
     """Return after how many rounds all of these agents have heard of all, and how many pairs of them hear
     each other.
     """
-    refuse_separate_parts(topology)
+    check_connected(topology)
     if topology.is_complete:
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
     if len(agents) == len(topology.agents):
         return topology.get_diameter(), topology.num_edges
     partners = Partners.of("distributed_consensus", topology, np.arange(len(topology.agents)))
-    place = {agent: number for number, agent in enumerate(agents)}
-    heard = ((agent, other) for agent in agents for other in partners.heard_by(agent, 0, place))
-    pairs = np.array([(place[a], place[b]) for a, b in heard if a < b], np.int64).reshape(-1, 2)
+    position = {agent: index for index, agent in enumerate(agents)}
+    heard = ((agent, other) for agent in agents for other in partners.heard_by(agent, 0, position))
+    pairs = np.array([(position[a], position[b]) for a, b in heard if a < b], np.int64).reshape(-1, 2)
     return diameter(pairs, len(agents)), len(pairs)
 
 
@@ -130,7 +130,7 @@ def gossip_rounds(parties: int) -> int:
     return math.ceil(math.log2(parties))
 
 
-def refuse_separate_parts(topology: Topology) -> None:
+def check_connected(topology: Topology) -> None:
     """Raise `ConfigurationError` where neighbours cannot pass on everything to everybody."""
     if not topology.is_connected():
         raise ConfigurationError(
@@ -158,20 +158,22 @@ class Partners:
         parties = int(party_of.max()) + 1
         if protocol == "gossip":
             return cls(protocol, [()] * parties)
-        refuse_separate_parts(topology)
+        check_connected(topology)
         if topology.is_complete:
             return cls(protocol, [[q for q in range(parties) if q != p] for p in range(parties)])
         pairs = party_of[topology.edges]  # (E, 2)
         pairs = pairs[pairs[:, 0] != pairs[:, 1]]
         both = np.unique(np.concatenate([pairs, pairs[:, ::-1]]), axis=0)
         ends = np.searchsorted(both[:, 0], np.arange(1, parties))
-        return cls(protocol, [some.tolist() for some in np.split(both[:, 1], ends)])
+        return cls(
+            protocol, [neighbors_of_party.tolist() for neighbors_of_party in np.split(both[:, 1], ends)]
+        )
 
     @property
-    def at_once(self) -> bool:
+    def is_single_round(self) -> bool:
         """Whether everybody hears everybody in the first round."""
         return self.protocol != "gossip" and all(
-            len(some) == len(self.neighbors) - 1 for some in self.neighbors
+            len(neighbors_of_party) == len(self.neighbors) - 1 for neighbors_of_party in self.neighbors
         )
 
     def heard_by(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
@@ -181,17 +183,17 @@ class Partners:
         In the place of a dead neighbour it hears those beyond, so that the dead separate nobody.
         """
         if self.protocol != "gossip":
-            found: list[int] = []
+            sources: list[int] = []
             seen = {party}
-            through = [party]
-            while through:
-                for other in self.neighbors[through.pop()]:
+            frontier = [party]
+            while frontier:
+                for other in self.neighbors[frontier.pop()]:
                     if other not in seen:
                         seen.add(other)
-                        (found if other in alive else through).append(other)
-            return found
+                        (sources if other in alive else frontier).append(other)
+            return sources
         if len(alive) == 1:
             return []
         step = 2 ** (round_number % gossip_rounds(len(alive)))
-        circle = list(alive)
-        return [circle[(circle.index(party) + step) % len(circle)]]
+        ring = list(alive)
+        return [ring[(ring.index(party) + step) % len(ring)]]

@@ -29,8 +29,8 @@ from camac_dra.coordination.bus.wire import (
     Segment,
     Slot,
     TopicStore,
-    Upload,
     TopicValue,
+    Upload,
 )
 from camac_dra.utils.errors import BusClosedError, DuplicateAgentError, UnknownAgentError, did_you_mean
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 MAX_UNREGISTERED = 1_000  # agents that were unregistered
 NO_OFFSETS: Offsets = normalize_offsets({})
 FENCED = "another process has registered it"
-TIDY_SECONDS = 5.0
+CLEANUP_SECONDS = 5.0
 
 
 class Envelope(NamedTuple):
@@ -94,7 +94,9 @@ class BusClient:
         self.closed = ""
         self._wake = wake
         self._lock = threading.Lock()  # of ``inboxes``
-        self._unregistered: dict[str, Offsets] = {}  # agents that were unregistered here, and how far they had come
+        self._unregistered: dict[
+            str, Offsets
+        ] = {}  # agents that were unregistered here, and how far they had come
         self._next_cleanup = 0.0
 
     # -- agents ----
@@ -106,18 +108,18 @@ class BusClient:
             DuplicateAgentError: it was registered here.
         """
         with self._lock:
-            found = self.inboxes.get(agent_id)
-            if found is None:
+            inbox = self.inboxes.get(agent_id)
+            if inbox is None:
                 shard = shard_of(agent_id, len(self.links))
-                found = self.inboxes[agent_id] = Inbox(agent_id, shard, auto_ack, offsets, implicit)
-                found.restore_offsets(self._unregistered.get(agent_id, NO_OFFSETS))
-                return found
-        if offsets != NO_OFFSETS or not (implicit or found.implicit):
+                inbox = self.inboxes[agent_id] = Inbox(agent_id, shard, auto_ack, offsets, implicit)
+                inbox.restore_offsets(self._unregistered.get(agent_id, NO_OFFSETS))
+                return inbox
+        if offsets != NO_OFFSETS or not (implicit or inbox.implicit):
             raise DuplicateAgentError(f"agent_id: must be new, got {agent_id!r}, which is registered here")
         if not implicit:
-            found.auto_ack = auto_ack
-            found.implicit = False
-        return found
+            inbox.auto_ack = auto_ack
+            inbox.implicit = False
+        return inbox
 
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
         """Note a shard's consent; return False where the session has changed since it was asked."""
@@ -174,14 +176,14 @@ class BusClient:
                 deliveries = inbox.take(max_count)
             if deliveries:
                 self._wake(inbox.shard)
-            found = []
+            messages = []
             for delivery in deliveries:
                 try:
-                    found.append((delivery, pickle.loads(delivery.envelope[1])))
+                    messages.append((delivery, pickle.loads(delivery.envelope[1])))
                 except Exception as error:  # noqa: BLE001  whatever unpickling raises
                     self.reject(inbox, delivery, f"cannot be decoded: {error}")
-            if found or not deliveries:
-                return found
+            if messages or not deliveries:
+                return messages
 
     def take_one(self, inbox: Inbox) -> dict[str, Any] | None:
         """Hand over the next message; None where there is none, or it went back."""
@@ -228,10 +230,10 @@ class BusClient:
         slot = (sender, topic)
         link = self.links[shard]
         with link.lock:
-            held = self.topics.get(slot)
+            current = self.topics.get(slot)
             if version is None:
-                version = 1 if held is None else held.version + 1
-            elif held is not None and version < held.version:
+                version = 1 if current is None else current.version + 1
+            elif current is not None and version < current.version:
                 return
             link.topics[slot] = None
             self.topics.put(TopicValue(sender, topic, version, payload, self.name))
@@ -256,7 +258,7 @@ class BusClient:
                 return None
             upload = Upload(self.name, link.session)
             upload.segments = self.outbox.collect(shard, MAX_TRANSFER_BYTES // 2)
-            room = MAX_TRANSFER_BYTES // 2  # so that neither has to wait for the other
+            budget = MAX_TRANSFER_BYTES // 2  # so that neither has to wait for the other
             while unannounced:
                 upload.names.append(unannounced.popleft())
             for _ in range(len(link.inboxes)):
@@ -264,12 +266,12 @@ class BusClient:
                 with inbox.lock:
                     upload.acks += inbox.take_acks()
             for slot in list(link.topics):  # taking the first again and again would be quadratic
-                if room <= 0:
+                if budget <= 0:
                     break
                 del link.topics[slot]
                 if (value := self.topics.get(slot)) is not None:  # else its sender has left
                     upload.values.append(value)
-                    room -= len(value.payload)
+                    budget -= len(value.payload)
             return upload if upload else None
 
     def deliver(self, shard: int, download: Download) -> None:
@@ -284,7 +286,7 @@ class BusClient:
                         inbox.restore_offsets(offsets)
             for ack in download.acks:
                 self.outbox.settle(ack)
-            self.outbox.resend_unsettled(self.outbox.queue(name) for name in download.resend)
+            self.outbox.resend_unsettled(self.outbox.queue_for(name) for name in download.resend)
             for segment in download.segments:
                 self._accept(link, segment)
             for name in download.moved:
@@ -311,7 +313,11 @@ class BusClient:
             link.ready = False
             names = [name for name in list(self.outbox.names) if self._is_on_shard(shard, name)]
             hosted = [n for n, inbox in list(self.inboxes.items()) if inbox.shard == shard and inbox.hosted]
-            unregistered = {name: offsets for name, offsets in list(self._unregistered.items()) if self._is_on_shard(shard, name)}
+            unregistered = {
+                name: offsets
+                for name, offsets in list(self._unregistered.items())
+                if self._is_on_shard(shard, name)
+            }
             return Hello(self.name, link.session, names, hosted, unregistered)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
@@ -320,7 +326,9 @@ class BusClient:
         with link.lock:
             link.restarts += link.incarnation not in ("", incarnation)
             link.incarnation = incarnation
-            link.topics.update(dict.fromkeys(s for s in self.topics.slots() if self._is_on_shard(shard, s[0])))
+            link.topics.update(
+                dict.fromkeys(s for s in self.topics.slots() if self._is_on_shard(shard, s[0]))
+            )
             self.outbox.resend_unsettled([o for o in list(self.outbox.queues.values()) if o.shard == shard])
             link.ready = True
         self._wake(shard)
@@ -337,7 +345,7 @@ class BusClient:
     def clean_up(self, now: float) -> None:
         """Forget what nobody uses any more, every now and then."""
         if now >= self._next_cleanup:
-            self._next_cleanup = now + TIDY_SECONDS
+            self._next_cleanup = now + CLEANUP_SECONDS
             self.outbox.clean_up()
 
     def stats(self) -> dict[str, int]:

@@ -47,8 +47,8 @@ def load_definition(identifier: str, pickled: bytes) -> Any:
     """Return this process's class or function of that identifier, or else the pickled one."""
     from ray.cloudpickle import cloudpickle
 
-    known = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
-    return pickle.loads(pickled) if known is None else known
+    existing = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)
+    return pickle.loads(pickled) if existing is None else existing
 
 
 def _by_value(definition: Any) -> bytes:

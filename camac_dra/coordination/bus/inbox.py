@@ -16,7 +16,16 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, NamedTuple
 
-from camac_dra.coordination.bus.wire import HANDED, RETURNED, Ack, RawEnvelope, EnvelopeRun, Offsets, Rejection, Segment
+from camac_dra.coordination.bus.wire import (
+    HANDED,
+    RETURNED,
+    Ack,
+    EnvelopeRun,
+    Offsets,
+    RawEnvelope,
+    Rejection,
+    Segment,
+)
 from camac_dra.migrations.journal import marks_of
 from camac_dra.utils.errors import BusArgumentError
 
@@ -72,7 +81,9 @@ class Inbox:
         self.unreported: set[str] = set()  # streams with acknowledgements to be sent
         self._arrived: deque[_ArrivedRun] = deque()
         self._streams: dict[str, _StreamOffsets] = {}
-        self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(dict)  # that senders may not know
+        self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(
+            dict
+        )  # that senders may not know
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
@@ -92,19 +103,21 @@ class Inbox:
         stream = self._streams.setdefault(sender_session, _StreamOffsets(settled, settled, settled))
         stream.accepted = max(stream.accepted, settled)  # what is more was settled without us
         if sender_session in self._rejections:
-            self._rejections[sender_session] = {n: found for n, found in self._rejections[sender_session].items() if n > settled}
-        fresh = last - stream.accepted
-        if fresh > run.length:
+            self._rejections[sender_session] = {
+                n: rejection for n, rejection in self._rejections[sender_session].items() if n > settled
+            }
+        num_new = last - stream.accepted
+        if num_new > run.length:
             return False
-        if fresh < run.length:  # its sender may have missed the acknowledgement of what is here already
-            self.duplicates += run.length - max(fresh, 0)
+        if num_new < run.length:  # its sender may have missed the acknowledgement of what is here already
+            self.duplicates += run.length - max(num_new, 0)
             stream.reported = min(stream.reported, settled)
             self.unreported.add(sender_session)
-        if fresh <= 0:
+        if num_new <= 0:
             return True
-        arrived = _ArrivedRun(run, run.length - fresh)
+        arrived = _ArrivedRun(run, run.length - num_new)
         stream.accepted = last  # no call lies between these lines: Ctrl-C finds all or none of it done
-        self.size += fresh
+        self.size += num_new
         self._arrived.append(arrived)
         if self.waiting:
             self.changed.notify_all()
@@ -132,14 +145,16 @@ class Inbox:
             self.unreported.add(sender_session)
         if index + 1 == length:
             self._arrived.popleft()
-        return tuple.__new__(Delivery, (sender_session, number, envelope))  # half the cost of ``Delivery(...)``
+        return tuple.__new__(
+            Delivery, (sender_session, number, envelope)
+        )  # half the cost of ``Delivery(...)``
 
     def wait(self, deadline: float) -> None:
         """Wait until there is something, the inbox is closed, or that time of the monotonic clock."""
         self.waiting += 1
         try:
-            while not self.size and not self.closed and (left := deadline - time.monotonic()) > 0:
-                self.changed.wait(left)
+            while not self.size and not self.closed and (remaining := deadline - time.monotonic()) > 0:
+                self.changed.wait(remaining)
         finally:
             self.waiting -= 1
 
@@ -153,7 +168,11 @@ class Inbox:
     def confirm(self, covered: Offsets | None) -> None:
         """Acknowledge everything handed over so far, or what marks cover of it."""
         for sender_session, stream in self._streams.items():
-            limit = stream.delivered if covered is None else min(stream.delivered, covered[HANDED].get(sender_session, 0))
+            limit = (
+                stream.delivered
+                if covered is None
+                else min(stream.delivered, covered[HANDED].get(sender_session, 0))
+            )
             if stream.confirmed < limit:
                 stream.confirmed = limit
                 self.unreported.add(sender_session)
@@ -175,8 +194,8 @@ class Inbox:
             stream = self._streams[sender_session]
             if stream.confirmed > stream.reported:
                 rejections = self._rejections.get(sender_session, {}).values()
-                told = tuple(rejection for rejection in rejections if rejection.number <= stream.confirmed)
-                acks.append(Ack(self.agent_id, sender_session, stream.confirmed, told))
+                covered = tuple(rejection for rejection in rejections if rejection.number <= stream.confirmed)
+                acks.append(Ack(self.agent_id, sender_session, stream.confirmed, covered))
                 stream.reported = stream.confirmed
         self.unreported = set()
         return acks
@@ -205,7 +224,10 @@ def normalize_offsets(offsets: Any) -> Offsets:
     try:
         offsets = marks_of(offsets)
         delivered = {str(sender_session): int(offset) for sender_session, offset in offsets[HANDED].items()}
-        returned = [[str(sender_session), int(number), str(reason)] for sender_session, number, reason in offsets[RETURNED]]
+        returned = [
+            [str(sender_session), int(number), str(reason)]
+            for sender_session, number, reason in offsets[RETURNED]
+        ]
     except (AttributeError, KeyError, TypeError, ValueError):
         raise BusArgumentError(f"marks: must be what bus.marks(agent_id) returned, got {offsets!r}") from None
     return {HANDED: delivered, RETURNED: returned}

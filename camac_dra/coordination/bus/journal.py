@@ -29,7 +29,7 @@ from typing import Any, BinaryIO, NamedTuple
 from filelock import lock_descriptor
 
 from camac_dra.coordination.bus import definitions
-from camac_dra.coordination.bus.wire import RawEnvelope, EnvelopeRun
+from camac_dra.coordination.bus.wire import EnvelopeRun, RawEnvelope
 from camac_dra.migrations import journal as legacy
 from camac_dra.utils.errors import JournalError, MessageError
 from camac_dra.utils.file_handler import StrPath
@@ -37,7 +37,7 @@ from camac_dra.utils.file_handler import StrPath
 SUFFIX = ".sqlite"
 LEGACY_SUFFIX = ".journal"  # of files that buses wrote before they had a database
 SYNC_SECONDS = 30.0
-TIDY_SECONDS = 1.0  # after which is written what is settled, for which nobody waits
+WRITE_INTERVAL_SECONDS = 1.0  # after which is written what is settled, for which nobody waits
 _SCHEMA = """
 PRAGMA page_size = 16384;
 PRAGMA locking_mode = EXCLUSIVE;
@@ -116,7 +116,9 @@ class Journal:
         self._write_lock = threading.Lock()  # held by who writes
         self._failed: Exception | None = None
         self._closing = threading.Event()
-        self._thread = threading.Thread(target=self._write_periodically, name="camac-bus-journal", daemon=True)
+        self._thread = threading.Thread(
+            target=self._write_periodically, name="camac-bus-journal", daemon=True
+        )
 
     def recover(self) -> list[RecoveredStream]:
         """Return the unsettled streams of dead processes; they are in this journal from now on.
@@ -124,20 +126,22 @@ class Journal:
         Raises:
             JournalError: a file is damaged, holds more than data, or is of a later version.
         """
-        found: dict[tuple[str, str], RecoveredStream] = {}
+        streams: dict[tuple[str, str], RecoveredStream] = {}
         with contextlib.ExitStack() as locks:
             files = _lock_legacy_files(self.folder, locks)
             databases = _lock_databases(self.folder, self._path, locks)
-            left = itertools.chain(_read_legacy_files(files), *itertools.starmap(_read, databases.items()))
-            for recovered in left:  # in two files where its heir died before it was done
+            candidates = itertools.chain(
+                _read_legacy_files(files), *itertools.starmap(_read, databases.items())
+            )
+            for recovered in candidates:  # in two files where its heir died before it was done
                 stream = recovered.recipient, recovered.runs[0].sender_session
-                found[stream] = max(found.get(stream, recovered), recovered, key=attrgetter("settled"))
-            for recipient, runs, settled in found.values():
+                streams[stream] = max(streams.get(stream, recovered), recovered, key=attrgetter("settled"))
+            for recipient, runs, settled in streams.values():
                 self.settle(recipient, runs[0].sender_session, settled)
                 for run in runs:
                     self.add(recipient, run.sender_session, run.first, pickle.loads(run.block))
             self._thread.start()
-            if found:
+            if streams:
                 self.sync()
             for file in files.values():  # somebody else may open them before they are gone
                 file.truncate(0)
@@ -146,7 +150,7 @@ class Journal:
                 database.execute("DROP TABLE IF EXISTS runs")
         for path in (*files, *databases):
             _remove(path)
-        return list(found.values())
+        return list(streams.values())
 
     # -- the life of a message ----
 
@@ -180,13 +184,13 @@ class Journal:
         Raises:
             JournalError: it cannot be written, or is not within 30 s.
         """
-        now = next(self._order)
+        ticket = next(self._order)
         if not self._write_lock.acquire(timeout=SYNC_SECONDS):
             raise JournalError(
                 f"journal: {self.folder} cannot be written: no answer within {SYNC_SECONDS:g} s"
             )
         try:
-            if self._written < now:
+            if self._written < ticket:
                 self._write()
         finally:
             self._write_lock.release()
@@ -218,7 +222,7 @@ class Journal:
 
     def _write_periodically(self) -> None:
         while True:
-            closing = self._closing.wait(TIDY_SECONDS)
+            closing = self._closing.wait(WRITE_INTERVAL_SECONDS)
             with self._write_lock:
                 if self._added or self._settled:
                     self._write()
@@ -227,7 +231,9 @@ class Journal:
 
     def _write(self) -> None:
         """Write what was added. What fails or is interrupted forgets nothing: the next write has it too."""
-        now, settled, added = next(self._order), len(self._settled), len(self._added)  # which come before
+        ticket = next(self._order)  # drawn first, so that the counts cover every call with an earlier ticket
+        settled = len(self._settled)
+        added = len(self._added)
         try:
             self._commit(added, settled)
         except BaseException as error:
@@ -237,7 +243,7 @@ class Journal:
                 raise
             self._failed = error
             return
-        self._written = now
+        self._written = ticket
         self._failed = None
         for queue, count in ((self._added, added), (self._settled, settled)):
             for _ in range(count):
@@ -292,7 +298,7 @@ def _remove(path: Path) -> None:
 
 def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dict[Path, sqlite3.Connection]:
     """Return the databases of dead processes, locked and as they are."""
-    found = {}
+    databases = {}
     for path in sorted(folder.glob(f"*{SUFFIX}")):
         try:
             if path == own or path.stat().st_size == 0:  # its process is just making it
@@ -300,30 +306,30 @@ def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dic
             database = sqlite3.connect(path, timeout=0.0, isolation_level=None)
             locks.callback(database.close)
             database.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT;")
-            found[path] = database
+            databases[path] = database
         except FileNotFoundError:  # its process has just ended
             continue
         except sqlite3.Error as error:
             # Its process lives, or has ended since.
             if not error.sqlite_errorname.startswith(("SQLITE_BUSY", "SQLITE_IOERR_FSTAT")):
                 raise _invalid_file_error(f"{path}: {error}") from error
-    return found
+    return databases
 
 
 def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
     """Return the files of records that dead processes have left, locked."""
-    found: dict[Path, BinaryIO] = {}
+    files: dict[Path, BinaryIO] = {}
     for path in folder.glob(f"*{LEGACY_SUFFIX}"):
         try:
             file = locks.enter_context(path.open("r+b"))
             # Not `FileLock`, which may empty or remove the file that it locks.
             if lock_descriptor(file.fileno(), blocking=False):  # else its process lives
-                found[path] = file
+                files[path] = file
         except FileNotFoundError:  # another process was quicker
             continue
         except OSError as error:
             raise _invalid_file_error(f"{path}: {error}") from error
-    return found
+    return files
 
 
 def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
@@ -353,7 +359,9 @@ def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
         raise _invalid_file_error(str(error)) from error
 
 
-def _parse_streams(offsets: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]) -> list[RecoveredStream]:
+def _parse_streams(
+    offsets: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]
+) -> list[RecoveredStream]:
     """Return the streams in the rows of the two tables, checked: somebody may have changed them."""
     settled = {(recipient, sender_session): offset for recipient, sender_session, offset in offsets}
     streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)

@@ -34,7 +34,9 @@ if TYPE_CHECKING:
 
 MAX_DEFAULT_SHARDS = 4  # unless more are asked for
 MAX_CONCURRENT_CALLS = 10_000  # that one of them keeps open at once
-MAX_WAIT_SECONDS = min(1e9, threading.TIMEOUT_MAX - 3600.0)  # seconds; Windows cannot wait for more than 49 days
+MAX_WAIT_SECONDS = min(
+    1e9, threading.TIMEOUT_MAX - 3600.0
+)  # seconds; Windows cannot wait for more than 49 days
 START_SECONDS = 60.0  # for them to start, at least: a busy machine takes its time
 CHECK_SECONDS = 0.1  # of a wait, between looks at what only time brings about
 LOCK = threading.RLock()  # of opening a bus that this process may have by then
@@ -64,8 +66,8 @@ class BusSettings:
         """Start what carries a new bus."""
         if self.backend == "local":
             return LocalTransport()
-        number = self.num_shards or max(1, min(MAX_DEFAULT_SHARDS, available_cores() // 2))
-        return _start_shards(number, max(self.timeout, START_SECONDS))
+        count = self.num_shards or max(1, min(MAX_DEFAULT_SHARDS, available_cores() // 2))
+        return _start_shards(count, max(self.timeout, START_SECONDS))
 
     def join(self, handle: Any) -> Transport:
         """Return what carries a bus that another process has passed on; see the carriers' `handle`."""
@@ -79,7 +81,7 @@ class BusSettings:
         return RayTransport(handle)
 
 
-def _start_shards(number: int, seconds: float) -> RayTransport:
+def _start_shards(count: int, seconds: float) -> RayTransport:
     """Start so many actors, on the cluster of ``RAY_ADDRESS`` or one of this process where it has none."""
     import ray
 
@@ -91,19 +93,19 @@ def _start_shards(number: int, seconds: float) -> RayTransport:
         join_ray(address)
     elif started_ray:
         start_ray(num_cpus=available_cores())
-    factory: Any = ray.remote(num_cpus=0, max_restarts=-1, max_concurrency=MAX_CONCURRENT_CALLS, enable_task_events=False)(
-        ShardActor
-    )
+    factory: Any = ray.remote(
+        num_cpus=0, max_restarts=-1, max_concurrency=MAX_CONCURRENT_CALLS, enable_task_events=False
+    )(ShardActor)
     # The actors end with this process anyway: beside it, the loss of another node cannot take them.
-    actors = [factory.options(**pinned()).remote() for _ in range(number)]
+    actors = [factory.options(**pinned()).remote() for _ in range(count)]
     transport = RayTransport(actors, owner=True, started_ray=started_ray)
     try:
         ready, missing = ray.wait(
-            [a.call_shard.remote("stats") for a in actors], num_returns=number, timeout=seconds
+            [a.call_shard.remote("stats") for a in actors], num_returns=count, timeout=seconds
         )
         if missing:
             raise BusPlacementError(
-                f"message bus: {number} actors must start within {seconds:g} s, got {len(ready)} that did"
+                f"message bus: {count} actors must start within {seconds:g} s, got {len(ready)} that did"
             )
     except BaseException:
         transport.close()
@@ -152,14 +154,14 @@ class OpenBus:
         deadline = time.monotonic() + seconds
         while True:
             self._pump_transport()
-            left = {o.recipient: o for o in list(self._client.outbox.queues.values()) if o.outstanding}
-            if not left:
+            pending = {q.recipient: q for q in list(self._client.outbox.queues.values()) if q.outstanding}
+            if not pending:
                 return
-            queue = max(left.values(), key=lambda queue: queue.outstanding)
+            queue = max(pending.values(), key=lambda queue: queue.outstanding)
             if time.monotonic() > deadline:
                 raise MessageDeliveryTimeout(
                     f"flush: all messages must be acknowledged within {seconds:g} s, got "
-                    f"{sum(queue.outstanding for queue in left.values())} that are not, most of them for "
+                    f"{sum(queue.outstanding for queue in pending.values())} that are not, most of them for "
                     f"{queue.recipient!r} ({queue.outstanding}); see whether it receives, or raise timeout"
                 )
             with queue.lock:
@@ -175,10 +177,10 @@ class OpenBus:
     def stats(self, *, shards: bool = True) -> dict[str, Any]:
         """Return figures of this process; with ``shards``, those too, for which it may have to wait."""
         self._pump_transport()
-        figures: dict[str, Any] = dict(self._client.stats())
+        counters: dict[str, Any] = dict(self._client.stats())
         if shards:
-            figures["shards"] = self._transport.call_shard("stats", timeout=self._settings.timeout)
-        return figures
+            counters["shards"] = self._transport.call_shard("stats", timeout=self._settings.timeout)
+        return counters
 
     @property
     def num_shards(self) -> int:
@@ -236,15 +238,15 @@ class OpenBus:
 
 
 def _rejoin(
-    kind: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
+    bus_class: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
     """Return this process's handle on a bus that was pickled."""
     with LOCK:
-        found = OPEN_BUSES.get(identity)
-        if found is None:
-            found = kind.__new__(kind)
-            OpenBus.__init__(found, identity, settings, settings.join(handle), journal)
-        return found
+        bus = OPEN_BUSES.get(identity)
+        if bus is None:
+            bus = bus_class.__new__(bus_class)
+            OpenBus.__init__(bus, identity, settings, settings.join(handle), journal)
+        return bus
 
 
 def check_seconds(name: str, value: float) -> float:

@@ -20,7 +20,7 @@ import numpy as np
 
 from camac_dra.coordination.bus.pickling import dumps
 from camac_dra.coordination.bus.shard import shard_of
-from camac_dra.coordination.bus.wire import Ack, Block, RawEnvelope, EnvelopeRun, Segment
+from camac_dra.coordination.bus.wire import Ack, Block, EnvelopeRun, RawEnvelope, Segment
 from camac_dra.utils.errors import MessageError
 
 if TYPE_CHECKING:
@@ -31,7 +31,8 @@ LARGE_BYTES = 64 * 2**10
 MAX_PROCESS_BYTES = 512 * 2**20  # of messages under way from one process, where another large one is admitted
 MAX_QUEUE_BYTES = 64 * 2**20  # under way to one recipient; the last message may exceed it
 RUN_BYTES = 512 * 2**10  # a run of messages ends where it exceeds this
-MAX_DEAD_LETTERS, MAX_DEAD_LETTER_BYTES = 10_000, 64 * 2**20  # of dead letters
+MAX_DEAD_LETTERS = 10_000
+MAX_DEAD_LETTER_BYTES = 64 * 2**20  # total over all dead letters
 
 
 def encode(message: dict[str, Any], portable: bool = False) -> bytes:
@@ -142,16 +143,18 @@ class SendQueue:
             self._packed = last
             self._runs.append(run)
 
-    def take(self, room: int) -> list[Segment]:
+    def take(self, budget: int) -> list[Segment]:
         """Return what is to be sent, up to ``room`` bytes and the run that exceeds it."""
         self._pack_run()
         segments: list[Segment] = []
         for run in itertools.islice(self._runs, self._sent, None):
-            if room <= 0:
+            if budget <= 0:
                 break
-            segments.append(Segment(self.recipient, run, self.settled[run.sender_session], starts_resend=self._sent == 0))
+            segments.append(
+                Segment(self.recipient, run, self.settled[run.sender_session], starts_resend=self._sent == 0)
+            )
             self._sent += 1
-            room -= len(run.block)
+            budget -= len(run.block)
         return segments
 
     def resend_unsettled(self) -> None:
@@ -241,22 +244,22 @@ class Outbox:
             self.unannounced[shard_of(name, len(self.unannounced))].append(name)
             self.names.add(name)
 
-    def queue(self, recipient: str) -> SendQueue:
+    def queue_for(self, recipient: str) -> SendQueue:
         """Return the outlet to a recipient, made at first use."""
         with self._lock:
-            found = self.queues.get(recipient)
-            if found is None:
+            queue = self.queues.get(recipient)
+            if queue is None:
                 shard = shard_of(recipient, len(self.unsent))
-                found = SendQueue(recipient, shard, self._sender_session, self._max_queue_size, self._first)
-                self.queues[recipient] = found
-        return found
+                queue = SendQueue(recipient, shard, self._sender_session, self._max_queue_size, self._first)
+                self.queues[recipient] = queue
+        return queue
 
     def send(self, sender: str, recipient: str, payloads: Sequence[bytes]) -> int:
         """Admit messages while there is room; return how many."""
         if sender not in self.names:
             self.announce(sender)
         while True:
-            queue = self.queues.get(recipient) or self.queue(recipient)
+            queue = self.queues.get(recipient) or self.queue_for(recipient)
             with queue.lock:
                 if queue.dropped:
                     continue
@@ -282,17 +285,17 @@ class Outbox:
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:
         """Take over the log that a dead process has left in a journal, before the first session begins."""
-        queue = self.queue(recipient)
+        queue = self.queue_for(recipient)
         queue.adopt(runs, settled)
         self.unsent[queue.shard].append(queue)
 
     def settle(self, ack: Ack) -> None:
         """Drop what is settled, and keep what comes back with it."""
-        queue = self.queue(ack.recipient)
+        queue = self.queue_for(ack.recipient)
         with queue.lock:
             rejected = list(queue.rejected(ack))
-            news = queue.settle(ack)
-        if news and self._journal is not None:
+            advanced = queue.settle(ack)
+        if advanced and self._journal is not None:
             self._journal.settle(ack.recipient, ack.sender_session, ack.offset)
         for number, reason, envelope in rejected:
             self._store_dead_letter((ack.recipient, ack.sender_session, number), reason, envelope)
@@ -302,7 +305,9 @@ class Outbox:
             self.num_dead_letters += 1
             self._dead_letters[key] = reason, envelope
             self._dead_letter_bytes += len(envelope[1])
-        while len(self._dead_letters) > MAX_DEAD_LETTERS or (self._dead_letter_bytes > MAX_DEAD_LETTER_BYTES and len(self._dead_letters) > 1):
+        while len(self._dead_letters) > MAX_DEAD_LETTERS or (
+            self._dead_letter_bytes > MAX_DEAD_LETTER_BYTES and len(self._dead_letters) > 1
+        ):
             _, (_, oldest) = self._dead_letters.pop(next(iter(self._dead_letters)))
             self._dead_letter_bytes -= len(oldest)
 
@@ -321,17 +326,17 @@ class Outbox:
                 self.unsent[queue.shard].append(queue)
                 queue.resend_unsettled()
 
-    def collect(self, shard: int, room: int) -> list[Segment]:
+    def collect(self, shard: int, budget: int) -> list[Segment]:
         """Return what is to be sent to a shard, up to ``room`` bytes and the run that exceeds it."""
         segments: list[Segment] = []
-        while self.unsent[shard] and room > 0:
+        while self.unsent[shard] and budget > 0:
             queue = self.unsent[shard].popleft()
             with queue.lock:
-                some = queue.take(room)
+                batch = queue.take(budget)
                 if queue.unsent:
                     self.unsent[shard].append(queue)
-            segments += some
-            room -= sum(len(segment.run.block) for segment in some)
+            segments += batch
+            budget -= sum(len(segment.run.block) for segment in batch)
         return segments
 
     def clean_up(self) -> None:

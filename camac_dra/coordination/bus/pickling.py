@@ -87,8 +87,8 @@ def _reduce_tensor(tensor: torch.Tensor) -> Any:
     rebuild, arguments = _compact(plain).requires_grad_(tensor.requires_grad).__reduce_ex__(PROTOCOL)
     if type(tensor) is torch.Tensor and not vars(tensor):
         return rebuild, arguments
-    rebuild_with_state, (_, kind, _, state) = tensor.__reduce_ex__(PROTOCOL)
-    return rebuild_with_state, (rebuild, kind, arguments, state)
+    rebuild_with_state, (_, tensor_class, _, state) = tensor.__reduce_ex__(PROTOCOL)
+    return rebuild_with_state, (rebuild, tensor_class, arguments, state)
 
 
 def _pickles_its_storage(tensor: torch.Tensor) -> bool:

@@ -92,7 +92,10 @@ class ShardActor:
     async def read_latest(self, slots: list[Slot], at_least: int | None, seconds: float) -> list[Latest]:
         """Return values, once all have versions of at least so much or time is up."""
         deadline = time.monotonic() + seconds
-        while not self._shard.topics.have_version(slots, at_least) and (remaining := deadline - time.monotonic()) > 0:
+        while (
+            not self._shard.topics.have_version(slots, at_least)
+            and (remaining := deadline - time.monotonic()) > 0
+        ):
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._published.wait(), remaining)
         return self._shard.topics.read(slots)
@@ -226,7 +229,9 @@ class RayTransport:
                     self.wake(index)
             except RayError as error:
                 if isinstance(error, GetTimeoutError) and link.ready:
-                    poll_timeout = min(2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS)  # a large answer on a slow network
+                    poll_timeout = min(
+                        2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS
+                    )  # a large answer on a slow network
                 client.suspend(index)
                 if isinstance(error, ActorDiedError) and not self._wait_for_restart(actor):
                     self._close_client(
@@ -324,7 +329,9 @@ class RayTransport:
         in time.
         """
         indices = range(self.num_shards) if shard is None else [shard]
-        replies = self._query(indices, lambda n: self._actors[n].call_shard.remote(method, *arguments), timeout)
+        replies = self._query(
+            indices, lambda n: self._actors[n].call_shard.remote(method, *arguments), timeout
+        )
         return list(replies.values())
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
@@ -334,8 +341,10 @@ class RayTransport:
         session = self.client.links[index].session
         actor = self._actors[index]
         client = self.client.name
-        found = self._query([index], lambda _: actor.register.remote(client, session, agent_id), CALL_TIMEOUT_SECONDS)
-        return found.get(index, "wait"), session
+        replies = self._query(
+            [index], lambda _: actor.register.remote(client, session, agent_id), CALL_TIMEOUT_SECONDS
+        )
+        return replies.get(index, "wait"), session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
         """Return values, once all have versions of at least so much or time is up."""
@@ -348,10 +357,10 @@ class RayTransport:
             remaining = max(deadline - time.monotonic(), 0.0)
             return self._actors[index].read_latest.remote(requests[index], at_least, remaining)
 
-        found: dict[Slot, Latest] = {}
+        latest: dict[Slot, Latest] = {}
         for index, values in self._query(list(requests), read, timeout).items():
-            found.update(zip(requests[index], values, strict=True))
-        return found
+            latest.update(zip(requests[index], values, strict=True))
+        return latest
 
     def kill(self, index: int) -> None:
         """Kill an actor as a crash would."""

@@ -15,8 +15,8 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from camac_dra.coordination.bus.wire import (
-    MAX_TRANSFER_BYTES,
     HANDED,
+    MAX_TRANSFER_BYTES,
     RETURNED,
     Ack,
     Download,
@@ -73,7 +73,9 @@ class Shard:
         self._next_tick = now
         self._sessions: dict[str, _Session] = {}
         self._recipients: dict[str, _Recipient] = {}
-        self._unregistered: dict[str, tuple[str, Offsets]] = {}  # unregistered agents: where, and how far they had come
+        self._unregistered: dict[
+            str, tuple[str, Offsets]
+        ] = {}  # unregistered agents: where, and how far they had come
         self._adopters: dict[str, str] = {}  # clients that hold the log of a dead one
 
     # -- sessions ----
@@ -83,7 +85,10 @@ class Shard:
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
-        for name, offsets in hello.unregistered.items():  # unless it is elsewhere by now, or will be said to be soon
+        for (
+            name,
+            offsets,
+        ) in hello.unregistered.items():  # unless it is elsewhere by now, or will be said to be soon
             if self._recipient(name).host is None:
                 self._unregistered.setdefault(name, (client, offsets))
         for name in hello.names:
@@ -109,15 +114,15 @@ class Shard:
         session = self._sessions.get(client)
         if session is None or not (session.out or session.segments):
             return None
-        found = session.out
+        download = session.out
         session.out = Download(session.number)
-        room = MAX_TRANSFER_BYTES
-        while session.segments and room > 0:
-            found.segments.append(session.segments.popleft())
-            room -= len(found.segments[-1].run.block)
+        budget = MAX_TRANSFER_BYTES
+        while session.segments and budget > 0:
+            download.segments.append(session.segments.popleft())
+            budget -= len(download.segments[-1].run.block)
         if session.segments:
             self.woken.add(client)
-        return found
+        return download
 
     def tick(self, now: float) -> None:
         """Forget clients that have been silent for long, and agents that have left."""
@@ -137,7 +142,9 @@ class Shard:
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
-        self._adopters = {sender_session: adopter for sender_session, adopter in self._adopters.items() if adopter != client}
+        self._adopters = {
+            sender_session: adopter for sender_session, adopter in self._adopters.items() if adopter != client
+        }
         for recipient in self._recipients.values():
             recipient.senders.pop(client, None)
             if recipient.host == client:
@@ -183,9 +190,9 @@ class Shard:
         recipient.challenged = None
         self.topics.forget_sender(name, keep_client=client)
         if name in self._unregistered:
-            where, self._pending_download(client).unregistered[name] = self._unregistered.pop(name)
-            if where != client:
-                self._pending_download(where).moved.append(name)
+            previous_host, self._pending_download(client).unregistered[name] = self._unregistered.pop(name)
+            if previous_host != client:
+                self._pending_download(previous_host).moved.append(name)
         self._request_resend(name)
 
     def _drop_queued(self, name: str) -> None:
@@ -230,7 +237,9 @@ class Shard:
             self._recipient(name)
         for ack in upload.acks:
             if self._recipient(ack.recipient).host == client:
-                self._pending_download(self._adopters.get(ack.sender_session, ack.sender_session)).acks.append(ack)
+                self._pending_download(
+                    self._adopters.get(ack.sender_session, ack.sender_session)
+                ).acks.append(ack)
         for segment in upload.segments:
             if segment.run.sender_session != client:
                 self._adopters[segment.run.sender_session] = client
@@ -263,7 +272,11 @@ class Shard:
         recipient, run, settled, _ = segment
         offsets = self._unregistered[recipient][1]
         delivered = max(settled, offsets[HANDED].get(run.sender_session, 0))
-        rejections = [Rejection(n, reason) for sender_session, n, reason in offsets[RETURNED] if sender_session == run.sender_session]
+        rejections = [
+            Rejection(n, reason)
+            for sender_session, n, reason in offsets[RETURNED]
+            if sender_session == run.sender_session
+        ]
         rejections += [Rejection(number, GONE) for number in range(delivered + 1, run.last + 1)]
         return Ack(recipient, run.sender_session, run.last, tuple(rejections))
 

@@ -114,7 +114,9 @@ class TopicStore:
     def forget_sender(self, sender: str, keep_client: str = "") -> None:
         """End all topics of a sender, but those whose newest value is of one client."""
         topics = self._senders.pop(sender, OrderedDict())
-        if kept := OrderedDict((topic, value) for topic, value in topics.items() if value.client == keep_client):
+        if kept := OrderedDict(
+            (topic, value) for topic, value in topics.items() if value.client == keep_client
+        ):
             self._senders[sender] = kept
 
     def forget_client(self, client: str) -> None:
@@ -135,7 +137,9 @@ class Hello:
     session: int
     names: list[str]  # agents that have spoken there
     hosted: list[str]  # agents that it receives for
-    unregistered: dict[str, Offsets]  # agents that it does not receive for any more, and how far they had come
+    unregistered: dict[
+        str, Offsets
+    ]  # agents that it does not receive for any more, and how far they had come
 
 
 @dataclass(slots=True)
@@ -158,7 +162,9 @@ class Download:
     """What a shard tells a client."""
 
     session: int
-    unregistered: dict[str, Offsets] = field(default_factory=dict)  # how far earlier lives of its agents had come
+    unregistered: dict[str, Offsets] = field(
+        default_factory=dict
+    )  # how far earlier lives of its agents had come
     acks: list[Ack] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
     resend: list[str] = field(default_factory=list)  # recipients who are to be sent everything again
