@@ -71,9 +71,12 @@ def test_page_has_every_setting_below_its_section() -> None:
 @pytest.mark.parametrize(
     ("name", "ending"),
     [
-        ("epsilon_decay", "Applies if `training.trainer` is own, and the learner is dqn | can change |"),
-        ("max_neighbors", "Applies if `environment.observation_type` is graph |  |"),
-        ("gamma", "Applies if `model.type` is not market or evolution | can change |"),
+        (
+            "epsilon_decay",
+            "It applies only if `training.trainer` is own, and the learner is dqn. | can change |",
+        ),
+        ("max_neighbors", "It applies only if `environment.observation_type` is graph. |  |"),
+        ("gamma", "It applies only if `model.type` is not market or evolution. | can change |"),
     ],
 )
 def test_page_says_when_a_setting_applies_and_whether_it_can_change(name: str, ending: str) -> None:
@@ -88,7 +91,7 @@ def test_every_condition_is_distinct_and_tests_something_that_exists() -> None:
 
 def test_every_setting_has_a_description() -> None:
     for path, setting in settings().items():
-        assert setting.get("description"), path
+        assert re.fullmatch(r"[A-Z].*\.", setting["description"]), path
 
 
 def test_every_option_of_the_guide_is_there() -> None:

@@ -27,31 +27,37 @@ from camac_dra.utils.schema.training import TrainingConfig
 class About(Section):
     """Describes a configuration file to someone choosing one; has no effect on a run."""
 
-    problem: Text = Field(description="who shares what, in one sentence")
-    data: Text = Field(description="source of the data")
-    minutes: Positive = Field(description="training time on one core")
+    problem: Text = Field(description="Describe in one sentence which agents share which resources.")
+    data: Text = Field(description="Name the source of the data.")
+    minutes: Positive = Field(description="Give the training time on one core, in minutes.")
 
 
 class CoordinationConfig(Section):
     """How agents agree on their requests, and how conflicts are resolved. Ignored with a ``factory``."""
 
     protocol: Literal["none", "centralized", "distributed_consensus", "gossip"] = setting(
-        "none", "how agents agree on their requests before making them"
+        "none", "Choose how agents agree on their requests before they submit them."
     )
     objective: Literal["proportional", "weighted", "max_weight"] = setting(
         "proportional",
-        "how requests are cut to fit a capacity: proportionally, low weights first (weighted), or low weight "
-        "times queue length first (max_weight)",
+        "Choose how requests are reduced to fit a capacity: all by the same factor (proportional), lowest "
+        "weight first (weighted), or lowest product of weight and queue length first (max_weight).",
         If.PROTOCOL,
     )
-    conflict_resolver: Mechanism | None = setting(None, "another name for environment.mechanism")
+    conflict_resolver: Mechanism | None = setting(None, "This is an alias of environment.mechanism.")
     message_timeout: Positive = setting(
-        5.0, "seconds allowed for a message, and so for a decision; deployment only"
+        5.0,
+        "Set the timeout in seconds for a message, and therefore for a decision. It is used only in "
+        "deployment.",
     )
     sync_interval: Count = setting(
-        10, "steps between state updates to neighbours; used by Agent, Protocol and deploy, not by training"
+        10,
+        "Set the number of steps between state updates to neighbours. Agent, Protocol and deploy use it; "
+        "training does not.",
     )
-    max_queue_size: Count = setting(1000, "maximum queued messages per agent; deployment only")
+    max_queue_size: Count = setting(
+        1000, "Limit the number of queued messages per agent. The limit is used only in deployment."
+    )
 
 
 DEFERRAL_PRICE = 1.3  # with a protocol, where nothing else is said
@@ -89,10 +95,15 @@ NEEDED: dict[str, dict[str, Any]] = {
 class Config(Section):
     """A whole configuration: the problem, the network, the training and the coordination."""
 
-    environment: EnvironmentConfig = setting(EnvironmentConfig, "the decision problem")
-    model: ModelConfig = setting(ModelConfig, "the network")
-    training: TrainingConfig = setting(TrainingConfig, "sampling, optimisation, evaluation and checkpoints")
-    coordination: CoordinationConfig = setting(CoordinationConfig, "agreement and conflict resolution")
+    environment: EnvironmentConfig = setting(EnvironmentConfig, "This section defines the decision problem.")
+    model: ModelConfig = setting(ModelConfig, "This section defines the network and its learning algorithm.")
+    training: TrainingConfig = setting(
+        TrainingConfig, "This section controls sampling, optimisation, evaluation and checkpoints."
+    )
+    coordination: CoordinationConfig = setting(
+        CoordinationConfig,
+        "This section controls how agents agree on requests and how conflicts are resolved.",
+    )
 
     @property
     def agreement(self) -> str | None:

@@ -129,7 +129,7 @@ def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **ch
     """
     conditions = [str(condition) for condition in when]
     if conditions:
-        meaning += f". Applies if {', and '.join(conditions)}"
+        meaning = f"{meaning.removesuffix('.')}. It applies only if {', and '.join(conditions)}."
     marks: dict[str, Any] = {"applies_if": conditions, "resumable": resumable}
     checks["default_factory" if callable(default) else "default"] = default
     return Field(description=meaning, json_schema_extra={k: v for k, v in marks.items() if v}, **checks)

@@ -22,7 +22,7 @@ Node = dict[str, Any]  # of a JSON schema
 
 MOST_LISTED = 12  # names of a section that a message lists where none is near
 _SCALARS = {"boolean": "true or false", "string": "a string", "null": "null"}
-_SIZES = "named overrides for other sizes of the problem; select one with --size NAME"
+_SIZES = "Define other sizes of the problem as named sets of overrides. Select one with --size NAME."
 
 PAGE = """# Settings
 
@@ -36,9 +36,10 @@ On the command line, use the dotted name: `--environment.num_agents 20`. Write l
 `--model.hidden_sizes "[64, 64]"`. Strings are taken literally, except `null` for a setting that can be null:
 to name a run `null`, pass `--training.name '"null"'`.
 
-- **Applies if**: when the condition does not hold, the setting is reset to its default, with a warning. *The
-  learner* is `model.type`, or dqn or sac with RLlib's DQN or SAC. *The network* is `model.body` if set, and
-  `model.type` otherwise. With `training.trainer: own`, conditions on `training.algorithm` always hold.
+- **It applies only if**: when the condition does not hold, the setting is reset to its default, with a
+  warning. *The learner* is dqn or sac when you train with RLlib's DQN or SAC, and `model.type` otherwise.
+  *The network* is `model.body` if set, and `model.type` otherwise. With `training.trainer: own`, conditions
+  on `training.algorithm` always hold.
 - **On resume**: only settings marked *can change* may be overridden when you resume a run.
 """
 TABLE = "| setting | default | value | meaning | on resume |\n|---|---|---|---|---|"

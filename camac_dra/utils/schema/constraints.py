@@ -12,15 +12,16 @@ from camac_dra.utils.schema.base import Count, NonNegative, Positive, Section, T
 class GroupConfig(Section):
     """One capacity group: the agents that share a limit, per resource."""
 
-    name: Text = Field(description="name of the group, for messages and plots")
-    agents: list[Whole | Text] = Field(description="members, as indices (from 0) or agent ids")
+    name: Text = Field(description="This name identifies the group in messages and plots.")
+    agents: list[Whole | Text] = Field(description="List the members by index (from 0) or by agent id.")
     limits: dict[str, NonNegative] = Field(
-        description="capacity by resource, in its own unit; omitted resources are unlimited"
+        description="Set the group's capacity for each resource, in that resource's unit. Resources that "
+        "are not listed are unlimited."
     )
     lent: bool = setting(
         False,
-        "treat the limits as the members' current quotas: not enforced, but used by the rules fixed_quotas "
-        "and quotas_lent",
+        "Treat the limits as the members' current quotas. They are then not enforced, but the baselines "
+        "fixed_quotas and quotas_lent use them.",
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -32,13 +33,17 @@ class GroupConfig(Section):
 class ConstraintsConfig(Section):
     """Capacity groups, and limits on what each agent may use."""
 
-    num_groups: Count = setting(1, "split the agents and the pool into this many equal groups")
+    num_groups: Count = setting(1, "Split the agents and the pool into this many equal groups.")
     groups: list[GroupConfig] | None = setting(
-        None, "explicit groups, which may overlap; the pool (resource_limits) remains group 0"
+        None,
+        "List the capacity groups explicitly. They may overlap, and the pool (resource_limits) remains "
+        "group 0.",
     )
     agent_limits: dict[str, Positive] = setting(
-        dict, "maximum use per agent and step, by resource, in its own unit"
+        dict, "Limit how much of each resource one agent can use per step, in that resource's unit."
     )
     access: dict[str, list[Whole | Text]] | None = setting(
-        None, "agents (indices or ids) allowed to use each resource; omitted resources are open to all"
+        None,
+        "List the agents (by index or id) that may use each resource. Resources that are not listed are "
+        "open to all agents.",
     )

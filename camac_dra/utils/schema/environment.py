@@ -53,9 +53,19 @@ SAMPLED: Literal["sampled"] = "sampled"
 class ObjectiveWeights(Section):
     """The weight of each objective. Arrays of objectives use the same order."""
 
-    service: NonNegative = setting(0.0, "weight * served, minus holding and loss costs, in fair shares")
-    cost: NonNegative = setting(0.0, "the negated price of the grants, in fair shares")
-    fairness: NonNegative = setting(0.0, "service in fair shares, times Jain's index of the service ratios")
+    service: NonNegative = setting(
+        0.0,
+        "This weights the service objective: the amount served times the agent's weight, minus holding and "
+        "loss costs, in fair shares.",
+    )
+    cost: NonNegative = setting(
+        0.0, "This weights the cost objective: the negative price of the grants, in fair shares."
+    )
+    fairness: NonNegative = setting(
+        0.0,
+        "This weights the fairness objective: the service in fair shares, times Jain's index of the service "
+        "ratios.",
+    )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Something must count."""
@@ -79,124 +89,162 @@ SUM_OVER_RESOURCES: dict[str, str | None] = {
 class EnvironmentConfig(ForeignProblem):
     """The decision problem: the allocation problem, or a third-party environment made by ``factory``."""
 
-    num_agents: Count = setting(10, "number of agents")
-    agent_prefix: Text = setting("agent", "agents are named PREFIX_0, PREFIX_1, ...")
+    num_agents: Count = setting(10, "Set the number of agents.")
+    agent_prefix: Text = setting("agent", "Agents are named PREFIX_0, PREFIX_1 and so on.")
     agent_names: list[Text] | None = setting(
-        None, "agent names, which also set num_agents; null: use agent_prefix", min_length=1
+        None,
+        "List the agents' names, which also sets num_agents. If null, the names are built from agent_prefix.",
+        min_length=1,
     )
     num_resources: Count = setting(
-        5, "number of resources; unnamed ones are called resource_3, resource_4, ..."
+        5,
+        "Set the number of resources. Those not named in resource_limits are called resource_3, resource_4 "
+        "and so on.",
     )
     resource_limits: dict[str, Positive] = setting(
         lambda: {"cpu": 1000.0, "memory": 500.0, "bandwidth": 10000.0},
-        "capacity of the pool per step, by resource, in any unit; unnamed resources get 1000",
+        "Set the pool's capacity per step for each resource, in any unit. Resources that are not listed get "
+        "a capacity of 1000.",
         min_length=1,
     )
-    max_episode_length: Count = setting(200, "steps per episode; it is then truncated, not terminated")
+    max_episode_length: Count = setting(200, "Episodes are truncated (not terminated) after this many steps.")
     horizon: Count | None = setting(
-        None, "steps of advance notice that agents get of the episode's end; null: known from the start"
+        None,
+        "Agents see the end of the episode coming this many steps in advance. If null, they see it from the "
+        "start.",
     )
-    constraints: ConstraintsConfig = setting(ConstraintsConfig, "capacity groups, limits, access")
-    dynamics: DynamicsConfig = setting(DynamicsConfig, "demand, capacity, price, presence")
-    topology: TopologyKind = setting("fully_connected", "the communication graph")
-    topology_options: TopologyOptions = setting(TopologyOptions, "parameters of the generator")
+    constraints: ConstraintsConfig = setting(
+        ConstraintsConfig, "This section defines capacity groups, per-agent limits and access to resources."
+    )
+    dynamics: DynamicsConfig = setting(
+        DynamicsConfig,
+        "This section defines how demand, capacity, prices and the presence of agents change over time.",
+    )
+    topology: TopologyKind = setting("fully_connected", "Choose the shape of the communication graph.")
+    topology_options: TopologyOptions = setting(
+        TopologyOptions, "This section holds the parameters of the topology generator."
+    )
     message_delay: NonNegative = setting(
         0.0,
-        "delay of a neighbour's data in steps, times the edge weight, rounded up; at least 1 on edges with a "
-        "weight above 1",
+        "Delay a neighbour's data by this many steps times the edge weight, rounded up. Edges with a weight "
+        "above 1 always have a delay of at least one step.",
         If.NOT_FULL_VIEW,
     )
     message_loss: Probability = setting(
-        0.0, "probability of losing a neighbour's data; the last value is kept", If.NOT_FULL_VIEW
+        0.0,
+        "Set the probability that a neighbour's data is lost, in which case the agent keeps the last value "
+        "it received.",
+        If.NOT_FULL_VIEW,
     )
 
-    contention: NonNegative = setting(1.0, "usable capacity lost per unit of overload; 0: none")
-    contention_floor: Probability = setting(0.3, "share of the capacity that is always usable")
+    contention: NonNegative = setting(
+        1.0, "Set how much usable capacity is lost per unit of overload. With 0, overload costs no capacity."
+    )
+    contention_floor: Probability = setting(
+        0.3, "This fraction of the capacity stays usable under any overload."
+    )
     mechanism: Mechanism = setting(
         "proportional",
-        "turns conflicting requests into grants: the name of a rule, or your own function as a dotted path "
-        "or a callable",
+        "Choose the mechanism that turns conflicting requests into grants. Give the name of a built-in one, "
+        "or your own function as a dotted path or a callable.",
     )
     agreement: Literal["proportional", "weighted", "max_weight"] | None = setting(
         None,
-        "like coordination.objective, for when this section is used on its own; null: no agreement",
+        "This takes the place of coordination.objective when the environment section is used on its own. If "
+        "null, agents do not coordinate their requests.",
         If.NO_BIDS,
     )
-    whole_units: list[Text] = setting(list, "resources granted only in whole units, such as GPUs")
+    whole_units: list[Text] = setting(
+        list, "List the resources that are granted only in whole units, such as GPUs."
+    )
     coupling: Literal["additive", "leontief"] = setting(
-        "additive", "leontief: the scarcest resource limits service of the whole bundle"
+        "additive",
+        "Choose whether each resource is served independently (additive) or the scarcest resource limits "
+        "the service of the whole bundle (leontief).",
     )
     backlog_limit: Positive | None = setting(
-        8.0, "maximum queue per agent and resource, in fair shares; null: no limit"
+        8.0, "Limit the queue of each agent for each resource, in fair shares. If null, queues are unlimited."
     )
     patience: Count | Text | dict[str, Count | Text] | None = setting(
         None,
-        "time until unserved demand is lost, counting the step it arrives in: steps or a "
-        "duration (30min, 12h, 2d), for all or by agent. Setting it makes backlog_limit default to null; "
-        "null: no deadline",
+        "Set the deadline after which unserved demand is lost, counting the step in which it arrives. Give "
+        "a number of steps or a duration (30min, 12h, 2d), either for all agents or per agent. Setting it "
+        "changes the default of backlog_limit to null. If null, there is no deadline.",
     )
     weights: list[Positive] | None = setting(
-        None, "value of a served unit, by agent; null: 1 for traces, otherwise 1, 2 or 4, drawn per episode"
+        None,
+        "Set the value of one served unit for each agent. If null, it is 1 for traces, and is otherwise "
+        "drawn from 1, 2 and 4 in each episode.",
     )
-    holding_cost: NonNegative = setting(0.003, "cost per step and waiting unit, times the agent's weight")
-    loss_cost: NonNegative = setting(1.0, "cost per lost unit, times the agent's weight")
+    holding_cost: NonNegative = setting(
+        0.003, "Each queued unit costs this much per step, multiplied by the agent's weight."
+    )
+    loss_cost: NonNegative = setting(1.0, "Each lost unit costs this much, multiplied by the agent's weight.")
 
     reward_function: Literal["efficiency", "fairness", "hybrid", "weighted"] = setting(
         "efficiency",
-        "efficiency (value served minus costs), fairness (service times Jain's index of the service ratios), "
-        "hybrid (both) or weighted (by objective_weights)",
+        "Choose the reward: efficiency (value served minus costs), fairness (service times Jain's index of "
+        "the service ratios), hybrid (a mix of both) or weighted (a mix set by objective_weights).",
         If.BUILT_IN_REWARD,
         If.NOT_MARKET,
     )
     objective_weights: ObjectiveWeights | Literal["sampled"] | None = setting(
         None,
-        "weight of each objective, or sampled: drawn per episode from a Dirichlet distribution, and shown to "
-        "all agents",
+        "Set the weight of each objective. With sampled, the weights are drawn from a Dirichlet "
+        "distribution in each episode, and all agents observe them.",
         If.WEIGHTED,
     )
     objective_concentration: Positive = setting(
-        1.0, "concentration of the Dirichlet distribution; 1 is uniform", If.SAMPLED_WEIGHTS
+        1.0,
+        "Set the concentration of the Dirichlet distribution of objective weights. A value of 1 makes it "
+        "uniform.",
+        If.SAMPLED_WEIGHTS,
     )
     reward_fn: CodePath | Function | None = setting(
         None,
-        "your own reward, fn(agent_id, allocation, resources), as a dotted path or a callable; both arrays "
-        "are in units of the agent's fair share, so resources is all ones",
+        "Use your own reward function, fn(agent_id, allocation, resources), given as a dotted path or a "
+        "callable. Both arrays are in units of the agent's fair share, so resources is all ones.",
         If.NOT_MARKET,
         resumable=True,
     )
     credit: Credit | None = setting(
         None,
-        "what an agent is rewarded for: its own earnings (individual), the team's (team), or the difference "
-        "its request made to the team (marginal); null: marginal in training, individual when you step an "
-        "Environment",
+        "Choose how rewards are credited: an agent receives its own reward (individual), the team's reward "
+        "(team), or the difference that its request made to the team's reward (marginal). If null, credit "
+        "is marginal in training and individual when you step an Environment yourself.",
     )
 
     observation_type: Literal["partial", "full", "graph", "field", "slack"] = setting(
         "partial",
-        "what an agent sees: itself and sums over its neighbours (partial), all agents (full), a row for "
-        "itself and each neighbour (graph), only the scenario's own features (field), or its queue by slack, "
-        "the prices and the pool's backlog (slack)",
+        "Choose the observation: the agent's own state plus sums over its neighbours (partial), the state "
+        "of all agents (full), one row for the agent and for each neighbour (graph), only the scenario's "
+        "features (field), or the agent's queue by slack, the prices and the pool's backlog (slack).",
     )
     observation_size: Count = setting(
-        64, "partial and full observations are zero-padded to at least this size"
+        64, "Partial and full observations are padded with zeros to at least this size."
     )
     max_neighbors: Count | None = setting(
-        None, "number of nearest neighbours observed; null: the largest degree", If.GRAPH_VIEW
+        None,
+        "Each agent observes at most this many of its nearest neighbours. If null, the largest degree in "
+        "the graph is used.",
+        If.GRAPH_VIEW,
     )
     action_type: Literal["discrete", "multi_discrete", "share", "continuous", "bids"] = setting(
         "discrete",
-        "a level for all resources (discrete) or for each (multi_discrete); a number for all (share, a bid "
-        "with mechanism highest_bid) or for each (continuous); or an amount for each of several prices "
-        "(bids)",
+        "Choose the action: one request level for all resources (discrete) or one per resource "
+        "(multi_discrete); one real number for all resources (share, which is a bid under the highest_bid "
+        "mechanism) or one per resource (continuous); or an amount at each of several prices (bids).",
     )
-    action_size: Levels = setting(10, "number of levels from 0 to max_multiple", If.LEVELS)
+    action_size: Levels = setting(
+        10, "Set the number of request levels between 0 and max_multiple.", If.LEVELS
+    )
     max_multiple: Positive | None = setting(
         3.0,
-        "largest request in fair shares; null (the default with a protocol): all pending demand, up to the "
-        "agent's limit",
+        "Set the largest request, in fair shares. If null, which is the default with a protocol, an agent "
+        "can request all of its pending demand, up to its limit.",
         If.NO_BIDS,
     )
-    seed: Seed = setting(0, "seed used if reset or the trainer is given none")
+    seed: Seed = setting(0, "This seed is used if none is passed to reset or to the trainer.")
 
     def settle(self) -> dict[str, str]:
         """Have ``num_agents`` follow the names, and ``backlog_limit`` patience."""

@@ -23,15 +23,19 @@ class ForeignProblem(Section):
 
     factory: CodePath | None = setting(
         None,
-        "dotted path of a function that makes a PettingZoo ParallelEnv, such as "
-        "mpe2.simple_spread_v3.parallel_env. It is imported, so name only code you trust. In this section, "
-        "only factory_options, baselines and max_episode_length then apply; null: the allocation problem",
+        "Give the dotted path of a function that creates a PettingZoo ParallelEnv, such as "
+        "mpe2.simple_spread_v3.parallel_env. It is imported, so name only code that you trust. The only "
+        "other settings in this section that then apply are factory_options, baselines and "
+        "max_episode_length. If null, the built-in allocation problem is used.",
     )
-    factory_options: dict[str, Any] = setting(dict, "keyword arguments for the factory", If.FACTORY)
+    factory_options: dict[str, Any] = setting(
+        dict, "These keyword arguments are passed to the factory.", If.FACTORY
+    )
     baselines: list[CodePath] = setting(
         list,
-        "dotted paths of functions (environment, observations by agent) -> actions by agent, which are "
-        "imported and compared with the trained policy",
+        "List the dotted paths of baseline policies, which are imported and compared with the trained "
+        "policy. Each is a function that takes the environment and the observations by agent, and returns "
+        "the actions by agent.",
         If.FACTORY,
     )
 

@@ -48,65 +48,80 @@ class ModelConfig(Section):
 
     type: str = setting(
         "actor_critic",
-        "actor_critic (PPO on an MLP), policy_gradient (Williams 1992; REINFORCE with a baseline if "
-        "training.gae_lambda is 1), attention or gnn (PPO on graph observations), communication (PPO; agents "
-        "see themselves and their neighbours' learned messages), choice (PPO; for scenarios with a row of "
-        "features per action), dqn (discrete and multi_discrete actions), sac (continuous actions), market "
-        "(agents learn the value of waiting, and trade), auction (agents learn the value of winning; the "
-        "highest bid takes all), evolution (evolution strategies on small networks), or the dotted path of "
-        "your own BaseModel (PPO)",
+        "Choose the model: actor_critic (PPO on an MLP), policy_gradient (Williams 1992; REINFORCE with a "
+        "baseline if training.gae_lambda is 1), attention or gnn (PPO on graph observations), communication "
+        "(PPO; agents observe themselves and their neighbours' learned messages), choice (PPO; for "
+        "scenarios with one row of features per action), dqn (discrete and multi_discrete actions), sac "
+        "(continuous actions), market (agents learn the value of waiting, and trade), auction (agents learn "
+        "the value of winning; the highest bid takes all), evolution (evolution strategies on small "
+        "networks), or the dotted path of your own BaseModel (PPO).",
     )
-    state_size: Count = setting(64, "another name for environment.observation_size", If.ALLOCATION)
-    action_size: Count = setting(10, "another name for environment.action_size", If.ALLOCATION, If.LEVELS)
-    learning_rate: Positive = setting(1e-3, "step size of the optimiser", resumable=True)
-    gamma: Probability = setting(0.95, "discount factor per step", If.DISCOUNTS, resumable=True)
+    state_size: Count = setting(64, "This is an alias of environment.observation_size.", If.ALLOCATION)
+    action_size: Count = setting(10, "This is an alias of environment.action_size.", If.ALLOCATION, If.LEVELS)
+    learning_rate: Positive = setting(1e-3, "Set the optimiser's learning rate.", resumable=True)
+    gamma: Probability = setting(0.95, "Set the discount factor per step.", If.DISCOUNTS, resumable=True)
     hidden_sizes: list[Count] = setting(
         lambda: [128, 128],
-        "units per layer; []: linear (only actor_critic, policy_gradient, dqn, sac and evolution)",
+        "List the number of units in each hidden layer. An empty list gives a linear model, which only "
+        "actor_critic, policy_gradient, dqn, sac and evolution support.",
     )
-    activation: Literal["relu", "elu", "tanh"] = setting("tanh", "nonlinearity of the hidden layers")
+    activation: Literal["relu", "elu", "tanh"] = setting(
+        "tanh", "Choose the activation function of the hidden layers."
+    )
     body: Text | None = setting(
         None,
-        "the bidding network: attention, gnn or communication, which let an agent's bid for one resource "
-        "depend on its other resources, or the dotted path of your own BaseModel; null: an MLP",
+        "Choose the bidding network: attention, gnn, communication, or the dotted path of your own "
+        "BaseModel. The first three let an agent's bid for one resource depend on its other resources. If "
+        "null, an MLP is used.",
         If.MARKET,
     )
     bidding: Literal["slack", "queue"] | None = setting(
         None,
-        "what bids depend on: the time left until each deadline (slack), or the length of the queue; null: "
-        "slack if environment.patience is set and model.body is not, otherwise queue",
+        "Choose whether bids depend on the time left until each deadline (slack) or on the queue length "
+        "(queue). If null, slack is used when environment.patience is set and model.body is not, and queue "
+        "otherwise.",
         If.MARKET,
     )
     recurrent_size: Count | None = setting(
-        None, "units of a GRU on top of the layers; null: no memory", If.MLP_POLICY
+        None,
+        "Add a GRU with this many units after the hidden layers. If null, the network is not recurrent.",
+        If.MLP_POLICY,
     )
-    num_heads: Count = setting(4, "number of attention heads", If.HEADS)
-    attention_width: Count = setting(64, "total width of all heads", If.ATTENDS)
+    num_heads: Count = setting(4, "Set the number of attention heads.", If.HEADS)
+    attention_width: Count = setting(64, "Set the total width of all attention heads.", If.ATTENDS)
     aggregation: Literal["attention", "mean"] = setting(
-        "attention", "how a node combines its neighbours; attention is GATv2", If.GNN
+        "attention",
+        "Choose how a node aggregates its neighbours: with GATv2 attention, or by taking their mean.",
+        If.GNN,
     )
-    message_size: Count = setting(8, "length of a message to a neighbour", If.COMMUNICATES)
+    message_size: Count = setting(
+        8, "Set the length of the message vector that an agent sends to a neighbour.", If.COMMUNICATES
+    )
     options: dict[str, Any] = setting(
         dict,
-        "extra constructor arguments for your class, which also gets hidden_sizes and activation if it "
-        "accepts them",
+        "These extra arguments are passed to the constructor of your class. It also receives hidden_sizes "
+        "and activation if it accepts them.",
         If.CUSTOM_NETWORK,
     )
-    double: bool = setting(True, "use double Q-learning", If.DQN)
-    dueling: bool = setting(True, "estimate state value and advantages separately", If.DQN)
+    double: bool = setting(True, "Use double Q-learning.", If.DQN)
+    dueling: bool = setting(
+        True, "Use a dueling network, which estimates the state value and the advantages separately.", If.DQN
+    )
     by_resource: bool | None = setting(
         None,
-        "value each resource separately with shared layers; null: on with a protocol",
+        "Estimate Q-values separately for each resource, using shared layers. If null, this is enabled when "
+        "there is a protocol.",
         If.DQN,
         If.FACTORED_CREDIT,
         If.PARTIAL_VIEW,
     )
     target_update_freq: Count = setting(
-        1, "updates between target network updates", If.REPLAYS, resumable=True
+        1, "Update the target network after this many gradient updates.", If.REPLAYS, resumable=True
     )
     target_update_rate: Share | None = setting(
         None,
-        "Polyak rate of the target network; null: 0.01 if target_update_freq is 1, otherwise 1 (a copy)",
+        "Set the Polyak averaging rate of the target network. If null, it is 0.01 when target_update_freq "
+        "is 1, and otherwise 1 (a full copy).",
         If.REPLAYS,
         resumable=True,
     )

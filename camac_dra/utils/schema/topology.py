@@ -27,17 +27,28 @@ class EdgeConfig(Section):
     """An edge of the topology."""
 
     agents: list[Whole | Text] = Field(
-        min_length=2, max_length=2, description="its two ends, as indices (from 0) or agent ids"
+        min_length=2,
+        max_length=2,
+        description="Give the two ends of the edge, by index (from 0) or by agent id.",
     )
-    weight: NonNegative = setting(1.0, "its length; messages take longer over longer edges")
+    weight: NonNegative = setting(1.0, "Set the length of the edge. Messages take longer over longer edges.")
 
 
 class TopologyOptions(Section):
     """Parameters of the topology generators; each description names the topologies that use it."""
 
-    edge_probability: Probability = setting(0.3, "random: probability of each edge; a spanning ring is added")
-    branching: Count = setting(2, "tree: children per agent")
-    radius: Positive = setting(0.35, "geometric: connect agents this close in the unit square")
-    seed: Seed = setting(0, "random, geometric: seed of the generator")
-    file: File | None = setting(None, "path of the graph; edges may have a 'weight'", If.GRAPHML)
-    edges: list[EdgeConfig] = setting(list, "edges to add or reweight")
+    edge_probability: Probability = setting(
+        0.3,
+        "The random topology includes each edge with this probability, and adds a ring through all agents.",
+    )
+    branching: Count = setting(2, "The tree topology gives each agent this many children.")
+    radius: Positive = setting(
+        0.35, "The geometric topology connects agents within this distance of each other in the unit square."
+    )
+    seed: Seed = setting(0, "The random and geometric topologies are generated from this seed.")
+    file: File | None = setting(
+        None, "Give the path of the GraphML file. Its edges may have a 'weight' attribute.", If.GRAPHML
+    )
+    edges: list[EdgeConfig] = setting(
+        list, "List edges to add to the graph, or existing edges with a new weight."
+    )

@@ -82,41 +82,68 @@ class SyntheticConfig(Section):
     Arrivals of agent i and resource r: ``load * capacity / N * base * day * noise * burst / E[burst]``.
     """
 
-    load: NonNegative = setting(0.85, "mean demand as a share of capacity")
+    load: NonNegative = setting(0.85, "Set the mean demand as a fraction of capacity.")
     base_concentration: Positive | None = setting(
         3.0,
-        "Dirichlet concentration of the agents' shares, drawn per episode and resource; null: equal shares",
+        "Set the concentration of the Dirichlet distribution from which the agents' shares of demand are "
+        "drawn, per episode and resource. If null, the shares are equal.",
     )
-    day_length: Positive = setting(50.0, "steps in the daily cycle of demand and price")
-    day_amplitude: Probability = setting(0.6, "swing of demand around its mean")
-    phase_spread: NonNegative = setting(0.6, "standard deviation of the agents' phases in radians")
+    day_length: Positive = setting(50.0, "Set the number of steps in the daily cycle of demand and price.")
+    day_amplitude: Probability = setting(
+        0.6, "Set the amplitude of the daily demand cycle, relative to the mean."
+    )
+    phase_spread: NonNegative = setting(
+        0.6, "Set the standard deviation of the agents' phases in the daily cycle, in radians."
+    )
     noise: Annotated[float, Field(ge=0, le=10)] = setting(
-        0.4, "sigma of the lognormal noise per agent and step (its mean is 1)"
+        0.4,
+        "Set the sigma of the lognormal noise (with mean 1) that multiplies each agent's demand in each "
+        "step.",
     )
-    burst_probability: Probability = setting(0.03, "probability of a burst per agent and step")
-    burst_size: NonNegative = setting(4.0, "demand multiplier during a burst")
-    price_base: NonNegative = setting(1.0, "mean price of one fair share")
-    price_amplitude: NonNegative = setting(0.9, "swing of the price over the day")
-    outage_probability: Probability = setting(0.0, "probability of an outage per group, resource and step")
-    outage_fraction: Probability = setting(0.5, "share of capacity lost in an outage")
-    outage_duration: Count = setting(10, "length of an outage in steps")
-    leave_probability: Probability = setting(0.0, "probability per step that a present agent leaves")
-    join_probability: Probability = setting(0.1, "probability per step that an absent agent rejoins")
+    burst_probability: Probability = setting(
+        0.03, "Set the probability of a demand burst per agent and step."
+    )
+    burst_size: NonNegative = setting(4.0, "Demand is multiplied by this factor during a burst.")
+    price_base: NonNegative = setting(1.0, "Set the mean price of one fair share.")
+    price_amplitude: NonNegative = setting(0.9, "Set the amplitude of the daily price cycle.")
+    outage_probability: Probability = setting(
+        0.0, "Set the probability of an outage per group, resource and step."
+    )
+    outage_fraction: Probability = setting(0.5, "An outage removes this fraction of the capacity.")
+    outage_duration: Count = setting(10, "An outage lasts this many steps.")
+    leave_probability: Probability = setting(0.0, "Set the probability per step that an active agent leaves.")
+    join_probability: Probability = setting(0.1, "Set the probability per step that an absent agent rejoins.")
     yield_low: Annotated[float, Field(gt=0, le=1)] = setting(
-        1.0, "service yield is drawn per episode, agent and resource from [yield_low, 1]"
+        1.0, "The service yield is drawn from [yield_low, 1] per episode, agent and resource."
     )
 
 
 class ReplayEvaluation(Section):
     """The trace to evaluate on; other settings are the same as in training."""
 
-    demand: File | None = setting(None, "path of the demand trace; null: as in training")
-    price: File | None = setting(None, "path of the price trace; null: as in training")
-    capacity: File | None = setting(None, "path of the capacity trace; null: as in training")
-    start: float | Text | None = setting(None, "first timestamp; null: the trace's first")
-    end: float | Text | None = setting(None, "last timestamp; null: the trace's last")
-    order: Order = setting("sequential", "random starts, or consecutive stretches")
-    episode_length: Count | None = setting(None, "steps per episode; null: environment.max_episode_length")
+    demand: File | None = setting(
+        None, "Give the path of the demand trace. If null, the training trace is used."
+    )
+    price: File | None = setting(
+        None, "Give the path of the price trace. If null, the training trace is used."
+    )
+    capacity: File | None = setting(
+        None, "Give the path of the capacity trace. If null, the training trace is used."
+    )
+    start: float | Text | None = setting(
+        None, "Set the first timestamp to use. If null, the trace is used from its beginning."
+    )
+    end: float | Text | None = setting(
+        None, "Set the last timestamp to use. If null, the trace is used to its end."
+    )
+    order: Order = setting(
+        "sequential",
+        "Choose whether episodes start at random points or cover consecutive parts of the trace.",
+    )
+    episode_length: Count | None = setting(
+        None,
+        "Set the number of steps per evaluation episode. If null, environment.max_episode_length is used.",
+    )
 
 
 class ReplayConfig(Section):
@@ -127,27 +154,45 @@ class ReplayConfig(Section):
     """
 
     demand: File = Field(
-        description="path of the demand trace (.csv or .csv.gz): timestamp, agent_id, resource_type, amount"
+        description="Give the path of the demand trace, a .csv or .csv.gz file with the columns timestamp, "
+        "agent_id, resource_type and amount."
     )
     price: File | None = setting(
-        None, "path of a price trace with the demand's timestamps: timestamp, resource_type, price"
+        None,
+        "Give the path of a price trace with the columns timestamp, resource_type and price. Its timestamps "
+        "must match those of the demand trace.",
     )
     capacity: File | None = setting(
-        None, "path of a trace of the whole pool's capacity: timestamp, resource_type, amount"
+        None,
+        "Give the path of a trace of the pool's total capacity, with the columns timestamp, resource_type "
+        "and amount.",
     )
-    price_base: NonNegative = setting(0.0, "price of resources missing from the price trace")
-    start: float | Text | None = setting(None, "first timestamp used; null: the trace's first")
-    end: float | Text | None = setting(None, "last timestamp used; null: the trace's last")
-    order: Order = setting("random", "random starts, or consecutive stretches, one per environment copy")
+    price_base: NonNegative = setting(0.0, "Resources that are missing from the price trace have this price.")
+    start: float | Text | None = setting(
+        None, "Set the first timestamp to use. If null, the trace is used from its beginning."
+    )
+    end: float | Text | None = setting(
+        None, "Set the last timestamp to use. If null, the trace is used to its end."
+    )
+    order: Order = setting(
+        "random",
+        "Choose whether episodes start at random points or cover consecutive parts of the trace, one per "
+        "environment.",
+    )
     day_length: Positive | None = setting(
-        None, "steps in the cycle whose phase agents see; null: a day if timestamps are dates, otherwise none"
+        None,
+        "Set the length in steps of the cycle whose phase the agents observe. If null, the cycle is one day "
+        "when timestamps are dates, and there is no cycle otherwise.",
     )
     timezone: Timezone | None = setting(
         None,
-        "time zone of the trace's clock, such as Europe/Berlin, in which agents on a real plant read the "
-        "time of day; null: the timestamps' offset, or else the zone of the machine that runs deploy",
+        "Give the time zone of the trace, such as Europe/Berlin. Agents deployed on a real plant read the "
+        "time of day in this zone. If null, the UTC offset of the timestamps is used, or failing that the "
+        "zone of the machine that runs deploy.",
     )
-    evaluation: ReplayEvaluation | None = setting(None, "trace to evaluate on; null: as in training")
+    evaluation: ReplayEvaluation | None = setting(
+        None, "This section selects the trace for evaluation. If null, the training trace is used."
+    )
 
     def held_out(self) -> ReplayConfig:
         """Return the settings for evaluation."""
@@ -157,13 +202,21 @@ class ReplayConfig(Section):
 class SessionsEvaluation(Section):
     """The days to evaluate on; other settings are the same as in training."""
 
-    sessions: File | None = setting(None, "path of the sessions, or builtin:NAME; null: as in training")
-    price: File | None = setting(None, "path of the prices, or builtin:NAME; null: as in training")
-    start: Day | None = setting(None, "first day used, YYYY-MM-DD; null: the trace's first")
-    end: Day | None = setting(None, "last day used, YYYY-MM-DD; null: the trace's last")
-    order: Order = setting("sequential", "random or consecutive days")
+    sessions: File | None = setting(
+        None, "Give the path of the sessions file, or builtin:NAME. If null, the training file is used."
+    )
+    price: File | None = setting(
+        None, "Give the path of the price file, or builtin:NAME. If null, the training file is used."
+    )
+    start: Day | None = setting(
+        None, "Set the first day to use, as YYYY-MM-DD. If null, the trace is used from its first day."
+    )
+    end: Day | None = setting(
+        None, "Set the last day to use, as YYYY-MM-DD. If null, the trace is used to its last day."
+    )
+    order: Order = setting("sequential", "Choose whether episodes cover random or consecutive days.")
     capacity_range: Range | None = setting(
-        None, "range [low, high] of the capacity factor; null: as in training"
+        None, "Set the range [low, high] of the capacity multiplier. If null, the training range is used."
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
@@ -178,12 +231,15 @@ class SessionPlan(Section):
     are overdue or announced no departure are served at once.
     """
 
-    stay: Stay = setting(0.994, "probability that a session stays one more step, ignoring its announced end")
-    worth: Positive = setting(16.0, "value of a served unit, in the unit of the price")
+    stay: Stay = setting(
+        0.994,
+        "Set the probability that a session stays for one more step, regardless of its announced departure.",
+    )
+    worth: Positive = setting(16.0, "Set the value of one served unit, in the same unit as the price.")
     choices: list[Stay] | None = setting(
         None,
-        "one value of stay per action level: an agent picks one and requests what that plan would, "
-        "regardless of max_multiple; null: levels are amounts",
+        "List one value of stay for each action level. An agent picks one and requests the amount that the "
+        "corresponding plan would, regardless of max_multiple. If null, action levels are amounts.",
         min_length=2,
     )
 
@@ -198,40 +254,61 @@ class SessionsConfig(Section):
     """
 
     sessions: File = Field(
-        description="path of a CSV or .csv.gz, or builtin:NAME: station_id, arrival, departure, amount in "
-        "unit-hours (kWh for a resource in kW; amount_RESOURCE with several), estimated_departure (optional)"
+        description="Give the path of a .csv or .csv.gz file, or builtin:NAME. Its columns are station_id, "
+        "arrival, departure, amount and, optionally, estimated_departure. Amounts are in unit-hours (kWh "
+        "for a resource in kW); with several resources, use one amount_RESOURCE column for each."
     )
     price: File | None = setting(
         None,
-        "path of a CSV or .csv.gz, or builtin:NAME: time, price, forecast_XXmin (optional); null: price_base "
-        "alone",
+        "Give the path of a .csv or .csv.gz file, or builtin:NAME. Its columns are time, price and, "
+        "optionally, forecast_XXmin. If null, only price_base is used.",
     )
-    start: Day | None = setting(None, "first day used, YYYY-MM-DD; null: the trace's first")
-    end: Day | None = setting(None, "last day used, YYYY-MM-DD; null: the trace's last")
-    order: Order = setting("random", "random days, or consecutive days from the first, one per env copy")
+    start: Day | None = setting(
+        None, "Set the first day to use, as YYYY-MM-DD. If null, the trace is used from its first day."
+    )
+    end: Day | None = setting(
+        None, "Set the last day to use, as YYYY-MM-DD. If null, the trace is used to its last day."
+    )
+    order: Order = setting(
+        "random",
+        "Choose whether episodes cover random days or consecutive days from the start, one per environment.",
+    )
     timezone: Text | None = setting(
-        None, "time zone of the days, such as America/Los_Angeles; null: the timestamps' own offset"
+        None,
+        "Give the time zone in which days begin, such as America/Los_Angeles. If null, the UTC offset of "
+        "the timestamps is used.",
     )
-    slot_minutes: Annotated[float, Field(gt=0, le=1440)] = setting(5.0, "length of a step in minutes")
-    plan: SessionPlan | None = setting(None, "show agents their own plan for this step; null: off")
+    slot_minutes: Annotated[float, Field(gt=0, le=1440)] = setting(
+        5.0, "Set the length of a step in minutes."
+    )
+    plan: SessionPlan | None = setting(
+        None, "Add each agent's own plan for the current step to its observation. If null, there is no plan."
+    )
     shuffle_prices: bool = setting(
-        False, "give each training episode the prices of a random day; evaluation uses the real ones"
+        False,
+        "Give each training episode the prices of a random day. Evaluation always uses the real prices.",
     )
     service_order: Literal["index", "arrival", "deadline", "laxity", "experience"] = setting(
         "index",
-        "serve by lowest index, earliest arrival, earliest announced departure or least slack; experience: "
-        "least slack, with announced stays corrected by those of the last two weeks",
+        "Choose which sessions are served first: those with the lowest index, the earliest arrival, the "
+        "earliest announced departure (deadline) or the least slack (laxity). The experience option also "
+        "uses slack, but corrects announced stays using the sessions of the last two weeks.",
         If.FIRST_COME,
     )
     tariff: dict[Hour, NonNegative] = setting(
-        dict, "time-of-use tariff added to the price, as rates by starting hour: {0: 0.13, 16: 0.5, 21: 0.13}"
+        dict,
+        "Add a time-of-use tariff to the price. Map each starting hour to its rate, for example {0: 0.13, "
+        "16: 0.5, 21: 0.13}.",
     )
-    price_scale: NonNegative = setting(1.0, "price multiplier, which also applies to the tariff")
-    price_base: NonNegative = setting(0.0, "constant added to the price")
+    price_scale: NonNegative = setting(1.0, "Multiply the price, including the tariff, by this factor.")
+    price_base: NonNegative = setting(0.0, "Add this constant to the price.")
     capacity_range: Range = setting(
-        lambda: [1.0, 1.0], "capacity multiplier, drawn per episode from [low, high]"
+        lambda: [1.0, 1.0],
+        "Multiply the capacity by a factor that is drawn from [low, high] in each episode.",
     )
-    evaluation: SessionsEvaluation | None = setting(None, "days to evaluate on; null: as in training")
+    evaluation: SessionsEvaluation | None = setting(
+        None, "This section selects the days for evaluation. If null, the training days are used."
+    )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """Days must not be upside down."""
@@ -246,16 +323,24 @@ class DynamicsConfig(Section):
     """The scenario: what agents may request in each step, and what happens to the grants."""
 
     kind: str = setting(
-        "synthetic", f"one of {', '.join(KINDS)}, or the dotted path of a Dynamics of your own"
+        "synthetic",
+        f"Choose the scenario: one of {', '.join(KINDS)}, or the dotted path of your own Dynamics class.",
     )
     options: dict[str, Any] = setting(
         dict,
-        "the scenario's own settings; those under `evaluation` override the others during evaluation",
+        "This mapping holds the scenario's own settings. Those under `evaluation` override the others "
+        "during evaluation.",
         If.SCENARIO,
     )
-    synthetic: SyntheticConfig = setting(SyntheticConfig, "generated demand", If.SYNTHETIC)
-    replay: ReplayConfig | None = setting(None, "demand from a trace", If.TRACE)
-    sessions: SessionsConfig | None = setting(None, "sessions with deadlines", If.SESSIONS)
+    synthetic: SyntheticConfig = setting(
+        SyntheticConfig, "This section configures generated demand.", If.SYNTHETIC
+    )
+    replay: ReplayConfig | None = setting(
+        None, "This section configures demand that is replayed from a trace.", If.TRACE
+    )
+    sessions: SessionsConfig | None = setting(
+        None, "This section configures sessions with deadlines.", If.SESSIONS
+    )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
         """The kind must be known or a path, and some need settings of their own."""

@@ -25,107 +25,147 @@ from camac_dra.utils.schema.conditions import If
 class TrainingConfig(Section):
     """Sampling, optimisation, evaluation, checkpoints."""
 
-    num_episodes: Count = setting(1600, "training episodes, summed over all copies", resumable=True)
-    time_limit: Positive | None = setting(None, "seconds of training; null: no limit", resumable=True)
-    seed: Seed = setting(0, "seed of weights, sampling and environments")
+    num_episodes: Count = setting(
+        1600, "Train for this many episodes, counted across all environments.", resumable=True
+    )
+    time_limit: Positive | None = setting(
+        None, "Stop training after this many seconds. If null, there is no time limit.", resumable=True
+    )
+    seed: Seed = setting(0, "This seed controls the initial weights, sampling and the environments.")
     name: Text | None = setting(
         None,
-        "folder of the run under output_dir; null: date, time and seed. Like output_dir, it can change only "
-        "for a checkpoint copied out of its run",
+        "Name the run's folder under output_dir. If null, the name is made from the date, time and seed. On "
+        "resume, name and output_dir can change only for a checkpoint that was copied out of its run.",
         resumable=True,
     )
-    output_dir: Place = setting("runs", "where runs are written", resumable=True)
+    output_dir: Place = setting("runs", "Runs are written to this folder.", resumable=True)
 
     num_workers: CountOrZero = setting(
         0,
-        "sampling processes, whose weights lag the learner by one update; 0: sample in the main process",
+        "Set the number of sampling processes. Their weights lag the learner's by one update. With 0, the "
+        "main process does the sampling.",
         resumable=True,
     )
     min_workers: Count | None = setting(
         None,
-        "sampling processes needed to start on a cluster; the rest join when there is room; null: 1",
+        "On a cluster, start training once this many sampling processes are available; the rest join when "
+        "there is room. If null, one is enough.",
         If.OWN_TRAINER,
         resumable=True,
     )
     wait_limit: NonNegative | None = setting(
         None,
-        "seconds to wait for a cluster's cores or GPU; null: 600, or 0 if the cluster is too small and has "
-        "no autoscaler",
+        "Wait at most this many seconds for a cluster's cores or GPU. If null, the limit is 600, or 0 when "
+        "the cluster is too small and has no autoscaler.",
         resumable=True,
     )
     num_envs: Count | None = setting(
-        None, "environment copies per sampling process; null: 32, fewer with many agents"
+        None,
+        "Set the number of environments per sampling process. If null, it is 32, or fewer when there are "
+        "many agents.",
     )
     fragment_length: Count | None = setting(
         None,
-        "steps per copy and iteration; null: 50, fewer with many agents or in short dqn and sac runs",
+        "Set the number of steps sampled from each environment per iteration. If null, it is 50, or fewer "
+        "when there are many agents or in short dqn and sac runs.",
         If.FRAGMENTS,
     )
     trainer: Literal["own", "rllib"] = setting(
         "own",
-        "own: this project's algorithms (see model.type), which are faster; rllib: RLlib's, which can learn "
-        "in several processes",
+        "Choose between this project's algorithms (own; see model.type), which are faster, and RLlib's "
+        "(rllib), which can learn in several processes.",
     )
     algorithm: Literal["PPO", "APPO", "IMPALA", "DQN", "SAC"] = setting(
-        "PPO", "RLlib's algorithm; APPO and IMPALA are asynchronous", If.RLLIB
+        "PPO", "Choose the RLlib algorithm. APPO and IMPALA are asynchronous.", If.RLLIB
     )
     num_learners: CountOrZero = setting(
-        0, "learner processes, each with num_gpus; 0: learn in the main process", If.RLLIB, resumable=True
+        0,
+        "Set the number of learner processes, each of which uses num_gpus. With 0, the main process does "
+        "the learning.",
+        If.RLLIB,
+        resumable=True,
     )
-    num_gpus: Probability = setting(0.0, "share of a GPU to learn on; 0: CPU", If.DISCOUNTS, resumable=True)
-    torch_threads: Count = setting(1, "torch threads per process", resumable=True)
+    num_gpus: Probability = setting(
+        0.0,
+        "Set the fraction of a GPU that the learner uses. With 0, it runs on the CPU.",
+        If.DISCOUNTS,
+        resumable=True,
+    )
+    torch_threads: Count = setting(1, "Set the number of PyTorch threads per process.", resumable=True)
 
     batch_size: Count = setting(
-        2048, "agent steps per minibatch", If.MINIBATCHES, If.NOT_EVOLUTION, resumable=True
+        2048, "Set the number of agent steps per minibatch.", If.MINIBATCHES, If.NOT_EVOLUTION, resumable=True
     )
     num_epochs: Count | None = setting(
         None,
-        "passes over each train batch (dqn, sac: mean uses of a transition); null: 4 for PPO, 8 for auction, "
-        "3 for bids by slack (20 minibatches each), otherwise 1, or up to 8 if dqn or sac would make fewer "
-        "than 400 updates",
+        "Set the number of passes over each training batch; for dqn and sac, this is the average number of "
+        "times that a transition is used. If null, it is 4 for PPO, 8 for auction, 3 (of 20 minibatches "
+        "each) for bidding by slack, and 1 otherwise. For dqn and sac, the default rises to at most 8 if "
+        "there would be fewer than 400 updates.",
         If.EPOCHS,
         If.NOT_EVOLUTION,
         If.NOT_POLICY_GRADIENT,
         resumable=True,
     )
-    optimizer: Literal["adam", "sgd", "rmsprop", "adamw"] = setting("adam", "optimiser", If.OWN_TRAINER)
+    optimizer: Literal["adam", "sgd", "rmsprop", "adamw"] = setting(
+        "adam", "Choose the optimiser.", If.OWN_TRAINER
+    )
     learning_rate_schedule: Literal["constant", "linear", "exponential", "cosine"] = setting(
-        "linear", "how the learning rate decays to 0 (exponential: to 1 % of its start)", resumable=True
+        "linear",
+        "Choose how the learning rate decays. The linear and cosine schedules end at 0, and the exponential "
+        "one ends at 1 % of the initial rate.",
+        resumable=True,
     )
     gae_lambda: Probability = setting(
-        0.9, "lambda of generalised advantage estimation", If.GAE, If.ADVANTAGES, resumable=True
+        0.9,
+        "Set the lambda of generalised advantage estimation (GAE).",
+        If.GAE,
+        If.ADVANTAGES,
+        resumable=True,
     )
     clip_param: Positive = setting(
         0.2,
-        "clip range of PPO's probability ratio",
+        "Set the clip range of PPO's probability ratio.",
         If.CLIPS,
         If.POLICY_LOSS,
         If.NOT_POLICY_GRADIENT,
         resumable=True,
     )
-    entropy_coeff: NonNegative = setting(0.01, "initial entropy bonus weight", If.POLICY_LOSS, resumable=True)
-    entropy_coeff_end: NonNegative = setting(
-        0.0, "final entropy bonus weight, reached linearly", If.POLICY_LOSS, resumable=True
+    entropy_coeff: NonNegative = setting(
+        0.01, "Set the initial weight of the entropy bonus.", If.POLICY_LOSS, resumable=True
     )
-    grad_clip: Positive | None = setting(0.5, "maximum gradient norm; null: no limit", resumable=True)
-    normalize_observations: bool = setting(True, "standardise with running statistics", If.NOT_MARKET)
+    entropy_coeff_end: NonNegative = setting(
+        0.0,
+        "Set the final weight of the entropy bonus. The weight changes linearly during training.",
+        If.POLICY_LOSS,
+        resumable=True,
+    )
+    grad_clip: Positive | None = setting(
+        0.5, "Clip the gradient norm to this value. If null, gradients are not clipped.", resumable=True
+    )
+    normalize_observations: bool = setting(
+        True, "Standardise observations with running statistics.", If.NOT_MARKET
+    )
     normalize_returns: bool = setting(
-        True, "normalise value targets with PopArt; rewards are not scaled", If.OWN_TRAINER, If.DISCOUNTS
+        True, "Normalise value targets with PopArt. Rewards are not scaled.", If.OWN_TRAINER, If.DISCOUNTS
     )
     policies: Literal["shared", "by_group", "per_agent"] = setting(
-        "shared", "which agents share weights: all, each capacity group, or none"
+        "shared",
+        "Choose whether there is one policy for all agents (shared), one per capacity group (by_group), or "
+        "one per agent (per_agent).",
     )
     critic: Literal["local", "centralized"] = setting(
         "local",
-        "input of the value function: the agent's observation, or also all agents' features (training only)",
+        "Choose whether the value function sees only the agent's observation (local) or also the features "
+        "of all agents (centralized). The critic is used only in training.",
         If.OWN_TRAINER,
         If.ADVANTAGES,
     )
     deferral_price: NonNegative | None = setting(
         None,
-        "reward agents as if queued demand were served later at this price per fair share; this keeps the "
-        "best policy at model.gamma 1, and makes agents more patient below it; null: off, or 1.3 with a "
-        "protocol",
+        "Reward agents as if their queued demand were served later at this price per fair share. This "
+        "leaves the optimal policy unchanged when model.gamma is 1, and makes agents more willing to wait "
+        "when it is lower. If null, it is 1.3 with a protocol and disabled without one.",
         If.ALLOCATION,
         If.BUILT_IN_REWARD,
         If.NOT_MARKET,
@@ -133,8 +173,9 @@ class TrainingConfig(Section):
     )
     factored_credit: bool | None = setting(
         None,
-        "credit each resource's action with that resource's reward only; null: off, but dqn with a protocol "
-        "enables it, along with multi_discrete actions, if rewards are sums over resources",
+        "Credit the action for each resource with only that resource's reward. If null, this is disabled, "
+        "except that dqn with a protocol enables it, along with multi_discrete actions, when rewards are "
+        "sums over resources.",
         If.ALLOCATION,
         If.BUILT_IN_REWARD,
         If.OWN_TRAINER,
@@ -144,40 +185,57 @@ class TrainingConfig(Section):
     )
 
     population: Annotated[int, Field(ge=2, multiple_of=2)] | None = setting(
-        None, "policies compared on the same episodes; null: 32", If.EVOLUTION
+        None,
+        "Set the number of perturbed policies that are compared on the same episodes. If null, it is 32.",
+        If.EVOLUTION,
     )
-    spread: Positive = setting(0.1, "standard deviation of the weight perturbations", If.EVOLUTION)
+    spread: Positive = setting(0.1, "Set the standard deviation of the weight perturbations.", If.EVOLUTION)
 
     evaluation_interval: Count | None = setting(
-        20, "iterations between evaluations; null: only at the end", resumable=True
-    )
-    evaluation_episodes: Count = setting(20, "held-out episodes per evaluation")
-    evaluation_seed: Seed = setting(1_000_000, "seed of the held-out episodes")
-    report: bool = setting(True, "write report.html after the final comparison")
-    evaluation_time_limit: NonNegative = setting(
-        300.0,
-        "seconds for the optimum and heuristics in the final comparison; any that take longer are skipped",
+        20,
+        "Set the number of iterations between evaluations. If null, the policy is evaluated only at the end.",
         resumable=True,
     )
-    early_stopping: bool = setting(False, "stop when evaluations stop improving", resumable=True)
-    early_stopping_patience: Count = setting(2000, "episodes to wait for an improvement", resumable=True)
-    checkpoint_interval: Count = setting(20, "iterations between checkpoints", resumable=True)
-    keep_checkpoints: Count = setting(3, "recent checkpoints to keep, plus the best", resumable=True)
+    evaluation_episodes: Count = setting(20, "Set the number of held-out episodes per evaluation.")
+    evaluation_seed: Seed = setting(1_000_000, "The held-out episodes are generated from this seed.")
+    report: bool = setting(True, "Write report.html after the final comparison.")
+    evaluation_time_limit: NonNegative = setting(
+        300.0,
+        "Allow this many seconds for computing the optimum and running the heuristics in the final "
+        "comparison. Any that take longer are skipped.",
+        resumable=True,
+    )
+    early_stopping: bool = setting(
+        False, "Stop training when the evaluation results stop improving.", resumable=True
+    )
+    early_stopping_patience: Count = setting(
+        2000, "Stop early after this many episodes without an improvement.", resumable=True
+    )
+    checkpoint_interval: Count = setting(
+        20, "Set the number of iterations between checkpoints.", resumable=True
+    )
+    keep_checkpoints: Count = setting(
+        3, "Keep this many recent checkpoints, in addition to the best one.", resumable=True
+    )
 
-    n_step: Count = setting(1, "steps in an n-step return", If.REPLAYS)
-    replay_buffer_size: Count = setting(200_000, "transitions kept per policy", If.REPLAYS)
+    n_step: Count = setting(1, "Set the number of steps in an n-step return.", If.REPLAYS)
+    replay_buffer_size: Count = setting(
+        200_000, "Set the number of transitions that each policy's replay buffer holds.", If.REPLAYS
+    )
     checkpoint_replay: bool = setting(
         False,
-        "save the replay buffer in checkpoints, so that resuming is exact; otherwise it restarts empty",
+        "Save the replay buffer in checkpoints, so that a run resumes exactly. Otherwise a resumed run "
+        "starts with an empty buffer.",
         If.OWN_TRAINER,
         If.REPLAYS,
         resumable=True,
     )
-    epsilon_start: Probability = setting(1.0, "initial exploration rate", If.DQN, resumable=True)
-    epsilon_end: Probability = setting(0.02, "final exploration rate", If.DQN, resumable=True)
+    epsilon_start: Probability = setting(1.0, "Set the initial exploration rate.", If.DQN, resumable=True)
+    epsilon_end: Probability = setting(0.02, "Set the final exploration rate.", If.DQN, resumable=True)
     epsilon_decay: Probability | None = setting(
         None,
-        "epsilon multiplier per vectorised step; null: linear decay over the first fifth of num_episodes",
+        "Multiply epsilon by this factor after each vectorised step. If null, epsilon decays linearly over "
+        "the first fifth of num_episodes.",
         If.OWN_TRAINER,
         If.DQN,
         resumable=True,
