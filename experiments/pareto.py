@@ -171,14 +171,14 @@ def draw(points: Sequence[Point], front: np.ndarray, found: dict[str, dict[str, 
         named = 0
         for point, best in zip(points, front, strict=True):
             kind = kind_of(point)
-            path_option = -point.objectives[1] if x == "cost" else point.measures["jain"], point.objectives[0]
+            place = -point.objectives[1] if x == "cost" else point.measures["jain"], point.objectives[0]
             face = COLOURS[kind] if best else "none"
-            axes.scatter(*path_option, s=46, marker=MARKERS[kind], facecolors=face, edgecolors=COLOURS[kind])
+            axes.scatter(*place, s=46, marker=MARKERS[kind], facecolors=face, edgecolors=COLOURS[kind])
             if point.weights is None:
                 offset = (5, 4) if named % 2 else (5, -9)  # neighbours would else be written over each other
                 named += 1
                 name = point.method.replace("_", " ")
-                axes.annotate(name, path_option, offset, textcoords="offset points", fontsize=7)
+                axes.annotate(name, place, offset, textcoords="offset points", fontsize=7)
         axes.set_xlabel(AXES[x])
         axes.set_ylabel(AXES["objective_service"] + " (higher is better)")
         axes.spines[["top", "right"]].set_visible(False)
@@ -231,7 +231,7 @@ def report(points: list[Point], study: ParetoStudy, box: Box, weights: np.ndarra
         "points": [
             {**asdict(point), "dominated": not best} for point, best in zip(points, front, strict=True)
         ],
-        "front": [path_option for path_option, best in enumerate(front.tolist()) if best],
+        "front": [place for place, best in enumerate(front.tolist()) if best],
     }
     atomic_write_text(folder / "pareto.json", json.dumps(figures, indent=2) + "\n")
     draw(points, front, found, folder / "pareto.png")

@@ -44,7 +44,9 @@ DEPLOY = {
         "FILE", "the plant's current price: one number, or a table of time and price; it is reread"
     ),
     "--learn": flag("let each agent keep learning in its actor; needs agents that bid by slack"),
-    "--log": path_option("DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"),
+    "--log": path_option(
+        "DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"
+    ),
 }
 
 
@@ -88,9 +90,9 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     from camac_dra.deployment.runtime.deployment import Options
 
     chaos = ChaosSpec.parse(args.chaos)
-    argv = ("agents_per_actor", "quorum", "interval", "shadow")
+    names = ("agents_per_actor", "quorum", "interval", "shadow")
     try:
-        options = Options(**{name: getattr(args, name) for name in argv}, chaos=chaos)
+        options = Options(**{name: getattr(args, name) for name in names}, chaos=chaos)
     except ConfigurationError as error:  # begins with the option's name
         raise ConfigurationError(f"--{error}") from None
     settings = dict(overrides)

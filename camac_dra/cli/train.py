@@ -61,7 +61,7 @@ def run_training(experiment: Experiment, display: Display, resume: str | None = 
     path = experiment.run.path
     display.say(f"Writing to {path}; curves: {curves_command(path)}")
     status = experiment.train()
-    if status is Status.EXIT_INTERRUPTED:
+    if status is Status.INTERRUPTED:
         latest = experiment.run.checkpoints.latest()
         go_on = resume or format_command("resume", path, *_trust_flag(experiment))
         print(f"Stopped with a checkpoint in {latest}\nResume:      {go_on}")

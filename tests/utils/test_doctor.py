@@ -20,8 +20,8 @@ def test_a_machine_is_judged_for_a_configuration(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     config = build_config({"training": {"output_dir": str(tmp_path / "file"), "torch_threads": 10**3}})
     checks = {check.name: check for check in run_doctor(config)}
-    problems = {name for name, check in checks.items() if check.status is Severity.FAILURE}
-    assert problems == {"output"}, format_checks([*checks.values()])
+    failed = {name for name, check in checks.items() if check.status is Severity.FAILURE}
+    assert failed == {"output"}, format_checks([*checks.values()])
     assert checks["cores"].status is Severity.WARNING
     assert checks["ray"] == Check("ray", Severity.OK, "starts and runs a task")
 
@@ -32,7 +32,7 @@ def test_ray_that_does_not_start_is_a_failure(monkeypatch: pytest.MonkeyPatch) -
     assert (check.status, check.found) == (Severity.FAILURE, "does not start: no socket")
     assert "logs" in check.remedy
     monkeypatch.setattr(doctor, "_START_RAY", "import time; time.sleep(60)")
-    monkeypatch.setattr(doctor, "RAY_SECONDS", 0.2)
+    monkeypatch.setattr(doctor, "RAY_START_TIMEOUT", 0.2)
     assert doctor.check_ray().found == "did not start within 0.2 s"
 
 
@@ -69,7 +69,7 @@ def test_more_threads_than_cores_are_a_warning(
 def test_little_memory_is_a_warning(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(doctor, "memory_bytes", lambda: 2**30)
     assert doctor.check_memory().found == "1.0 GiB, 4.0 GiB are comfortable"
-    monkeypatch.setattr(doctor, "SHARED", tmp_path)
+    monkeypatch.setattr(doctor, "SHARED_MEMORY_DIR", tmp_path)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=64 * 2**20))
     check = doctor.check_shared_memory()
     assert check.status is Severity.WARNING
