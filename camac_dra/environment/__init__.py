@@ -1,6 +1,6 @@
 """The decision problem: agents that share scarce resources.
 
-What needs Ray or PettingZoo is imported when it is first asked for.
+Names that need Ray or PettingZoo are imported lazily.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The place between request and contention where agents may agree: a callable on arrays.
+"""Agreements: array functions that let agents coordinate their requests before contention applies.
 
-Axes, always in this order: B parallel copies, N agents, L prices, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, L prices, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -16,17 +16,17 @@ from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.state import repeated
 
-_LEAST_QUEUE = 0.01  # fair shares; whoever asks for something is worth something
+_LEAST_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive value
 
 
 def in_fair_shares(amounts: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
-    """Return amounts (..., N, R) in nominal fair shares (N, R), 0 where there is nothing to share."""
+    """Convert amounts (..., N, R) to nominal fair shares (N, R); a zero share gives 0."""
     return amounts * np.divide(1.0, fair_share, out=np.zeros_like(fair_share), where=fair_share > 0.0)
 
 
 @dataclass(slots=True)
 class AgreementContext:
-    """What a protocol may use besides the intended requests."""
+    """The information that a protocol may use in addition to the intended requests."""
 
     capacity: np.ndarray  # (B, K, R) or (1, K, R) of this step, before contention
     groups: Groups
@@ -43,14 +43,14 @@ class AgreementContext:
 
 
 class Agreement(Protocol):
-    """Turns the requests that agents intend into those that they make.
+    """Turns the agents' intended requests into the requests that they submit.
 
-    It draws no lots and keeps nothing: the same requests in the same context lead to the same agreement, so
-    that marginal credit can ask what would have been agreed on without one of the agents.
+    An agreement must be deterministic and stateless: the same requests in the same context give the same
+    result. Marginal credit relies on this to recompute the agreement without one of the agents.
     """
 
     rounds: int  # exchanges per decision
-    messages: int  # messages per decision and copy
+    messages: int  # messages per decision and environment
 
     def __call__(self, requests: np.ndarray, context: AgreementContext) -> np.ndarray:
         """Return the agreed requests (B, N, R), never above ``requests`` (B, N, R)."""
@@ -58,9 +58,10 @@ class Agreement(Protocol):
 
 
 class PerfectAgreement:
-    """Everybody knows everybody's intention at once: requests are cut in proportion until they fit.
+    """An ideal agreement that scales all requests down in proportion until they fit.
 
-    This is no protocol but the bound that protocols are measured against: it costs one round and no messages.
+    It assumes that every agent sees all requests instantly, and costs one round and no messages. It is the
+    upper bound against which real protocols are measured.
     """
 
     rounds = 1
@@ -73,32 +74,32 @@ class PerfectAgreement:
 
 @dataclass(frozen=True, slots=True)
 class PriceAgreement:
-    """Everybody says how much it would take at each of a few prices, and takes what it said for the price
-    that just fills the capacity.
+    """An agreement in which agents bid a quantity at each of a few prices, and the market clears.
 
-    Up to the price that a unit is worth to an agent it asks for its whole request; above, for as much as
-    costs the same. Where the price is found, that is the allocation which maximises ``sum of worth * request
-    * log(grant)`` (Kelly, Maulloo and Tan 1998). With a single price of 0, all give way in proportion.
+    Each agent takes the quantity that it bid at the clearing price. Up to the value that a unit has for it,
+    an agent bids its whole request; above that, it keeps its spending constant. At the exact clearing price,
+    this allocation maximises ``sum of value * request * log(grant)`` (Kelly, Maulloo and Tan 1998). With a
+    single price of 0, all requests are scaled down in proportion.
 
     Attributes:
-        prices: L of them, rising from 0; at a price above the last one nobody asks for anything.
-        by_queue: a unit is worth its weight times what waits, so that full queues come first, as in
-            max-weight scheduling (Tassiulas and Ephremides 1992); else its weight.
+        prices: L prices, ascending from 0. Demand is zero above the last one.
+        by_queue: value a unit at the agent's weight times its queue length, so that long queues come first,
+            as in max-weight scheduling (Tassiulas and Ephremides 1992). Otherwise the value is the weight.
     """
 
     prices: tuple[float, ...] = (0.0,)
     by_queue: bool = False
-    # Everybody knows at once what all say; what a protocol takes is said by those who know it.
+    # All bids are seen instantly here. Protocols that exchange the bids report their own cost.
     rounds = 1
     messages = 0
 
     def demand(self, requests: FloatArray, weights: FloatArray, queues: FloatArray) -> FloatArray:
-        """Return what agents would take at each price (..., N, L, R).
+        """Return each agent's demand at each price (..., N, L, R).
 
         Args:
-            requests: (..., N, R) what they ask for where it costs nothing.
+            requests: (..., N, R) demand at a price of zero.
             weights: (..., N) value of a served unit.
-            queues: (..., N, R) what each could ask for, in nominal fair shares.
+            queues: (..., N, R) maximum requests, in nominal fair shares.
         """
         whole = requests[..., None, :]
         if len(self.prices) == 1:
@@ -110,7 +111,7 @@ class PriceAgreement:
         return whole * np.minimum(1.0, worth / np.maximum(prices, SMALLEST))
 
     def __call__(self, requests: FloatArray, context: AgreementContext) -> FloatArray:
-        """Return what all take (B, N, R) who know everybody's requests (B, N, R)."""
+        """Return the quantities (B, N, R) that clear the market for the requests (B, N, R)."""
         demand = self.demand(requests, context.weights, context.queues)
         return cleared(demand, context.capacity, context.groups, np.array(self.prices))[0]
 
@@ -122,11 +123,11 @@ AGREEMENTS = {
     "weighted": PriceAgreement(_PRICES),
     "max_weight": PriceAgreement(_PRICES, by_queue=True),
 }
-"""What gives way where requests exceed a capacity, by `environment.agreement`."""
+"""The rules for reducing requests that exceed a capacity, keyed by `environment.agreement`."""
 
 
 def agreed(agreement: Agreement, context: AgreementContext, requests: np.ndarray, copies: int) -> np.ndarray:
-    """Return what is agreed on, never above requests (copies * B, N, R) of so many batches in a row."""
+    """Apply an agreement to stacked batches of requests (repeats * B, N, R); it can only lower them."""
     arrays = (context.capacity, context.weights, context.queues)
     capacity, weights, queues = (repeated(array, copies, len(context.weights)) for array in arrays)
     many = AgreementContext(capacity, context.groups, weights, queues)

@@ -1,7 +1,8 @@
-"""The seam between the core and a field: the core decides who is granted what, a `Dynamics` what may be asked
-and what becomes of a grant.
+"""The interface between the core environment and a scenario.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+The core decides the grants. A `Dynamics` defines the maximum requests and the effect of a grant.
+
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -25,27 +26,27 @@ from camac_dra.utils.schema.traces import KINDS
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The best that could be done in B episodes of T steps."""
+    """The optimal grants for B episodes of T steps, with an upper bound on their value."""
 
     grants: np.ndarray  # (T, B, N, R) feasible
-    bound: np.ndarray  # (B,) no grants earn more
+    bound: np.ndarray  # (B,) upper bound on the value of any grants
 
 
 class Dynamics(ABC):
-    """A field: B copies of its episodes in lockstep.
+    """The base class of scenarios; it simulates B episodes in lockstep.
 
-    What `draw` returns never depends on what agents do, so that all policies meet the same episodes under the
-    same seed. `offer` and `settle` are pure: they change nothing, and work on several batches in a row (see
-    `repeated`) as well, which is how a step is tried again with other requests.
+    The result of `draw` never depends on the agents' actions, so all policies see the same episodes for the
+    same seed. `offer` and `settle` are pure functions that also accept stacked batches (see `repeated`),
+    which lets the core re-run a step with other requests.
 
     Attributes:
-        has_patience: whether it knows ``environment.patience``.
-        Settings: what ``environment.dynamics.options`` may say, for a field that is given by its dotted path.
-        heuristics: the field's own subclasses of `Heuristic`, compared along with the general ones.
-        num_features: X of `Offer.features`.
-        num_choices: L, where features have a row for each action; their last column says which are possible.
-            Such a field is seen with ``observation_type: field``, by a network that compares actions
-            (``model.type: choice``).
+        has_patience: whether the scenario supports ``environment.patience``.
+        Settings: the schema of ``environment.dynamics.options``, for a scenario given by its dotted path.
+        heuristics: scenario-specific subclasses of `Heuristic`, evaluated along with the general ones.
+        num_features: the size X of `Offer.features`.
+        num_choices: the number of actions L, if the features have one row per action. Their last column then
+            marks the valid actions. Use such a scenario with ``observation_type: field`` and a network that
+            compares actions (``model.type: choice``).
     """
 
     has_patience: ClassVar[bool] = False
@@ -55,11 +56,11 @@ class Dynamics(ABC):
     num_choices: int | None = None
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Prepare ``num_envs`` copies of ``problem`` under its ``constraints``."""
+        """Set up ``num_envs`` environments of ``problem`` under its ``constraints``."""
         if problem.patience is not None and not self.has_patience:
             raise ConfigurationError(
                 "environment.patience: must be null with environment.dynamics.kind "
-                f"{problem.dynamics.kind!r}, which has no queues that it could end, got {problem.patience!r}"
+                f"{problem.dynamics.kind!r}, which has no queues to apply it to, got {problem.patience!r}"
             )
         for setting, names in (
             ("agent_names", problem.agent_names),
@@ -70,7 +71,7 @@ class Dynamics(ABC):
         self.problem = problem
         self.constraints = constraints
         self.num_envs = num_envs
-        own = getattr(problem.dynamics, problem.dynamics.kind, None)  # of those that the schema knows
+        own = getattr(problem.dynamics, problem.dynamics.kind, None)  # built-in scenarios only
         options = problem.dynamics.training_options
         self.settings: Any = own or checked(self.Settings, options, "environment.dynamics.options")
         self.episode_length = problem.max_episode_length
@@ -79,64 +80,64 @@ class Dynamics(ABC):
 
     @abstractmethod
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Start new episodes in all copies, the ``episode``-th ones since the seeding, from 0."""
+        """Start new episodes in all environments; ``episode`` counts from 0 since the last seeding."""
 
     @abstractmethod
     def draw(self, rng: np.random.Generator, time: int) -> Any:
-        """Return what happens in step ``time`` whatever agents do; called once per step, in order.
+        """Sample the exogenous events of step ``time``; called once per step, in order.
 
-        It is an array, or a dict or dataclass of arrays (B or 1, ...). The last call, with
-        ``episode_length``, is for a step that is only observed.
+        The result is an array, or a dict or dataclass of arrays (B or 1, ...). The last call, with ``time``
+        equal to ``episode_length``, is used only for the final observation.
         """
 
     @abstractmethod
     def offer(self, world: World, draw: Any) -> Offer:
-        """Return what may be asked; pure."""
+        """Return the step's maximum requests, capacities and prices, without side effects."""
 
     @abstractmethod
     def settle(self, world: World, draw: Any, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Return the world after the step, and what became of the grants (B, N, R); pure."""
+        """Apply the grants (B, N, R) and return the next world and the outcome, without side effects."""
 
     def plan(self, weights: np.ndarray, draws: Sequence[Any]) -> Plan | None:
-        """Return the optimum for agents of these ``weights`` (B, N) who know all ``draws`` in advance.
+        """Return the optimal plan for the agents' ``weights`` (B, N), given all ``draws`` in advance.
 
-        None, as here, says that nobody knows it.
+        The default returns None, which means that the optimum is unknown.
 
         Raises:
-            OracleError: it cannot be computed.
+            OracleError: the optimum cannot be computed.
         """
         return None
 
     def features(self, state: EnvironmentState) -> np.ndarray | None:
-        """Return what agents see besides: as here, what `offer` says, or what also depends on the requests
-        before, such as how loaded a resource was.
+        """Return the scenario's extra observation features; by default, `Offer.features`.
+
+        Override this for features that depend on earlier requests, such as the last load on a resource.
         """
         return state.offer.features
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return what this field judges an episode by when it is over, (B,) each: a makespan, a profit. They
-        stand beside the measures that all fields have.
+        """Return scenario-specific episode metrics, (B,) each, such as a makespan or a profit.
+
+        They are reported alongside the metrics that all scenarios share.
         """
         return {}
 
     def useful(self, draw: Any, requests: np.ndarray) -> np.ndarray | None:
-        """Return what requests (B, N, R) serve where they are granted, if a share of a grant serves that
-        share of it, and what is not served waits or is lost.
+        """Return the amounts (B, N, R) that the requests would serve if granted in full.
 
-        Marginal credit then has a closed form. None, as here, says that it has not: the step is played again
-        without each agent.
+        Override this only if service is proportional to the grant, and unserved demand either waits or is
+        lost. Marginal credit then has a closed form. The default returns None, and the step is re-run without
+        each agent.
         """
         return None
 
     def clock(self, time: int) -> tuple[np.ndarray | float, np.ndarray | float]:
-        """Return sine and cosine of the time of day in step ``time``, (B, 1) each; 0 where there is no
-        day.
-        """
+        """Return the sine and cosine of the time of day, (B, 1) each; zeros if there is no daily cycle."""
         return 0.0, 0.0
 
 
 def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
-    """Return the class of the field that ``problem`` names.
+    """Return the class of the scenario that ``problem`` names.
 
     Raises:
         ConfigurationError: the path does not lead to a `Dynamics`.
@@ -152,10 +153,10 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
 
 
 def make_dynamics(problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> Dynamics:
-    """Return ``num_envs`` copies of the field that ``problem`` names.
+    """Create the scenario that ``problem`` names, for ``num_envs`` environments.
 
     Raises:
         TraceError: a trace file is missing or malformed.
-        ConfigurationError: a setting of the field is wrong, or its data do not fit the rest of the problem.
+        ConfigurationError: a scenario setting is invalid, or its data do not match the rest of the problem.
     """
     return dynamics_class(problem)(problem, constraints, num_envs)

@@ -1,7 +1,7 @@
-"""The log behind `VectorEnvironment.get_state`: how the running episodes began, and every call since.
+"""The log behind `VectorEnvironment.get_state`: the start of the running episodes, and every call since.
 
-It is saved as plain data (dicts, arrays, numbers and strings) and replayed, so neither a field nor an
-observer has to know how to save itself.
+It is saved as plain data (dicts, arrays, numbers and strings) and replayed on restore, so scenarios and
+observers need no serialisation code.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CONNECT = "connect"  # changes of the topology
 
 
 class EpisodeLog:
-    """What happened in the running episodes."""
+    """A replayable record of the running episodes."""
 
     def __init__(
         self, rngs: dict[str, Generator], episode: int, preference: np.ndarray | None, topology: Topology
@@ -47,12 +47,12 @@ class EpisodeLog:
         """Record the topology if it has changed since the last call."""
         if self._topology.version != self._version:
             self._version = self._topology.version
-            if self._steps and self._steps[-1][0] == CONNECT:  # noted when it was saved, and changed again
+            if self._steps and self._steps[-1][0] == CONNECT:  # logged on save, then changed again
                 self._steps.pop()
             self._steps.append((CONNECT, self._topology.changes))
 
     def saved(self) -> dict[str, Any]:
-        """Return all of it as plain data; arrays are copies."""
+        """Return a copy of the log as plain data."""
         self._note_changes()
         calls = {}
         for number, (name, group) in enumerate(groupby(self._steps, itemgetter(0))):
@@ -71,5 +71,5 @@ def logged_calls(saved: dict[str, Any]) -> Iterator[tuple[str, np.ndarray]]:
     for call, values in saved["calls"].items():
         name = call.rpartition(" ")[2]
         if name not in (*_STEPS, CONNECT):
-            raise CheckpointError(f"the state must hold calls of {', '.join(_STEPS)}, got {name!r}")
+            raise CheckpointError(f"the state must contain only {' and '.join(_STEPS)} calls, got {name!r}")
         yield from ((name, value) for value in values)

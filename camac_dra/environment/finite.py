@@ -1,6 +1,6 @@
 """Checks that keep NaN and infinity from reaching a learner.
 
-Axes: B parallel copies, N agents.
+Axes: B environments, N agents.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def check_finite(
     state: EnvironmentState,
     outcome: Outcome | None = None,
 ) -> None:
-    """Refuse observations or rewards (B, N, ...) of the allocation problem that are not finite in float32.
+    """Check that observations or rewards (B, N, ...) are finite in float32.
 
     One agent's NaN spreads to the others through shared features and credit. The message therefore names its
     source in the ``state`` or the ``outcome`` if there is one.
@@ -47,7 +47,7 @@ def check_finite(
     agent = repr(agent_ids[place[1]]) if array.ndim > 1 and array.shape[1] == len(agent_ids) else "all agents"
     raise ConfigurationError(
         f"environment.dynamics: {what}s must be finite in float32, but {name} of {agent} is {array[place]}, "
-        f"at step {state.time} of the episode in copy {place[0]}"
+        f"at step {state.time} of the episode in environment {place[0]}"
     )
 
 

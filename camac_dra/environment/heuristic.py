@@ -1,4 +1,4 @@
-"""What evaluation asks of every policy, trained or not: requests for all copies and agents at once."""
+"""The interface through which trained policies and heuristics are evaluated."""
 
 from __future__ import annotations
 
@@ -14,34 +14,34 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class RequestPolicy(Protocol):
-    """Decides what all agents of all copies ask for.
+    """A policy that chooses the requests of all agents in all environments at once.
 
-    It may look at ``env.state`` and ``env.observations``, never at what is still to come.
+    It may read ``env.state`` and ``env.observations``, but never future events.
     """
 
     name: str
-    agreement: Agreement | None  # what happens between its requests and contention; None: nothing
+    agreement: Agreement | None  # applied to the requests before contention, if any
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Forget earlier episodes; called after every reset, before the first decision."""
+        """Reset the policy's state; called after every reset, before the first decision."""
         ...
 
     @abstractmethod
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R) in the resources' units; what is not pending or allowed is cut off."""
+        """Return requests (B, N, R) in resource units; the environment clips them to the allowed maximum."""
         ...
 
 
 class Heuristic(RequestPolicy):
-    """A policy made by hand. It remembers nothing between episodes and may be used for any environment.
+    """A rule-based policy. It keeps no state between episodes and may be reused across environments.
 
     Attributes:
-        name: what a configuration and tables call it.
-        description: what it does, in one line.
-        central: one planner decides for all, with everybody's demand before it; else
-            each agent decides alone.
-        told: what it is told beyond everybody's queues, which agents are not; None: nothing.
-        agreement: None, or what agents need to settle on together before they ask.
+        name: its name in configurations and result tables.
+        description: a one-line description of the rule.
+        central: whether one planner sees all demand and decides for all agents. Otherwise each agent decides
+            alone.
+        told: any privileged information that it uses beyond the agents' queues, or None.
+        agreement: the agreement that the agents must reach before they submit requests, or None.
     """
 
     description: str
@@ -51,26 +51,26 @@ class Heuristic(RequestPolicy):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Say what it needs that ``problem`` does not have; None: it can decide."""
+        """Describe a requirement that ``problem`` does not meet, or return None if the heuristic applies."""
         return None
 
     def tune(self, training: EnvironmentConfig) -> None:
         """Fit settings or forecasts to the ``training`` problem; most heuristics have none."""
 
     def field(self, env: VectorEnvironment) -> Any:
-        """Return the environment's dynamics, for a heuristic that knows them.
+        """Return the environment's dynamics, for a scenario-specific heuristic.
 
         Raises:
-            ConfigurationError: it is none of theirs, or lacks something.
+            ConfigurationError: the scenario does not list this heuristic, or does not meet its requirements.
         """
         own = env.dynamics.heuristics
         kind = env.config.dynamics.kind
         if type(self) not in own:
-            raise ConfigurationError(f"{self.name}: knows nothing of environment.dynamics.kind {kind!r}")
+            raise ConfigurationError(f"{self.name}: does not support environment.dynamics.kind {kind!r}")
         if (lack := self.lacks(env.config)) is not None:
             raise ConfigurationError(f"{self.name}: {lack}")
         return env.dynamics
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Forget earlier episodes, and draw the same lots again; called after every reset."""
+        """Reset the state and reseed the random generator; called after every reset."""
         self._rng = np.random.default_rng(0)

@@ -19,13 +19,14 @@ def best_within(
     presolve: bool = True,
     **more: Any,
 ) -> Any:
-    """Return the amounts ``x`` (V,) from 0 to ``most`` that ``gain`` (V,) most where ``uses @ x <= limits``.
+    """Maximise ``gain @ x`` subject to ``matrix @ x <= limits`` and ``0 <= x <= upper``.
 
-    They come as `scipy.optimize.linprog` has them, which gets ``more``: its ``fun`` is minus what they gain.
+    ``gain`` and ``x`` have the shape (V,). Extra keyword arguments go to `scipy.optimize.linprog`, whose
+    result is returned unchanged: its ``fun`` is the negated gain.
 
     Raises:
-        OutOfTimeError: it takes longer than the time limit in force.
-        OracleError: there are none, or the solver gave up.
+        OutOfTimeError: the current time limit is exceeded.
+        OracleError: the programme has no solution, or the solver failed.
     """
     from scipy.optimize import linprog  # slow to load
 

@@ -1,10 +1,10 @@
-"""The clairvoyant optimum: what a planner who knows the whole episode in advance could earn.
+"""The clairvoyant optimum: the best value that a planner can achieve if it knows the episode in advance.
 
-It meets the same demand, capacities and prices as the policies it is compared with, but plans physical
-grants: it is bound by neither the levels of the action space nor contention, and never asks for more than
-fits.
+The planner sees the same demand, capacities and prices as the policies that it is compared with, but chooses
+grants directly. It is not limited to the levels of the action space, and causes no contention because it
+never exceeds a capacity.
 
-Axes, always in this order: T steps, B parallel copies, N agents, R resources.
+Axes, always in this order: T steps, B environments, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -26,41 +26,40 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True, slots=True)
 class Episodes:
-    """All that happens in B episodes whatever agents do."""
+    """The exogenous events of B episodes."""
 
     dynamics: Dynamics
     weights: np.ndarray  # (B, N)
     world: World  # at the start
-    draws: Sequence[Any]  # of each step, see `Dynamics.draw`
-    demanded: np.ndarray  # (B, N, R) in the whole episode, where nothing is granted
+    draws: Sequence[Any]  # one per step, see `Dynamics.draw`
+    demanded: np.ndarray  # (B, N, R) total demand of the episode if nothing is granted
 
 
 @dataclass(frozen=True, slots=True)
 class OracleSolution:
     """The clairvoyant optimum of B episodes."""
 
-    efficiency: np.ndarray  # (B,) upper bound of what any policy can earn
-    attained: np.ndarray  # (B,) what the planner's grants really earn when played; at most ``efficiency``
+    efficiency: np.ndarray  # (B,) upper bound on the value that any policy can earn
+    attained: np.ndarray  # (B,) simulated value of the planner's grants; at most ``efficiency``
     grants: np.ndarray  # (T, B, N, R) feasible; requests that are granted in full
 
     @property
     def gap(self) -> float:
-        """Share of ``efficiency`` that the optimum may be below it, over all copies."""
+        """The relative gap between the bound and the attained value, over all environments."""
         total = float(np.abs(self.efficiency).sum())
         return max(0.0, float((self.efficiency - self.attained).sum())) / total if total > 0.0 else 0.0
 
 
 def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int, seed: int) -> Episodes:
-    """Return what happens in the first episodes of ``VectorEnvironment(config, num_envs)`` after
-    ``reset(seed)``.
+    """Record the first episodes of ``VectorEnvironment(config, num_envs)`` after ``reset(seed)``.
 
-    Every policy that starts from this seed meets just this.
+    Every policy that starts from this seed sees exactly these events.
 
     Raises:
-        ConfigurationError: a setting is wrong.
+        ConfigurationError: a setting is invalid.
     """
     section = environment_section(config)
-    # Nothing but the draws is wanted: the costly part of rewards is switched off.
+    # Only the draws are needed, so the expensive parts of the reward are switched off.
     section = section.model_copy(update={"credit": "individual", "reward_fn": None, "agreement": None})
     env = VectorEnvironment(section, num_envs, autoreset=False)
     env.reset(seed)
@@ -79,15 +78,15 @@ def solve_oracle(episodes: Episodes) -> OracleSolution:
     """Return the optimum of the efficiency objective in the recorded episodes.
 
     Raises:
-        OutOfTimeError: it takes longer than the time limit in force.
-        OracleError: it cannot be computed, see `Dynamics.plan`.
+        OutOfTimeError: the current time limit is exceeded.
+        OracleError: the optimum cannot be computed, see `Dynamics.plan`.
     """
     dynamics = episodes.dynamics
     weights = episodes.weights
     plan = dynamics.plan(weights, episodes.draws)
     if plan is None:
         kind = dynamics.problem.dynamics.kind
-        raise OracleError(f"nobody knows the optimum of environment.dynamics.kind {kind!r}")
+        raise OracleError(f"no optimum is available for environment.dynamics.kind {kind!r}")
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
     world = episodes.world
     attained = np.zeros(len(weights))

@@ -1,6 +1,6 @@
-"""What actions mean: from levels and shares to requests.
+"""Conversion of actions (discrete levels, shares or bids) to resource requests.
 
-Axes, always in this order: B parallel copies, N agents, R resources.
+Axes, always in this order: B environments, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class RequestReader:
-    """Checks actions and turns them into requests; whatever absent agents do is ignored, NaN included.
+    """Validates actions and converts them to requests. Absent agents' actions are ignored, even NaN.
 
     Attributes:
-        space: of one agent: a level or a number in [0, 1], for the bundle or per resource.
+        space: one agent's action space: a level or a number in [0, 1], for the bundle or per resource.
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the actions of ``num_envs`` copies of the problem ``config``."""
+        """Set up the action space of ``config`` for ``num_envs`` environments."""
         size = config.action_size
         resources = config.num_resources
         self._cells = (num_envs, config.num_agents, resources)
@@ -51,7 +51,7 @@ class RequestReader:
             self._shape = (*self._cells[:2], numbers)
 
     def from_actions(self, actions: np.ndarray, state: EnvironmentState) -> np.ndarray:
-        """Return the requests (B, N, R) that ``actions`` mean in ``state``.
+        """Convert ``actions`` to requests (B, N, R) in ``state``.
 
         Raises:
             ActionError: an action is out of range, of the wrong type or not finite, or the shape is wrong.
@@ -67,16 +67,15 @@ class RequestReader:
         menu: np.ndarray | None = None,
         pending: np.ndarray | None = None,
     ) -> np.ndarray:
-        """Return the requests (n, R) of n agents, or what they would take at each price (n, P, R), where
-        their actions are read apart from the others'.
+        """Convert the actions of a subset of n agents to requests (n, R) or bids (n, P, R).
 
         Args:
-            actions: (n, *action_shape) of those agents.
-            agents: (n,) their numbers.
-            most: (n, R) the most that each may ask for.
+            actions: (n, *action_shape) the agents' actions.
+            agents: (n,) the agents' indices.
+            max_request: (n, R) each agent's maximum request.
             fair_share: (n, R).
-            menu: (n, L, R) of `Offer.menu`, where there is one.
-            pending: (n, R) what waits to be served; None: as ``most``.
+            menu: (n, L, R) the agents' rows of `Offer.menu`, if there is one.
+            pending: (n, R) pending demand; defaults to ``max_request``.
 
         Raises:
             ActionError: an action is out of range, of the wrong type or not finite, or the shape is wrong.
@@ -96,7 +95,7 @@ class RequestReader:
         fair_share: np.ndarray,
         limit: np.ndarray,
     ) -> np.ndarray:
-        """Return the requests (B, n, R) or bids (B, n, P, R) that actions of that shape mean."""
+        """Convert actions of the expected ``shape`` to requests (B, n, R) or bids (B, n, P, R)."""
         if len(shape) == 4:
             part = self._checked("actions", actions, shape, offer.present, 1.0)
             return demand_of(part, offer.most, pending)
@@ -106,7 +105,7 @@ class RequestReader:
         return np.minimum(offer.most, self._parts(actions, shape, offer.present) * unit)
 
     def from_amounts(self, amounts: np.ndarray, state: EnvironmentState) -> np.ndarray:
-        """Return requests (B, N, R) given in the resources' units, cut to the most that may be asked for.
+        """Validate requests (B, N, R) in resource units, and clip them to the maximum request.
 
         Raises:
             ActionError: a request is negative or NaN, or the shape does not fit.
@@ -119,7 +118,7 @@ class RequestReader:
         return np.minimum(checked, state.offer.most)
 
     def _parts(self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None) -> np.ndarray:
-        """Return actions of that shape as multiples of the unit of a request, (B, n, 1) or (B, n, R)."""
+        """Convert actions to multiples of the request unit, (B, n, 1) or (B, n, R)."""
         if isinstance(self.space, spaces.Box):
             return self._checked("actions", actions, shape, present, 1.0) * self._largest
         multiples = self._levels.take(self._checked_levels(actions, shape, present))
@@ -128,17 +127,17 @@ class RequestReader:
     def _checked_levels(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
-        """Return levels of that shape, 0 for absent agents."""
+        """Validate discrete action levels and return them, with 0 for absent agents."""
         levels = np.asarray(actions)
         if levels.dtype.kind not in "iu":
-            raise ActionError(f"actions must be levels, whole numbers of an integer type, got {levels.dtype}")
+            raise ActionError(f"actions must be levels of an integer type, got {levels.dtype}")
         if levels.shape != shape:
             raise ActionError(f"actions must have the shape {shape}, got {levels.shape}")
         if present is not None:
             levels = np.where(_over_cells(present, levels), levels, 0)
         last = len(self._levels) - 1
         unsigned = levels.view(np.uint64) if levels.dtype == np.int64 else levels.astype(np.uint64)
-        fits = unsigned <= last  # as unsigned numbers negative ones are very large
+        fits = unsigned <= last  # negative levels wrap around to very large values
         check_each("actions", levels, fits, f"levels from 0 to {last}", ActionError)
         return levels
 
@@ -150,12 +149,12 @@ class RequestReader:
         present: np.ndarray | None,
         largest: float,
     ) -> np.ndarray:
-        """Return numbers of that shape from 0 to ``largest``, 0 for absent agents."""
+        """Validate numbers between 0 and ``largest`` and return them, with 0 for absent agents."""
         numbers = check_array(name, given, ActionError, shape)
         if present is not None:
             numbers = np.where(_over_cells(present, numbers), numbers, 0.0)
         fits = (numbers >= 0.0) & (numbers <= largest)  # NaN fails both
-        rule = "numbers from 0 up" if largest == np.inf else f"numbers from 0 to {largest:g}"
+        rule = "non-negative numbers" if largest == np.inf else f"numbers from 0 to {largest:g}"
         check_each(name, numbers, fits, rule, ActionError)
         return numbers
 
@@ -166,7 +165,7 @@ def _over_cells(present: np.ndarray, values: np.ndarray) -> np.ndarray:
 
 
 def _picked(menu: np.ndarray, levels: np.ndarray, most: np.ndarray) -> np.ndarray:
-    """Return what levels (B, n) ask for (B, n, R), at most ``most`` (B, n, R), of an `Offer.menu`."""
+    """Look up levels (B, n) in an `Offer.menu`; return requests (B, n, R) clipped to ``max_request``."""
     if menu.ndim == 4:
         return np.minimum(most, np.take_along_axis(menu, levels[:, :, None, None], axis=2)[:, :, 0])
     resource = np.take_along_axis(menu, levels[..., None], axis=2)  # (B, n, 1)

@@ -1,4 +1,4 @@
-"""Accept what users give: the ``environment`` section in any of its forms, and seeds."""
+"""Helpers that normalise user input: configuration sections in any accepted form, and seeds."""
 
 from __future__ import annotations
 
@@ -11,32 +11,30 @@ from camac_dra.utils.config.validation import say_once, settled, shown
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
-# New ones go to the end: those before draw what they drew.
+# Append new streams at the end, so that the existing ones keep their random numbers.
 STREAMS = ("exogenous", "mechanism", "communication", "preference")
 
 
 def coordination_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> CoordinationConfig:
-    """Return the ``coordination`` section of a whole configuration; its defaults where only ``environment``
-    is given.
-    """
+    """Return the ``coordination`` section, or its defaults if only ``environment`` is given."""
     if isinstance(config, Mapping) and "environment" in config:
         config, _ = settled(config)
     return config.coordination if isinstance(config, Config) else CoordinationConfig()
 
 
 def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) -> EnvironmentConfig:
-    """Return the validated ``environment`` section of a section, a whole configuration, or a dict of either.
+    """Return the validated ``environment`` section from a section, a full configuration or a dict.
 
-    It is complete by itself: that of a whole configuration says how agents agree.
+    The result is self-contained: it includes the agreement that a full configuration specifies.
 
     Raises:
         ConfigurationError: a setting is unknown, of the wrong type, out of range or contradictory, or the
-            section names somebody else's environment.
+            section names a third-party environment.
     """
     if isinstance(config, Mapping):
         config, ignored = settled(config if "environment" in config else {"environment": config})
         for path, reason in ignored.items():
-            if path.startswith(("environment.", "coordination.")):  # what others lack is theirs to say
+            if path.startswith(("environment.", "coordination.")):  # other sections are reported elsewhere
                 say_once(f"{path}: {reason}")
     section: EnvironmentConfig = config.environment if isinstance(config, Config) else config
     section = section.with_value("agreement", config.agreement)
@@ -48,24 +46,24 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
 
 
 def stakes(config: EnvironmentConfig) -> str | None:
-    """Say what agents pay and who counts more in the user's own trace; None: there is none."""
+    """Describe the prices and agent weights of the user's trace, or return None if there is no trace."""
     trace = config.dynamics.replay or config.dynamics.sessions
     if trace is None:
         return None
-    price = f"prices are those of {trace.price}" if trace.price else f"a unit costs {trace.price_base:g}"
+    price = f"prices come from {trace.price}" if trace.price else f"a unit costs {trace.price_base:g}"
     counts = "all agents count the same"
     if config.weights is not None:
-        counts = f"agents count as environment.weights say ({shown(config.weights)})"
+        counts = f"agents are weighted by environment.weights ({shown(config.weights)})"
     again = ""
     if trace.evaluation is None:
         again = (
-            " Evaluation plays the same trace as training: "
-            f"environment.dynamics.{config.dynamics.kind}.evaluation keeps a part of it back."
+            " Evaluation uses the same trace as training: set "
+            f"environment.dynamics.{config.dynamics.kind}.evaluation to hold out part of it."
         )
     return f"In this trace {price}, and {counts}.{again}"
 
 
 def generators(seed: int) -> dict[str, np.random.Generator]:
-    """Return a generator for each of `STREAMS`, none of which depends on what is drawn from the others."""
+    """Return an independent random generator for each of `STREAMS`."""
     children = np.random.SeedSequence(seed).spawn(len(STREAMS))
     return {name: np.random.default_rng(child) for name, child in zip(STREAMS, children, strict=True)}

@@ -1,6 +1,6 @@
-"""The data that fields, observers and policies share: offers, outcomes, and the state between two steps.
+"""Data shared by scenarios, observers and policies: offers, outcomes, and the state between two steps.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -13,90 +13,94 @@ import numpy as np
 from camac_dra.environment.allocation.contention import Resolution
 
 World = dict[str, np.ndarray]
-"""What a field keeps from one step to the next, by name; every array (B, ...)."""
+"""A scenario's state between steps, as named arrays (B, ...)."""
 
 
 @dataclass(slots=True)
 class Offer:
-    """What may be asked in a step, in the units of the resources; B and N may be 1 where all are alike."""
+    """The conditions under which agents make requests in one step, in resource units.
 
-    most: np.ndarray  # (B, N, R) the most that each agent may ask for: a queue, a machine-hour
-    pending: np.ndarray | None = None  # (B, N, R) what waits to be served, as others see it; None: `most`
+    The B and N axes may have size 1 if all entries are equal.
+    """
+
+    most: np.ndarray  # (B, N, R) each agent's maximum request, such as its queue or a machine-hour
+    pending: np.ndarray | None = None  # (B, N, R) pending demand that other agents see; None: `most`
     capacity: np.ndarray | None = None  # (B, K, R) infinite where a group does not bind; None: nominal
-    price: np.ndarray | None = None  # (B, N, R) per `Constraints.unit` granted; None: nothing costs anything
-    present: np.ndarray | None = None  # (B, N) bool, who takes part; None: everybody
+    price: np.ndarray | None = None  # (B, N, R) per `Constraints.unit` granted; None: free
+    present: np.ndarray | None = None  # (B, N) bool, the active agents; None: all
     order: np.ndarray | None = None  # (B, N) lowest first, for mechanisms that serve one by one; None: index
-    # (B, N, L, R) what each action asks for, or (B, N, L) of which resource it asks `most`; None: actions are
-    # amounts.
+    # (B, N, L, R) each action's request, or (B, N, L) the resource of which it requests `most`. If None,
+    # actions are amounts.
     menu: np.ndarray | None = None
-    features: np.ndarray | None = None  # (B, N, X) or (B, N, L, X) what agents see besides, of order one
-    # (B, N, R, P + 1) what came in the last 0, 1, ... P steps, this one included, where patience ends
+    features: np.ndarray | None = None  # (B, N, X) or (B, N, L, X) extra observations, scaled to about 1
+    # (B, N, R, P + 1) arrivals in the last 0, 1, ... P steps, including this one; only with deadlines
     recent: np.ndarray | None = None
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What became of a step, (B, N, R) each, in the units of the resources."""
+    """The result of applying one step's grants; each array is (B, N, R), in resource units."""
 
-    demanded: np.ndarray  # new in this step
-    served: np.ndarray  # worth the agent's weight
-    waiting: np.ndarray  # costs `holding_cost` of it
-    lost: np.ndarray  # costs `loss_cost` of it
-    ended: np.ndarray | None = None  # (B, N) bool, the agent's task is over: nothing it did reaches beyond
+    demanded: np.ndarray  # new demand in this step
+    served: np.ndarray  # each unit earns the agent's weight
+    waiting: np.ndarray  # each unit costs `holding_cost` times the weight
+    lost: np.ndarray  # each unit costs `loss_cost` times the weight
+    # (B, N) bool, the agent terminated: its past actions have no further effect
+    ended: np.ndarray | None = None
 
 
 @dataclass(slots=True)
 class Draw:
-    """What happens to queues in one step, in the units of the resources."""
+    """The exogenous events of one step of a queueing scenario, in resource units."""
 
     arrivals: np.ndarray  # (B, N, R) new demand, zero for absent agents
     price: np.ndarray  # (B or 1, R) per `Constraints.unit` granted
     capacity: np.ndarray | None = None  # (B, K, R) infinite where a group does not bind; None: nominal
-    present: np.ndarray | None = None  # (B, N) bool; None: everybody
-    leaving: np.ndarray | None = None  # (B, N) bool, leaves at the end of this step; None: nobody
-    announced: np.ndarray | None = None  # (B, N) steps until it leaves as it said, infinite: it did not
+    present: np.ndarray | None = None  # (B, N) bool; None: all agents
+    leaving: np.ndarray | None = None  # (B, N) bool, the agents that leave at the end of this step, if any
+    announced: np.ndarray | None = None  # (B, N) steps until the announced departure; infinite if unannounced
     service_yield: np.ndarray | None = None  # (B, N, R) served per granted unit, in (0, 1]; None: 1
 
 
 @dataclass(slots=True)
 class EnvironmentState:
-    """Everything an agent, an observer or a heuristic may look at before it decides.
+    """The state that agents, observers and heuristics may read before a decision.
 
-    Every step has one of its own, and nothing in it is ever changed: keep it for as long as you like, and try
-    other grants with ``env.dynamics.settle(state.world, state.draw, grants)``.
+    Each step creates a new instance that is never modified. You may keep it, and try other grants with
+    ``env.dynamics.settle(state.world, state.draw, grants)``.
     """
 
-    time: int  # step within the episode, the same for all copies
+    time: int  # step within the episode, the same in all environments
     weights: np.ndarray  # (B, N) value of a served unit
-    world: World  # what the dynamics keep from step to step
-    draw: Any  # what happens in this step whatever agents do, see `Dynamics.draw`
-    offer: Offer  # what may be asked
-    pending: np.ndarray  # (B, N, R) what waits to be served, new demand included
-    backlog: np.ndarray  # (B, N, R) what waits since earlier steps
+    world: World  # the scenario's state
+    draw: Any  # this step's exogenous events, see `Dynamics.draw`
+    offer: Offer  # maximum requests, capacities and prices
+    pending: np.ndarray  # (B, N, R) pending demand, including new arrivals
+    backlog: np.ndarray  # (B, N, R) demand carried over from earlier steps
     capacity: np.ndarray  # (B or 1, K, R) of this step, infinite where a group does not bind
     price: np.ndarray  # (B or 1, N or 1, R or 1) per `Constraints.unit` granted
-    fair_share: np.ndarray  # (B or 1, N or 1, R) least capacity / present members over the agent's groups
-    last_request: np.ndarray  # (B, N, R) of the step before; zeros at the start of an episode
+    fair_share: np.ndarray  # (B or 1, N or 1, R) minimum of capacity / present members over its groups
+    last_request: np.ndarray  # (B, N, R) from the previous step; zeros at the start of an episode
     last_grant: np.ndarray  # (B, N, R)
-    last_load: np.ndarray  # (B, K, R) share of the capacity that was asked for
-    last_overload: np.ndarray  # (B, K, R) share by which it was exceeded
-    # (B or 1, N or 1, R or 1) for a unit over its tariff, where agents bid: see `market`
+    last_load: np.ndarray  # (B, K, R) total requests as a share of the capacity
+    last_overload: np.ndarray  # (B, K, R) share by which the capacity was exceeded
+    # (B or 1, N or 1, R or 1) premium per unit above the tariff, if agents bid; see `market`
     last_paid: np.ndarray
 
 
 @dataclass(slots=True)
 class Played:
-    """Requests, and what became of them."""
+    """The requests of one step, their resolution and their effect on the scenario."""
 
     intended: np.ndarray  # (B, N, R)
     requests: np.ndarray  # (B, N, R) after an agreement
     resolution: Resolution
     world: World
     outcome: Outcome
-    paid: np.ndarray  # (B, N or 1, R) for a unit over its tariff, where agents bid
+    paid: np.ndarray  # (B, N or 1, R) premium per unit above the tariff, if agents bid
 
     def arrays(self, before: EnvironmentState) -> dict[str, np.ndarray]:
-        """Return the arrays of a step that `VectorEnvironment.step` describes."""
+        """Return the ``info`` arrays documented in `VectorEnvironment.step`."""
         outcome = self.outcome
         resolution = self.resolution
         return {
@@ -114,9 +118,10 @@ class Played:
 
 
 def repeated(tree: Any, copies: int, num_envs: int) -> Any:
-    """Return ``copies`` batches of an array, or of a dict or dataclass of arrays, one after the other.
+    """Tile an array, or a dict or dataclass of arrays, ``copies`` times along the batch axis.
 
-    A batch has ``num_envs`` rows; what all of them share (a first axis of 1) stays as it is.
+    A batch has ``num_envs`` rows. Arrays that broadcast over the batch (a first axis of size 1) are
+    unchanged.
     """
     if copies == 1:
         return tree

@@ -1,4 +1,4 @@
-"""One step of B copies, as pure functions: what agents see (`look`), and what their requests get (`Step`)."""
+"""One step of B environments as pure functions: building the state, and resolving requests (`Step`)."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import EnvironmentState, Offer, Played, World, repeated
 
-FREE = np.zeros((1, 1, 1))  # a price (B, N, R)
+FREE = np.zeros((1, 1, 1))  # a zero price that broadcasts to (B, N, R)
 
 
 def look(
     dynamics: Dynamics, draw: Any, time: int, weights: np.ndarray, world: World, before: Played | None = None
 ) -> EnvironmentState:
-    """Return what can be seen in step ``time``, after what was played ``before``; None: in the first one."""
+    """Build the state of step ``time`` from the ``previous`` step's outcome (None in the first step)."""
     offer = dynamics.offer(world, draw)
     constraints = dynamics.constraints
     pending = offer.most if offer.pending is None else offer.pending
@@ -52,7 +52,7 @@ def look(
 
 
 def _fair_share(offer: Offer, constraints: Constraints) -> np.ndarray:
-    """Return the fair share (B or 1, N, R) now: by present members and the capacity that is left."""
+    """Return the current fair share (B or 1, N, R), given the present agents and available capacity."""
     nominal = constraints.fair_share[None]  # (1, N, R)
     if offer.present is None and offer.capacity is None:
         return nominal
@@ -62,24 +62,25 @@ def _fair_share(offer: Offer, constraints: Constraints) -> np.ndarray:
     return np.where(np.isfinite(share), share, nominal)
 
 
-# Takes intended requests (C * B, N, R), C copies of the batch in a row, and C; returns the agreed ones.
+# Maps C stacked batches of intended requests (C * B, N, R), and C, to the agreed requests.
 Agree = Callable[[np.ndarray, int], np.ndarray]
 
 
 @dataclass(slots=True)
 class Step:
-    """Everything but the requests that decides what becomes of a step."""
+    """All inputs that determine the outcome of a step, except for the requests."""
 
     dynamics: Dynamics
     contest: Contest
     state: EnvironmentState  # before the step
-    order: np.ndarray | None  # (B, N) who goes first
+    order: np.ndarray | None  # (B, N) service order, lowest first
     agree: Agree | None  # the agreement, None without one
 
     def play(self, requests: np.ndarray, copies: int = 1) -> Played:
-        """Return what becomes of requests (copies * B, N, R), one batch after the other; nothing changes.
+        """Simulate the step for stacked batches of requests (repeats * B, N, R), without side effects.
 
-        Bids (copies * B, N, P, R) make a market: what is taken fits, and nobody needs to agree besides.
+        Bids (repeats * B, N, P, R) are cleared by the market. The result fits the capacities, so the
+        agreement is skipped.
         """
         state = self.state
         world = state.world

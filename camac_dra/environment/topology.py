@@ -1,4 +1,4 @@
-"""Who hears whom: a weighted, undirected graph over the agents. N agents, E edges."""
+"""The communication topology: a weighted, undirected graph over the agents. Axes: N agents, E edges."""
 
 from __future__ import annotations
 
@@ -19,39 +19,39 @@ from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.shipping import local_copy
 
 _KINDS: tuple[str, ...] = get_args(TopologyKind)
-_MOST_EDGES = 2_000_000  # which take half a gigabyte: beyond that a mistake is likelier than a wish
-_MOST_CELLS = 20_000_000  # of arrays of neighbours, 16 bytes each
+_MOST_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake
+_MOST_CELLS = 20_000_000  # entries in the neighbour arrays, 16 bytes each
 
 
 class Topology:
-    """The graph of who hears whom; the weight of an edge is its length.
+    """The agents' communication graph; the weight of an edge is its length.
 
-    Neighbours farther away are heard later (see `neighbourhood.edge_delays`), and are left out first where an
-    agent hears only some of its neighbours. Edges have no direction, and no agent is its own neighbour.
+    Messages from distant neighbours arrive later (see `neighbourhood.edge_delays`), and distant neighbours
+    are dropped first if an agent observes only some of them. Edges are undirected, and there are no
+    self-loops.
 
     Attributes:
-        agents: names of the N agents; position in this list is the agent's index.
-        version: number of changes so far, by which whoever keeps something of the graph knows that it is old.
+        agents: names of the N agents; an agent's index is its position in this list.
+        version: the number of changes so far, for invalidating cached views of the graph.
     """
 
     def __init__(self, agents: Sequence[str], connections: Iterable[tuple[Any, ...]] = ()) -> None:
-        """Connect `agents` by `connections`, tuples (a, b) or (a, b, weight); the weight is 1 where left out.
+        """Connect `agents` by `connections`, tuples (a, b) or (a, b, weight); the default weight is 1.
 
         Raises:
-            TopologyError: no agents, a name twice, a connection that is no such tuple, names an unknown
-                agent, joins an agent to itself, has a negative or non-finite weight, or comes twice with
-                other weights.
+            TopologyError: there are no agents or a name is duplicated; or a connection is malformed, names an
+                unknown agent, is a self-loop, has a negative or non-finite weight, or is repeated with a
+                different weight.
         """
         self.agents = list(agents)
         self._index = {name: number for number, name in enumerate(self.agents)}
         if len(self._index) < max(len(self.agents), 1):
             twice = [f"{name!r} twice" for name, count in Counter(self.agents).items() if count > 1]
-            raise TopologyError(f"agents must be different names, at least one, got {(twice or ['none'])[0]}")
+            raise TopologyError(f"agents must be one or more unique names, got {(twice or ['none'])[0]}")
         self.version = 0
-        self._before: dict[
-            tuple[int, int], float | None
-        ] = {}  # weights of changed edges; None: there was none
-        # Over the agents' indices. None: everybody hears everybody, by edges of weight 1 that nobody stores.
+        # The original weights of changed edges; None for an edge that was added.
+        self._before: dict[tuple[int, int], float | None] = {}
+        # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
         self._graph: nx.Graph | None = nx.empty_graph(len(self.agents))
         for connection in connections:
             if not isinstance(connection, (tuple, list)) or len(connection) not in (2, 3):
@@ -69,17 +69,26 @@ class Topology:
 
     @classmethod
     def generate(cls, kind: str, agents: Sequence[str], options: TopologyOptions | None = None) -> Topology:
-        """Make a topology of one of the known kinds; equal arguments give equal graphs.
+        """Generate a topology of a built-in kind; the same arguments give the same graph.
 
-        Kinds: `fully_connected`; `ring` in the order of the agents; `grid`, near-square, four neighbours, its
-        last row possibly shorter; `random`, every edge with `edge_probability` plus a ring, so that it is
-        connected; `star` around the first agent; `tree`, agent i hangs from (i - 1) // branching;
-        `geometric`, uniform in the unit square, all pairs within `radius`, or within the tenths more of it
-        that connect everybody; `graphml`, a file whose nodes are the agents' names (or carry them as `label`
-        or `name`) or the numbers 0 to N - 1. The `edges` of the options are added as by `add_edge`.
+        The kinds are:
+
+        - `fully_connected`: an edge between every pair of agents.
+        - `ring`: a cycle in the order of the agents.
+        - `grid`: a near-square grid with up to four neighbours; the last row may be shorter.
+        - `random`: each edge with probability `edge_probability`, plus a ring that keeps the graph connected.
+        - `star`: centred on the first agent.
+        - `tree`: the parent of agent i is (i - 1) // branching.
+        - `geometric`: agents placed uniformly in the unit square and connected within `radius`, which grows
+          by 10 % at a time until the graph is connected.
+        - `graphml`: read from a file whose nodes are the agents' names (as the ID, `label` or `name`) or the
+          numbers 0 to N - 1.
+
+        Any `edges` in the options are then added with `add_edge`.
 
         Raises:
-            TopologyError: unknown kind, too many edges to hold, or a file that does not fit.
+            TopologyError: the kind is unknown, there are too many edges, or the file does not match the
+                agents.
         """
         options = options or TopologyOptions()  # type: ignore[call-arg]
         check_one_of("topology", kind, _KINDS, TopologyError)
@@ -97,11 +106,11 @@ class Topology:
     def add_edge(self, agent1: str, agent2: str, weight: float = 1.0) -> None:
         """Connect two agents, or give the edge between them a new weight.
 
-        In an environment that acts from the next step on.
+        In a running environment, the change takes effect in the next step.
 
         Raises:
             TopologyError: an unknown agent, the same agent twice, or a weight that is negative or not finite;
-                or the edges of a complete graph would be too many to hold.
+                or the edges of a complete graph would be too many to store.
         """
         self._put(*self._edge(agent1, agent2, weight))
 
@@ -121,10 +130,10 @@ class Topology:
         return self._graph is None or nx.is_connected(self._graph)
 
     def get_diameter(self) -> int:
-        """Return the largest number of hops between two agents; weights do not count.
+        """Return the largest number of hops between two agents; weights are ignored.
 
         Raises:
-            TopologyError: the graph is not connected, so that no such number exists.
+            TopologyError: the graph is not connected.
         """
         if not self.is_connected():
             raise TopologyError(
@@ -134,7 +143,7 @@ class Topology:
 
     @property
     def is_complete(self) -> bool:
-        """Whether every agent is every other one's neighbour."""
+        """Whether every pair of agents is joined by an edge."""
         return self.num_edges == math.comb(len(self.agents), 2)
 
     @property
@@ -144,7 +153,7 @@ class Topology:
 
     @property
     def edges(self) -> np.ndarray:
-        """(E, 2) indices of the agents that each edge joins; refused where they are too many to hold."""
+        """(E, 2) the agent indices of each edge; raises `TopologyError` if there are too many to store."""
         return np.fromiter(chain.from_iterable(self._written_out().edges), np.int64).reshape(-1, 2)
 
     @property
@@ -156,14 +165,14 @@ class Topology:
 
     @property
     def largest_weight(self) -> float:
-        """The weight of the longest edge; 0 where there is none."""
+        """The weight of the longest edge, or 0 if there are no edges."""
         if self._graph is None:
             return float(len(self.agents) > 1)
         return float(self.weights.max(initial=0.0))
 
     @property
     def degrees(self) -> np.ndarray:
-        """(N,) how many neighbours each agent has."""
+        """(N,) each agent's number of neighbours."""
         if self.is_complete:
             return np.full(len(self.agents), len(self.agents) - 1)
         return np.bincount(self.edges.ravel(), minlength=len(self.agents))
@@ -173,8 +182,8 @@ class Topology:
 
         Args:
             max_neighbors: M, the number of columns; None for the largest degree. Agents with more neighbours
-                keep the M nearest ones, among equally near ones those that follow them in the order of
-                `agents` (around its end), so that nobody is heard by everybody.
+                keep the M nearest. Ties go to the next agents in `agents`, wrapping around at the end, so
+                that the agents do not all pick the same neighbours.
 
         Returns:
             index: (N, M) int64 indices of the neighbours in ascending order, then -1.
@@ -192,7 +201,7 @@ class Topology:
         if size * width > _MOST_CELLS:
             raise TopologyError(
                 f"neighbor_arrays must have at most {_MOST_CELLS:,} cells, got {size} agents with up to"
-                f" {width} neighbours: give a smaller max_neighbors, or another topology (grid, random, ...)"
+                f" {width} neighbours: lower max_neighbors, or use another topology (grid, random, ...)"
             )
         if graph is None:
             agent, next_ones = np.indices((size, min(width, size - 1))).reshape(2, -1)  # (2E,)
@@ -213,7 +222,7 @@ class Topology:
 
     @property
     def changes(self) -> np.ndarray:
-        """(C, 3) the edges that `add_edge` made or changed: indices of both agents, and the weight now."""
+        """(C, 3) the edges added or changed by `add_edge`: both agent indices and the current weight."""
         changed = [(a, b, self._written_out().edges[a, b]["weight"]) for a, b in self._before]
         return np.array(changed, float).reshape(-1, 3)
 
@@ -230,7 +239,7 @@ class Topology:
             self._put(int(a), int(b), weight)
 
     def _put(self, a: int, b: int, weight: float) -> None:
-        """Have an edge of this weight between two agents."""
+        """Add or update an edge, and remember its original weight."""
         graph = self._written_out()
         known = graph.edges[a, b].get("weight", 1.0) if graph.has_edge(a, b) else None
         self._before.setdefault((min(a, b), max(a, b)), known)
@@ -238,7 +247,7 @@ class Topology:
         self.version += 1
 
     def _edge(self, agent1: str, agent2: str, weight: float = 1.0) -> tuple[int, int, float]:
-        """Return the indices of two agents and the length of the edge between them."""
+        """Validate an edge, and return its two agent indices and its length."""
         a = self._index_of(agent1)
         b = self._index_of(agent2)
         if a == b:
@@ -260,7 +269,7 @@ class Topology:
         return self._index[agent_id]
 
     def _written_out(self) -> nx.Graph:
-        """Return the graph with all its edges."""
+        """Return the graph, first materialising the edges of an implicit complete graph."""
         if self._graph is None:
             _refuse_too_many(self.num_edges)
             self._graph = nx.complete_graph(len(self.agents))
@@ -268,7 +277,7 @@ class Topology:
 
 
 def _place_in_row(row: np.ndarray) -> np.ndarray:
-    """Return 0, 1, 2, ... for the entries of each row in turn, given the ascending numbers of their rows."""
+    """Return each entry's position within its row, given the entries' sorted row indices."""
     return np.arange(len(row)) - np.searchsorted(row, row)
 
 
@@ -299,15 +308,15 @@ def _refuse_too_many(edges: float) -> None:
     if edges > _MOST_EDGES:
         raise TopologyError(
             f"a topology must have at most {_MOST_EDGES:,} edges, got about {int(edges):,}: lower"
-            " edge_probability or radius, or take fully_connected, which stores none"
+            " edge_probability or radius, or use fully_connected, which stores no edges"
         )
 
 
 def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, str, float]]:
-    """Yield the edges (a, b, weight) of a GraphML file between ``agents``, in both directions alike.
+    """Yield the edges (a, b, weight) of a GraphML file, ignoring their direction.
 
     Raises:
-        TopologyError: the file cannot be read or is no GraphML, or its nodes are not the agents.
+        TopologyError: the file is unreadable or not GraphML, or its nodes do not match ``agents``.
     """
     if file is None:
         raise TopologyError("topology 'graphml' needs a file in topology_options.file, got none")
@@ -325,9 +334,9 @@ def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, st
     if sorted(names.values()) != sorted(agents):
         stranger = next((name for name in names.values() if name not in agents), "")
         raise TopologyError(
-            f"topology_options.file {file!r} must have a node for each of {len(agents)} agents, named like"
-            f" them ({agents[0]!r}, ...) or 0 to {len(agents) - 1}, got {stranger or len(names)!r}."
-            + did_you_mean(stranger, agents)
+            f"topology_options.file {file!r} must have a node for each of {len(agents)} agents, named after"
+            f" the agents ({agents[0]!r}, ...) or numbered 0 to {len(agents) - 1},"
+            f" got {stranger or len(names)!r}." + did_you_mean(stranger, agents)
         )
     for a, b, known in graph.edges(data=True):
         yield names[a], names[b], known.get("weight", 1.0)

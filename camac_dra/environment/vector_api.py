@@ -15,36 +15,36 @@ from gymnasium import spaces
 
 @dataclass(slots=True)
 class StepResult:
-    """What one step of B copies returned.
+    """The result of one step of B environments.
 
-    Autoreset is of the *same step* kind: a copy whose episode ended in this step has been reset already, its
-    row of ``observations`` is the first of the new episode, and the last one of the old episode is in
-    ``final_observations``. ``truncated`` asks for bootstrapping from there; ``terminated`` forbids it.
+    Autoreset happens in the *same step*: an environment whose episode ended has already been reset. Its row
+    of ``observations`` is the first of the new episode, and the last observation of the old episode is in
+    ``final_observations``. Bootstrap from that observation if ``truncated``, but not if ``terminated``.
     """
 
-    observations: np.ndarray  # (B, N, *observation_shape) float32, of the next decision
+    observations: np.ndarray  # (B, N, *observation_shape) float32, for the next decision
     rewards: np.ndarray  # (B, N) float64, zero where not active
-    terminated: np.ndarray  # (B, N) bool, the agent's own task ended for good in this step
-    truncated: np.ndarray  # (B,) bool, the episode of this copy was cut off in this step
-    active: np.ndarray  # (B, N) bool, the agent took part in this step (its row belongs into a batch)
+    terminated: np.ndarray  # (B, N) bool, the agent reached a terminal state in this step
+    truncated: np.ndarray  # (B,) bool, the environment's episode was cut off in this step
+    active: np.ndarray  # (B, N) bool, the agent took part in this step, so its row is a valid sample
     present: np.ndarray  # (B, N) bool, the agent takes part in the next decision
-    done: np.ndarray  # (B,) bool, the copy was reset (truncated, or all its agents terminated)
-    # Of the D copies with done, in order: (D, N, *observation_shape), and their finished episodes' measures.
+    done: np.ndarray  # (B,) bool, the environment was reset (truncated, or all agents terminated)
+    # For the D finished environments, in order: observations (D, N, *observation_shape) and episode metrics.
     final_observations: np.ndarray | None = None
     episodes: list[dict[str, float]] = field(default_factory=list)
-    # (D, N) share of what each agent asked for in these episodes that it was not granted; ours only
+    # (D, N) share of each agent's requests in these episodes that was not granted; `VectorEnvironment` only
     gave_way: np.ndarray | None = None
-    rewards_by_resource: np.ndarray | None = None  # (B, N, R) float64, sums to rewards; where asked for
+    rewards_by_resource: np.ndarray | None = None  # (B, N, R) float64, sums to rewards; only if enabled
     info: dict[str, np.ndarray] = field(default_factory=dict)  # arrays of the step, e.g. grants (B, N, R)
-    final_masks: np.ndarray | None = None  # (D, N, A) ``action_masks`` beside ``final_observations``
+    final_masks: np.ndarray | None = None  # (D, N, A) the ``action_masks`` of ``final_observations``
 
 
 class VectorMultiAgentEnvironment(Protocol):
-    """B copies of an N-agent environment, stepped at once; all agents share one pair of spaces.
+    """A batch of B environments with N agents each; all agents share the same spaces.
 
-    An environment in which actions can be impossible has an attribute ``action_masks`` besides, (B, N, A)
-    bool, or (B, N, D * W) for MultiDiscrete spaces of D components padded to W choices: false where an action
-    is impossible in the next decision. None, as for environments without it, says that all are possible.
+    An environment with invalid actions also has an attribute ``action_masks``, which is False for the actions
+    that are invalid in the next decision. It is (B, N, A) bool, or (B, N, D * W) for MultiDiscrete spaces of
+    D components padded to W choices. If it is None or missing, all actions are valid.
     """
 
     num_envs: int
@@ -52,16 +52,16 @@ class VectorMultiAgentEnvironment(Protocol):
 
     @property
     def single_observation_space(self) -> spaces.Box:
-        """What one agent observes."""
+        """The observation space of one agent."""
         ...
 
     @property
     def single_action_space(self) -> spaces.Space[Any]:
-        """What one agent may do: Discrete, MultiDiscrete or Box."""
+        """The action space of one agent: Discrete, MultiDiscrete or Box."""
         ...
 
     def reset(self, seed: int | None = None) -> np.ndarray:
-        """Start new episodes in all copies and return observations (B, N, *observation_shape)."""
+        """Start new episodes in all environments and return observations (B, N, *observation_shape)."""
         ...
 
     @property
@@ -70,20 +70,20 @@ class VectorMultiAgentEnvironment(Protocol):
         ...
 
     def step(self, actions: np.ndarray) -> StepResult:
-        """Advance all copies by one step; actions of absent agents are ignored.
+        """Advance all environments by one step; actions of absent agents are ignored.
 
         ``actions`` is (B, N) int for Discrete, (B, N, D) int for MultiDiscrete and (B, N, D) float for Box.
         """
         ...
 
     def get_state(self) -> dict[str, Any]:
-        """Return everything that the future depends on, random state included, as plain values and arrays."""
+        """Return the complete state, including the random state, as plain values and arrays."""
         ...
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Continue exactly from what ``get_state`` returned."""
+        """Restore a state returned by ``get_state``, so that the run continues exactly."""
         ...
 
     def close(self) -> None:
-        """Release what the environment holds."""
+        """Release the environment's resources."""
         ...

@@ -1,10 +1,10 @@
-"""The decision problem: B copies of N agents that share R resources under K capacities, stepped at once.
+"""The allocation problem, vectorised: B environments of N agents that share R resources under K capacities.
 
-One step: agents see their pending demand and ask; what they ask may be cut by an agreement; where requests
-exceed a capacity, contention makes part of it unusable; a mechanism grants; what is served leaves the queues;
-the rest waits or is lost; everybody is rewarded.
+In each step, agents observe their pending demand and make requests, which an agreement may reduce. If the
+requests exceed a capacity, contention makes part of it unusable. A mechanism then decides the grants. Served
+demand leaves the queues, the rest waits or is lost, and every agent receives a reward.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -44,20 +44,20 @@ _ENDLESS = 2**40  # steps: 35 years at a thousand a second
 
 
 class VectorEnvironment:
-    """B copies of the allocation problem in lockstep: arrays in, arrays out.
+    """A batch of B allocation environments that run in lockstep, with an array interface.
 
-    All copies are at the same step of their episodes. Draws come from generators of this environment's own,
-    spawned from one seed (exogenous events, mechanism, communication, preferences): the same seed gives the
-    same demand, prices and outages whatever the agents do, so policies can be compared on the same episodes.
+    All environments are at the same step of their episodes. One seed spawns separate generators for exogenous
+    events, the mechanism, communication and preferences. The same seed therefore gives the same demand,
+    prices and outages regardless of the actions, so policies can be compared on identical episodes.
 
     Attributes:
         config: the ``environment`` section.
-        state: what may be looked at before deciding (see `EnvironmentState`).
+        state: the state that policies may read before deciding (see `EnvironmentState`).
         observations: (B, N, *observation_shape) float32, as last returned by ``reset`` or ``step``.
-        constraints: capacity groups, limits, access.
-        topology: who hears whom.
-        agreement: what happens between request and contention, or None.
-        rewarder: what says to whom rewards are credited.
+        constraints: capacity groups, limits and access.
+        topology: the communication graph.
+        agreement: the agreement applied to requests before contention, or None.
+        rewarder: computes the rewards and assigns credit.
     """
 
     def __init__(
@@ -71,32 +71,33 @@ class VectorEnvironment:
         alike: int = 1,
         endless: bool = False,
     ) -> None:
-        """Build ``num_envs`` copies; they are ready to step after ``reset``.
+        """Build ``num_envs`` environments; call ``reset`` before the first step.
 
         Args:
-            config: the ``environment`` section, or a whole configuration.
-            num_envs: B.
-            seed: seed of the first ``reset``; None takes ``config.seed``.
-            agreement: what happens between request and contention; None: what ``config`` says.
-            autoreset: start a new episode as soon as one ends (see `StepResult`); without it,
-                stepping past the end raises ``ActionError``.
-            dynamics: makes the field, of the problem, its constraints and ``num_envs``; left out, the one
-                that ``config`` names.
-            alike: batches of ``num_envs / alike`` copies, one after the other, that meet the same episodes,
-                so that policies can be compared while they play side by side.
-            endless: the episode never ends, as on a real plant, and ``dynamics`` must last as long. Memory
-                stays constant, so `get_state` is refused. Agents see the episode as half over at all times.
+            config: the ``environment`` section, or a full configuration.
+            num_envs: the number of environments, B.
+            seed: seed of the first ``reset``; defaults to ``config.seed``.
+            agreement: the agreement applied to requests before contention; defaults to the one in ``config``.
+            autoreset: start a new episode as soon as one ends (see `StepResult`). Without it, stepping past
+                the end raises ``ActionError``.
+            dynamics: a factory that builds the scenario from the problem, its constraints and ``num_envs``;
+                defaults to the scenario that ``config`` names.
+            alike: split the environments into this many consecutive batches that see identical episodes, so
+                that policies can be compared side by side.
+            endless: never end the episode, as on a real plant; ``dynamics`` must not run out either. Memory
+                use stays constant, so `get_state` is unavailable. Agents always observe the episode as half
+                over.
 
         Raises:
-            ConfigurationError: a setting, ``num_envs`` or ``seed`` is wrong.
-            TraceError, TopologyError: a trace or graph file is wrong.
+            ConfigurationError: a setting, ``num_envs`` or ``seed`` is invalid.
+            TraceError, TopologyError: a trace or graph file is invalid.
         """
         self.config = environment_section(config)
         seed = self.config.seed if seed is None else check_whole("seed", seed, 0, ConfigurationError)
         if num_envs < 1:
             raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
         if num_envs % alike:
-            raise ConfigurationError(f"num_envs must be a multiple of alike, {alike}, got {num_envs}")
+            raise ConfigurationError(f"num_envs must be a multiple of alike ({alike}), got {num_envs}")
         self.num_envs = num_envs
         self._for_all = partial(repeated, copies=alike, num_envs=num_envs // alike)
         self.num_agents = self.config.num_agents
@@ -116,7 +117,7 @@ class VectorEnvironment:
         self._preferences = Preferences(self.config, num_envs)
         extra = self._preferences.num_features
         shown = self.config
-        if endless:  # the middle of an episode is furthest from its empty start and from the rush at its end
+        if endless:  # mid-episode is furthest from both the empty start and the final rush
             shown = shown.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
         self._observer = make_observer(shown, self.constraints, self.topology, self.dynamics, num_envs, extra)
         self._reader = RequestReader(self.config, self.constraints, num_envs)
@@ -128,7 +129,7 @@ class VectorEnvironment:
         self._totals: Totals
         self._objective: Objective
         self._deferral_price: float | None = None
-        self._rewarded: Objective  # what agents are rewarded by: the objective, unless they defer
+        self._rewarded: Objective  # the objective used for rewards; differs only with a deferral price
         self._by_resource = False
         self._over = True
         self._log: EpisodeLog
@@ -138,12 +139,12 @@ class VectorEnvironment:
 
     @property
     def single_observation_space(self) -> spaces.Box:
-        """Observations of one agent, float32."""
+        """The observation space of one agent (float32)."""
         return spaces.Box(-np.inf, np.inf, self._observer.shape, np.float32)
 
     @property
     def single_action_space(self) -> spaces.Space[Any]:
-        """Actions of one agent: a level for the bundle, a level or a number in [0, 1] per resource."""
+        """The action space of one agent: a level for the bundle, or a level or share per resource."""
         return self._reader.space
 
     @property
@@ -153,11 +154,11 @@ class VectorEnvironment:
         return self._everybody if present is None else present
 
     def requests_from_actions(self, actions: np.ndarray) -> np.ndarray:
-        """Return the requests (B, N, R) that ``actions`` mean now; those of absent agents are ignored.
+        """Convert ``actions`` to requests (B, N, R) in the current state, ignoring absent agents.
 
         Args:
             actions: (B, N) or (B, N, R) levels, or (B, N, 1) or (B, N, R) shares of the largest request in
-                [0, 1]; where agents trade, bids.
+                [0, 1]; or bids, if agents trade in a market.
 
         Raises:
             ActionError: an action is out of range, of the wrong type or not finite, or the shape is wrong.
@@ -165,7 +166,7 @@ class VectorEnvironment:
         return self._reader.from_actions(actions, self.state)
 
     def grants_of(self, requests: np.ndarray) -> np.ndarray:
-        """Return what requests (B, N, R) in the resources' units would be granted now; nothing changes.
+        """Return the grants that requests (B, N, R) in resource units would receive, without stepping.
 
         Raises:
             ActionError: a request is negative or NaN, or the shape does not fit.
@@ -175,16 +176,12 @@ class VectorEnvironment:
         return replace(step, agree=None).play(asked).resolution.grants
 
     def agreed(self, requests: np.ndarray) -> np.ndarray:
-        """Return what becomes of requests (B, N, R) by the agreement, or of bids (B, N, P, R) by the market;
-        nothing changes.
-        """
+        """Return requests (B, N, R) after the agreement, or cleared bids (B, N, P, R), without stepping."""
         asked = self._reader.from_amounts(requests, self.state)
         return self._this_step(copy.deepcopy(self._rngs["mechanism"])).play(asked).requests
 
     def worth(self, grants: np.ndarray) -> np.ndarray:
-        """Return what each agent would earn (B, N) in this step with such grants (B, N, R); nothing
-        changes.
-        """
+        """Return each agent's value (B, N) of the grants (B, N, R) in this step, without stepping."""
         state = self.state
         outcome = self.dynamics.settle(state.world, state.draw, grants)[1]
         return self._objective.values(state.price, grants, outcome)
@@ -192,13 +189,12 @@ class VectorEnvironment:
     # Episodes ---------------------------------------------------------------------------------------
 
     def reset(self, seed: int | None = None) -> np.ndarray:
-        """Start new episodes in all copies and return observations (B, N, *observation_shape) float32.
+        """Start new episodes in all environments and return observations (B, N, *observation_shape) float32.
 
-        With a ``seed`` the generators start anew; without one they go on, so that every reset brings other
-        episodes.
+        A ``seed`` reseeds the generators. Without one they continue, so every reset gives new episodes.
 
         Raises:
-            ConfigurationError: the seed is negative or no whole number; then nothing has changed.
+            ConfigurationError: the seed is negative or not an integer. The environment is left unchanged.
         """
         if seed is not None:
             self._seed_generators(check_whole("seed", seed, 0, ConfigurationError))
@@ -206,18 +202,21 @@ class VectorEnvironment:
         return self._observe()
 
     def step(self, actions: np.ndarray) -> StepResult:
-        """Advance all copies by one step with ``actions`` as in `requests_from_actions`.
+        """Advance all environments by one step; see `requests_from_actions` for the format of ``actions``.
 
-        The result's ``info`` holds `requests` (after an agreement), `grants`, `served`, `pending`, `backlog`
-        and `lost` (B, N, R) in the resources' units, each agent's `values` (B, N) before credit, `capacity`,
-        `load` and `overload` (B, K, R) and `price` (B, N, R), where B and N may be 1. Unless reward_function
-        is `efficiency` also, by objective (`OBJECTIVES`), what each agent earned, `objectives`, and is
-        credited with, `objective_rewards` (B, N, O), and weights, `preferences` (B, O). These arrays are the
-        environment's own: do not write to them.
+        The result's ``info`` holds these arrays, which belong to the environment and must not be modified:
+
+        - `requests` (after any agreement), `grants`, `served`, `pending`, `backlog` and `lost`: (B, N, R), in
+          resource units.
+        - `values`: (B, N), each agent's value before credit assignment.
+        - `capacity`, `load` and `overload` (B, K, R), and `price` (B, N, R); B and N may be 1.
+        - Unless reward_function is `efficiency`, by objective (`OBJECTIVES`): each agent's value,
+          `objectives`, and credited reward, `objective_rewards` (B, N, O), and the weights, `preferences` (B,
+          O).
 
         Raises:
-            ActionError: actions do not fit, or the episode is over and ``autoreset`` is off.
-            ConfigurationError: the dynamics lead to a reward or an observation that is not finite.
+            ActionError: the actions are invalid, or the episode is over and ``autoreset`` is off.
+            ConfigurationError: the dynamics produce a reward or an observation that is not finite.
         """
         self._refuse_if_over()
         requests = self.requests_from_actions(actions)
@@ -226,8 +225,7 @@ class VectorEnvironment:
         return self._advance(requests)
 
     def step_requests(self, requests: np.ndarray) -> StepResult:
-        """Advance all copies by one step with requests (B, N, R) in the resources' units, cut to the most
-        that may be asked for.
+        """Advance by one step with requests (B, N, R) in resource units, clipped to the maximum request.
 
         Raises:
             ActionError: a request is negative or NaN, the shape does not fit, or the episode is over.
@@ -239,8 +237,10 @@ class VectorEnvironment:
         return self._advance(asked)
 
     def measures(self) -> list[dict[str, float]]:
-        """Return the measures of each copy's episode so far: `episode_measures`, `Dynamics.figures`, and
-        ``earned``, the sum of what is rewarded before it is credited to agents or deferred.
+        """Return the metrics of each environment's episode so far.
+
+        They comprise `compute_episode_metrics`, `Dynamics.figures` and ``earned``, the total reward before
+        credit assignment and deferral.
         """
         rows = episode_measures(self._totals, self.constraints, self.state.time)
         for number, row in enumerate(rows):
@@ -257,23 +257,23 @@ class VectorEnvironment:
         return rows
 
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
-        """Resolve conflicts by another rule, or a function; call it between episodes."""
+        """Switch to another allocation mechanism, given by name or as a function; call between episodes."""
         config = self.config.with_value("mechanism", mechanism)
         self._contest = Contest(config, self.constraints)
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
-        """Reward agents from the next reset on by `Objective.deferring`, at 0 or more; None: as before.
+        """Shape rewards with `Objective.deferring` at this non-negative price, from the next reset on.
 
-        That is for learning: all measures but ``reward`` stay as they are.
+        None switches the shaping off. It is a training aid, and affects no metric except ``reward``.
         """
         self._deferral_price = price
 
     def set_rewards_by_resource(self, wanted: bool) -> None:
-        """Return rewards by resource too, from the next step on, or no longer; see `StepResult`.
+        """Enable or disable per-resource rewards from the next step on; see `StepResult`.
 
         Raises:
-            ConfigurationError: rewards are not sums over resources served apart from each other.
+            ConfigurationError: the rewards are not a sum over independently served resources.
         """
         if wanted:
             self.config.must_have("for rewards by resource", **SUM_OVER_RESOURCES)
@@ -281,42 +281,45 @@ class VectorEnvironment:
 
     @property
     def preferences(self) -> np.ndarray | None:
-        """(B, O) weights of the objectives now; None with reward_function `efficiency`."""
+        """(B, O) the current objective weights; None with reward_function `efficiency`."""
         return self._preferences.now
 
     def set_preference(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
-        """Weigh the objectives like this, and show it, from the next reset on; None: draw weights again.
+        """Fix the objective weights that agents observe and are rewarded by, from the next reset on.
 
-        Weights are divided by their sum, as drawn ones add up to 1; those left out of a mapping are 0.
+        The weights are normalised to sum to 1, like sampled ones; objectives missing from a mapping get 0.
+        None resumes sampling.
 
         Raises:
-            ConfigurationError: objective_weights is not `sampled`, or `checked_weights` refuses them; then
-                nothing has changed.
+            ConfigurationError: objective_weights is not `sampled`, or `checked_weights` rejects the weights.
+                The environment is left unchanged.
         """
         self._preferences.fix(weights)
 
     def get_state(self) -> dict[str, Any]:
-        """Return everything the future depends on, as a nested dict of arrays, numbers and strings.
+        """Return the complete state as a nested dict of arrays, numbers and strings.
 
         Raises:
-            ActionError: no episode was begun, or it is endless.
+            ActionError: no episode has started, or the environment is endless.
         """
         if self.endless:
-            raise ActionError("get_state: an endless environment keeps no log of its steps to save")
+            raise ActionError(
+                "get_state: an endless environment cannot be saved, as it does not log its steps"
+            )
         if not hasattr(self, "state"):
-            raise ActionError("get_state: no episode was begun; call reset() first")
+            raise ActionError("get_state: no episode has started; call reset() first")
         return {"size": np.array(self._size), **self._log.saved()}
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Continue exactly from what ``get_state`` returned, with the same configuration and size.
+        """Restore a state that ``get_state`` returned under the same configuration and size.
 
         Raises:
-            CheckpointError: the state is of an environment of another size; then nothing has changed.
+            CheckpointError: the state is from an environment of a different size. Nothing is changed.
         """
         size = tuple(np.asarray(state.get("size", ())).tolist())
         if size != self._size:
             raise CheckpointError(
-                "the state must be of an environment with (copies, agents, resources, groups) = "
+                "the state must come from an environment with (num_envs, agents, resources, groups) = "
                 f"{self._size}, got {size}"
             )
         for name, text in state["rngs"].items():
@@ -336,13 +339,13 @@ class VectorEnvironment:
         self.autoreset = autoreset
 
     def close(self) -> None:
-        """Nothing to release; stepping afterwards needs a reset."""
+        """End the running episodes; stepping again requires a reset. There are no resources to release."""
         self._over = True
 
     # The step ---------------------------------------------------------------------------------------
 
     def _advance(self, requests: np.ndarray) -> StepResult:
-        """Run one step with requests (B, N, R) that are known to be within what may be asked for."""
+        """Run one step with requests (B, N, R) that are already validated and clipped."""
         state = self.state
         active = self.present
         step = self._this_step(self._rngs["mechanism"])
@@ -368,7 +371,7 @@ class VectorEnvironment:
         return result
 
     def _this_step(self, rng: np.random.Generator) -> Step:
-        """Return what decides the step besides the requests; lots are drawn from ``rng``."""
+        """Return the inputs of the current step; a lottery mechanism draws its order from ``rng``."""
         state = self.state
         agree = None
         if self.agreement is not None:
@@ -382,7 +385,7 @@ class VectorEnvironment:
     def _result(
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]
     ) -> StepResult:
-        """Return the step's result, and start new episodes where the old ones are over."""
+        """Build the step's result, and autoreset if the episodes have ended."""
         observations = self._observe()
         over = np.zeros(self.num_envs, bool)
         over[:] = truncated
@@ -410,12 +413,12 @@ class VectorEnvironment:
     # Internals --------------------------------------------------------------------------------------
 
     def _seed_generators(self, seed: int) -> None:
-        """Make the generators of this environment from one seed."""
+        """Reseed all generators from one seed, and reset the episode counter."""
         self._rngs = generators(seed)
         self._episode = 0
 
     def _begin_episodes(self) -> None:
-        """Start new episodes in all copies."""
+        """Start new episodes in all environments."""
         self._log = EpisodeLog(self._rngs, self._episode, self._preferences.fixed, self.topology)
         rng = self._rngs["exogenous"]
         config = self.config
@@ -439,6 +442,6 @@ class VectorEnvironment:
         return self.observations
 
     def _refuse_if_over(self) -> None:
-        """Raise where there is no running episode."""
+        """Raise `ActionError` if no episode is running."""
         if self._over:
             raise ActionError("step: no episode is running; call reset() first")

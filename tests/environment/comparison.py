@@ -1,4 +1,4 @@
-"""Play whole episodes in the vectorised core and in the slow reference, and compare every step."""
+"""Helpers that run episodes in the vectorised core and the slow reference, and compare every step."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.environment.reference import Events, Limits, Outcome, ReferenceEnviro
 
 
 def mechanism_rng(seed: int) -> np.random.Generator:
-    """Return the generator that an environment of this seed resolves conflicts with: the second of three."""
+    """Return the mechanism generator of an environment with this seed: its second spawned stream."""
     return np.random.default_rng(np.random.SeedSequence(seed).spawn(3)[1])
 
 
@@ -38,7 +38,7 @@ def play_both(
     agree: bool = False,
     limits: Limits | None = None,
 ) -> None:
-    """Play an episode under random actions in the core and in references, and compare every step."""
+    """Run an episode of random actions in the core and the reference, and compare every step."""
     agreed = PerfectAgreement() if agree else None
     env = VectorEnvironment(config, num_envs, seed, agreed)
     env.reset()
@@ -58,7 +58,7 @@ def play_both(
 
 
 def play_alike(config: EnvironmentConfig) -> None:
-    """Check that two batches of copies that meet the same episodes are what one batch is, twice."""
+    """Check that two batches with identical episodes each match a single batch."""
     single = VectorEnvironment(config, 3, 5)
     both = VectorEnvironment(config, 6, 5, alike=2)
     np.testing.assert_array_equal(np.tile(single.reset(), (2, 1, 1)), both.reset())

@@ -1,4 +1,4 @@
-"""A field in which agents choose: every ship asks for one of three docks, which it sees a row for each."""
+"""A scenario with discrete choices: each ship requests one of three docks, and observes one row per dock."""
 
 import numpy as np
 
@@ -6,10 +6,8 @@ from camac_dra.environment.dynamics import Dynamics, Offer, Outcome
 
 
 class Docks(Dynamics):
-    num_features, num_choices = (
-        3,
-        4,
-    )  # whether it is a dock, its length of the quay; and whether it is possible
+    num_features = 3  # whether the action is a dock, its quay length, and whether it is valid
+    num_choices = 4
 
     def begin(self, rng, episode):
         return {"unloaded": np.zeros(self.num_envs)}

@@ -1,4 +1,4 @@
-"""Small problems that several tests share, and the settings that they are varied by."""
+"""Small problems shared by several tests, and Hypothesis strategies for their settings."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CONSTANT: dict[str, Any] = {
     "burst_probability": 0.0,
     "price_amplitude": 0.0,
 }
-# Outages, comings and goings, and yields, all of them often.
+# Frequent outages, departures, arrivals and yield losses.
 EVENTFUL: dict[str, Any] = {
     "load": 1.5,
     "outage_probability": 0.2,
@@ -33,7 +33,7 @@ EVENTFUL: dict[str, Any] = {
 
 
 def problem(synthetic: dict[str, Any] | None = None, **settings: Any) -> EnvironmentConfig:
-    """Return a small problem: 4 agents, 2 resources, 12 steps, unless ``settings`` say otherwise."""
+    """Return a small problem: by default 4 agents, 2 resources and 12 steps."""
     section: dict[str, Any] = {
         "num_agents": 4,
         "num_resources": 2,
@@ -46,7 +46,7 @@ def problem(synthetic: dict[str, Any] | None = None, **settings: Any) -> Environ
 
 
 def random_actions(config: EnvironmentConfig, num_envs: int, rng: np.random.Generator) -> np.ndarray:
-    """Return random actions (B, N) or (B, N, R), the ends of their range among them."""
+    """Return random actions (B, N) or (B, N, R) that include both ends of their range."""
     cells = (num_envs, config.num_agents, config.num_resources)
     if config.action_type == "continuous":
         return np.clip(rng.uniform(-0.3, 1.3, cells), 0.0, 1.0)
@@ -56,7 +56,7 @@ def random_actions(config: EnvironmentConfig, num_envs: int, rng: np.random.Gene
 
 @st.composite
 def limits(draw: st.DrawFn, num_agents: int, resources: tuple[str, ...]) -> dict[str, Any]:
-    """Return a ``constraints`` section: one pool, racks, or overlapping groups that bind for some."""
+    """Draw a ``constraints`` section: one pool, racks, or overlapping groups."""
     agents = st.integers(0, num_agents - 1)
     section: dict[str, Any] = {}
     kind = draw(st.sampled_from(["single", "disjoint", "overlapping"]))
@@ -83,7 +83,7 @@ def limits(draw: st.DrawFn, num_agents: int, resources: tuple[str, ...]) -> dict
 
 @st.composite
 def exogenous(draw: st.DrawFn) -> dict[str, Any]:
-    """Return settings of the synthetic dynamics with some of what may happen, often."""
+    """Draw settings of the synthetic dynamics, with a random subset of frequent events."""
     section: dict[str, Any] = {"load": draw(st.floats(0.2, 2.5)), "day_length": 5.0, "burst_probability": 0.2}
     if draw(st.booleans()):
         section |= {"outage_probability": 0.4, "outage_duration": 2, "outage_fraction": draw(st.floats(0, 1))}
@@ -98,7 +98,7 @@ def exogenous(draw: st.DrawFn) -> dict[str, Any]:
 
 @st.composite
 def sections(draw: st.DrawFn) -> dict[str, Any]:
-    """Return an ``environment`` section of any kind; what is rewarded is left to the caller."""
+    """Draw an arbitrary ``environment`` section, leaving the reward settings to the caller."""
     num_agents = draw(st.integers(1, 5))
     resources = RESOURCES[: draw(st.integers(1, 3))]
     return {

@@ -1,8 +1,7 @@
-"""The step of the decision problem once more, slow and obvious: plain loops over plain lists, one
-copy at a time.
+"""A slow, straightforward reference implementation of the step: plain loops over lists, for one environment.
 
-Written from the description of the problem, not from the package; of the package it uses only the mechanisms
-(through `allocate`). Exogenous events and weights are given to it, since they are nobody's decision.
+It is written from the problem's description, and uses only the package's mechanisms (through `allocate`).
+Exogenous events and weights are inputs, since they do not depend on any decision.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ Matrix = list[list[float]]
 
 @dataclass
 class Events:
-    """What happens to one copy in one step, whatever its agents do."""
+    """The exogenous events of one environment in one step."""
 
     arrivals: Matrix  # [agent][resource]
     capacity: Matrix  # [group][resource]
@@ -34,7 +33,7 @@ class Events:
 
     @classmethod
     def of(cls, state: EnvironmentState, copy: int) -> Events:
-        """Take one copy's events out of ``state``, where arrays may broadcast over copies or be left out."""
+        """Extract one environment's events from ``state``, whose arrays may be broadcast or missing."""
 
         def row(array: np.ndarray | None, otherwise: Any) -> Any:
             return otherwise if array is None else array[min(copy, len(array) - 1)].tolist()
@@ -55,7 +54,7 @@ class Events:
 
 @dataclass
 class Limits:
-    """Who shares which capacity, what one agent may use, and who may use what."""
+    """Capacity groups, per-agent limits and access rights."""
 
     membership: list[list[int]]  # [group][agent]
     capacity: Matrix  # [group][resource], infinite where a group does not bind
@@ -102,9 +101,7 @@ class Limits:
         return [group for group, row in enumerate(self.membership) if row[agent]]
 
     def fair_shares(self, capacity: Matrix, present: list[bool]) -> Matrix:
-        """Return [agent][resource]: the least of capacity / present members; where nothing
-        binds, the agent's limit.
-        """
+        """Return [agent][resource]: the smallest capacity per present member, or else the agent's limit."""
         return [
             [self._fair_share(agent, resource, capacity, present) for resource in range(len(capacity[0]))]
             for agent in range(len(present))
@@ -123,7 +120,7 @@ class Limits:
 
 @dataclass
 class Outcome:
-    """What became of one copy in one step."""
+    """The result of one step of one environment."""
 
     requests: Matrix
     load: Matrix  # [group][resource] as a share of the capacity
@@ -137,7 +134,7 @@ class Outcome:
 
 
 class ReferenceEnvironment:
-    """One copy of the problem, from one step to the next."""
+    """A single environment, simulated step by step."""
 
     def __init__(
         self,
@@ -147,7 +144,7 @@ class ReferenceEnvironment:
         rng: np.random.Generator | None = None,
         limits: Limits | None = None,
     ) -> None:
-        """Start an episode of agents with these ``weights``, who ``agree`` in proportion or not at all."""
+        """Start an episode with these ``weights``; ``agree`` enables proportional agreement."""
         self.config = config
         self.weights = weights
         self.agree = agree
@@ -157,7 +154,7 @@ class ReferenceEnvironment:
         self.resources = range(config.num_resources)
         everybody = [True] * config.num_agents
         shares = self.limits.fair_shares(self.limits.capacity, everybody)
-        # A unit is worth the same to everybody: what the largest fair share of the resource is.
+        # The unit of value is the same for all agents: the resource's largest fair share.
         self.unit = [max(row[r] for row in shares) or 1.0 for r in self.resources]
         self.nominal_share = [[share or 1.0 for share in row] for row in shares]
         self.backlog = self._zeros()
@@ -170,7 +167,7 @@ class ReferenceEnvironment:
         return self.step_requests(self.requests(action, events), events)
 
     def step_requests(self, intended: Matrix, events: Events) -> Outcome:
-        """Advance by requests that are at most what is pending."""
+        """Advance by requests that do not exceed the pending demand."""
         pending = self._pending(events)
         outcome = self._resolve(intended, pending, events)
         outcome.values = self._values(outcome, events)
@@ -182,7 +179,7 @@ class ReferenceEnvironment:
         return outcome
 
     def requests(self, action: Any, events: Events) -> Matrix:
-        """Return what an action asks for: min(what serves all, limit, level * fair share)."""
+        """Convert an action to requests: min(amount that serves all demand, limit, level * fair share)."""
         config = self.config
         pending = self._pending(events)
         needed = [[pending[i][r] / events.service_yield[i][r] for r in self.resources] for i in self.agents]
@@ -298,8 +295,9 @@ class ReferenceEnvironment:
     def _marginal(
         self, agent: int, intended: Matrix, pending: Matrix, outcome: Outcome, events: Events
     ) -> float:
-        """Return ``v_i - sum over j != i of (v_j with request_i = 0, minus v_j)``, by
-        resolving the step again.
+        """Return the difference reward of ``agent``, by resolving the step again without its request.
+
+        That is ``v_i - sum over j != i of (v_j with request_i = 0, minus v_j)``.
         """
         without = [[0.0] * len(row) if i == agent else list(row) for i, row in enumerate(intended)]
         values = self._values(self._resolve(without, pending, events), events)
@@ -307,7 +305,7 @@ class ReferenceEnvironment:
         return outcome.values[agent] - gain
 
     def _fair_service_so_far(self) -> float:
-        """Return what was served, times Jain's index of the service ratios of the agents that had demand."""
+        """Return total service times Jain's index of the service ratios of agents with demand."""
         ratios = []
         total = 0.0
         for i in self.agents:

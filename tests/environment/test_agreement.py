@@ -1,4 +1,4 @@
-"""Agreements between request and contention."""
+"""Agreements that adjust requests before contention."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.problems import EVENTFUL, problem
 
 
-def test_under_perfect_agreement_nothing_is_asked_for_in_vain() -> None:
+def test_perfect_agreement_grants_every_request_in_full() -> None:
     groups = [{"name": "cell", "agents": [0, 1], "limits": {"cpu": 4.0}}]
     config = problem(EVENTFUL, constraints={"groups": groups})
     env = VectorEnvironment(config, 3, agreement=PerfectAgreement())
@@ -25,7 +25,7 @@ def test_under_perfect_agreement_nothing_is_asked_for_in_vain() -> None:
 
 
 class Greedy:
-    """Returns more than anybody asked for, and remembers what it was told."""
+    """Returns more than was requested, and records its context."""
 
     rounds = 0
     messages = 0
@@ -44,7 +44,7 @@ def test_an_agreement_cannot_raise_requests() -> None:
         np.testing.assert_array_equal(env.step(np.full((2, 4), 5)).info["requests"], intended)
 
 
-def test_an_agreement_is_told_what_agents_may_know() -> None:
+def test_agreement_context_holds_the_current_state() -> None:
     agreement = Greedy()
     env = VectorEnvironment(problem(EVENTFUL), 2, agreement=agreement)
     env.reset()
@@ -58,10 +58,10 @@ def test_an_agreement_is_told_what_agents_may_know() -> None:
         assert context.groups is env.constraints.groups
         np.testing.assert_array_equal(context.weights, weights)
         np.testing.assert_array_equal(context.capacity, capacity)
-        nominal = np.array([40.0, 8.0]) / 4  # of four agents, whoever is away
+        nominal = np.array([40.0, 8.0]) / 4  # of four agents, including absent ones
         np.testing.assert_allclose(context.queues, askable / nominal, rtol=1e-12)
 
 
-def test_nothing_waits_in_fair_shares_of_nothing() -> None:
+def test_zero_or_infinite_fair_share_scales_to_zero() -> None:
     fair_share = np.array([[2.0, 0.0, np.inf]])
     np.testing.assert_array_equal(in_fair_shares(np.array([[3.0, 3.0, 3.0]]), fair_share), [[1.5, 0.0, 0.0]])

@@ -1,4 +1,4 @@
-"""Mechanisms on instances worked by hand, shapes and defaults of `allocate`, and what bad input gets."""
+"""Mechanisms on hand-computed instances, and the shapes, defaults and input checks of `allocate`."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def granted(strategy: str, requests: list[float], capacity: object, **rest: obje
 class TestByHand:
     def test_proportional(self) -> None:
         assert granted("proportional", [1, 2, 5], [4]) == pytest.approx([0.5, 1, 2.5])
-        # Group 0 can give 1 / 4 of what is asked there, group 1 3 / 4: the tighter one binds agent 1.
+        # Group 0 can grant 1 / 4 of its requests and group 1 3 / 4; the tighter one binds agent 1.
         assert granted("proportional", [2, 2, 2], [[1], [3]], membership=CHAIN) == pytest.approx(
             [0.5, 0.5, 1.5]
         )
@@ -40,7 +40,7 @@ class TestByHand:
     def test_equal(self) -> None:
         assert granted("equal", [1, 2, 5], [6]) == pytest.approx([1, 2, 2])
         assert granted("equal", [9, 9, 9], [[2], [6]], membership=CHAIN) == pytest.approx([1, 1, 3])
-        # Who has no access to a resource has no part in it.
+        # An agent without access to a resource gets no share of it.
         assert granted("equal", [9, 9, 9], [6], access=[[1], [0], [1]]) == pytest.approx([3, 0, 3])
 
     def test_max_min(self) -> None:
@@ -56,26 +56,26 @@ class TestByHand:
 
     def test_proportional_fair(self) -> None:
         assert granted("proportional_fair", [9, 9], [8], weights=[1, 3]) == pytest.approx([2, 6])
-        # The middle one costs both groups: 1 / x = 2 / (1 - x), where max-min fairness gives it a half.
+        # The middle agent uses both groups: 1 / x = 2 / (1 - x). Max-min fairness would give it a half.
         assert granted("proportional_fair", [9, 9, 9], [[1], [1]], membership=CHAIN) == pytest.approx(
             [2 / 3, 1 / 3, 2 / 3]
         )
-        # Who asks for less leaves the rest: 1 / x = 1 / (1 - x) in the other group.
+        # A smaller request leaves the rest to others: 1 / x = 1 / (1 - x) in the other group.
         assert granted("proportional_fair", [0.5, 9, 9], [[1], [1]], membership=CHAIN) == pytest.approx(
             [0.5, 0.5, 0.5]
         )
 
-    def test_drf_on_the_example_of_its_paper(self) -> None:
+    def test_drf_reproduces_the_example_in_its_paper(self) -> None:
         # 9 CPUs and 18 GB, tasks of (1 CPU, 4 GB) and (3 CPUs, 1 GB): three and two of them, shares of 2 / 3.
         requests = np.array([[10.0, 40.0], [30.0, 10.0]])  # (N, R)
         np.testing.assert_allclose(allocate(requests, [9, 18], "drf"), [[3, 12], [6, 2]])
 
-    def test_drf_goes_on_for_those_who_draw_on_nothing_full(self) -> None:
+    def test_drf_keeps_serving_agents_that_use_no_full_resource(self) -> None:
         requests = np.array([[4.0, 0.0], [4.0, 4.0], [0.0, 4.0]])  # (N, R)
-        # Levels rise to 1 / 2, where resource 0 is full; agent 2 draws on resource 1 alone and goes on.
+        # Levels rise to 1 / 2, where resource 0 is full; agent 2 uses only resource 1 and keeps growing.
         np.testing.assert_allclose(allocate(requests, [4, 8], "drf"), [[2, 0], [2, 2], [0, 4]], rtol=1e-12)
 
-    def test_drf_measures_by_the_scarcest_group(self) -> None:
+    def test_drf_dominant_share_uses_the_scarcest_group(self) -> None:
         # Agent 1's dominant share is of the small group: both reach 1 / 2 there, agent 2 takes the rest.
         grants = granted("drf", [9, 9, 9], [[2], [10]], membership=CHAIN)
         assert grants == pytest.approx([1, 1, 9])
@@ -93,10 +93,10 @@ class TestByHand:
     def test_whole(self) -> None:
         assert granted("whole", [3, 3, 2], [5]) == pytest.approx([3, 0, 2])
         assert granted("whole", [3, 3, 2], [5], order=[2, 1, 0]) == pytest.approx([0, 3, 2])
-        both = allocate([[1, 9], [1, 1], [1, 1]], [2, 2], "whole")  # of one resource there is too little
+        both = allocate([[1, 9], [1, 1], [1, 1]], [2, 2], "whole")  # agent 0's second request does not fit
         assert both.tolist() == [[0, 0], [1, 1], [1, 1]]
 
-    def test_whole_serves_many_one_after_another(self) -> None:
+    def test_whole_matches_sequential_service(self) -> None:
         rng = np.random.default_rng(0)
         requests = rng.uniform(1.0, 9.0, 50)
         order = rng.permutation(50)
@@ -112,14 +112,14 @@ class TestByHand:
         capacity = np.array([[[7.0]]])
         groups = Groups.from_membership(np.ones((1, 4)))
         requests = np.array([[[6.0], [3.0], [5.0], [0.0]]])
-        shares = requests * 7.0 / 14.0  # 3, 1.5, 2.5: of equal remainders the lower index goes first
+        shares = requests * 7.0 / 14.0  # 3, 1.5, 2.5: ties go to the lower index
         assert in_whole_units(shares, requests, capacity, groups)[0, :, 0].tolist() == [3, 2, 2, 0]
-        wanted = np.array([[[0.4], [2.0], [0.0], [1.2]]])  # all fits, and nobody gets more than it can use
+        wanted = np.array([[[0.4], [2.0], [0.0], [1.2]]])  # everything fits, so requests are rounded up
         assert in_whole_units(wanted, wanted, capacity, groups)[0, :, 0].tolist() == [1, 2, 0, 2]
 
     def test_highest_bid(self) -> None:
         assert granted("highest_bid", [1, 3, 2], [4]) == pytest.approx([1, 3, 0])
-        offered = np.array([[[4.0, 0.0], [4.0, 8.0], [4.0, 8.0]]])  # (B, N, R) what each may have
+        offered = np.array([[[4.0, 0.0], [4.0, 8.0], [4.0, 8.0]]])  # (B, N, R) maximum requests
         bids = np.array([[[0.2], [0.5], [0.5]]]) * offered
         arguments = (bids, np.array([[[4.0, 8.0]]]), Groups.from_membership(np.ones((1, 3))))
         won = get_mechanism("highest_bid")(*arguments, most=offered)
@@ -131,28 +131,28 @@ class TestByHand:
         # Agent 1 finds 1 left in group 0, so that agent 2 finds 3 - 1 left in group 1.
         assert granted("first_come", [2, 2, 9], [[3], [3]], membership=CHAIN) == pytest.approx([2, 1, 2])
 
-    def test_lottery_serves_one_after_another(self) -> None:
+    def test_lottery_serves_agents_sequentially(self) -> None:
         grants = granted("weighted_random", [3, 3, 3], [5], rng=np.random.default_rng(0))
         assert sorted(grants) == pytest.approx([0, 2, 3])
 
-    def test_lottery_draws_with_odds_as_the_weights(self) -> None:
+    def test_lottery_odds_are_proportional_to_weights(self) -> None:
         draws = 4000
         requests = np.ones((draws, 3, 1))  # (B, N, R)
         weights = [1.0, 2.0, 5.0]
         grants = allocate(requests, [2.0], "weighted_random", weights=weights, rng=np.random.default_rng(7))
         first = allocate(requests, [1.0], "weighted_random", weights=weights, rng=np.random.default_rng(7))
         np.testing.assert_allclose(first.mean(axis=0)[:, 0], [1 / 8, 2 / 8, 5 / 8], atol=0.03)
-        # The loser of two places: agent 0 last is 2/8 * 5/6 + 5/8 * 2/3.
+        # With two units, agent 0 loses if it is drawn last: 2/8 * 5/6 + 5/8 * 2/3.
         assert 1 - grants.mean(axis=0)[0, 0] == pytest.approx(2 / 8 * 5 / 6 + 5 / 8 * 2 / 3, abs=0.03)
 
-    def test_lottery_without_weights_is_even(self) -> None:
+    def test_lottery_without_weights_is_uniform(self) -> None:
         grants = allocate(np.ones((4000, 4, 1)), [1.0], "weighted_random", rng=np.random.default_rng(1))
         np.testing.assert_allclose(grants.mean(axis=0)[:, 0], 0.25, atol=0.03)
 
 
 class TestShapes:
     @pytest.mark.parametrize("strategy", STRATEGIES)
-    def test_copies_are_independent(self, strategy: str) -> None:
+    def test_environments_are_independent(self, strategy: str) -> None:
         rng = np.random.default_rng(5)
         requests, capacity = rng.random((3, 6, 2)), rng.random((3, 4, 2)) * 2  # (B, N, R), (B, K, R)
         membership = rng.integers(0, 2, (4, 6))  # (K, N)
@@ -170,7 +170,7 @@ class TestShapes:
         assert together.dtype == np.float64
 
     @pytest.mark.parametrize("strategy", STRATEGIES)
-    def test_one_row_serves_all_copies(self, strategy: str) -> None:
+    def test_unbatched_arguments_broadcast_over_environments(self, strategy: str) -> None:
         rng = np.random.default_rng(6)
         requests, weights = rng.random((2, 5, 3)), rng.integers(1, 4, 5)  # (B, N, R), (N,)
         short = allocate(requests, [1, 2, 0.5], strategy, weights, rng=np.random.default_rng(0))
@@ -185,7 +185,7 @@ class TestShapes:
         np.testing.assert_array_equal(short, long)
 
     @pytest.mark.parametrize("strategy", STRATEGIES)
-    def test_arguments_are_left_alone_and_not_returned(self, strategy: str) -> None:
+    def test_arguments_are_not_modified_or_aliased(self, strategy: str) -> None:
         requests, capacity = np.full((4, 2), 0.5), np.full((1, 2), 10.0)  # (N, R), (K, R)
         given = [requests, capacity, np.ones(4), np.ones((1, 4)), np.ones((4, 2)), np.arange(4.0)]
         copies = [array.copy() for array in given]
@@ -197,7 +197,7 @@ class TestShapes:
         for array, copy in zip(given, copies, strict=True):
             np.testing.assert_array_equal(array, copy)
 
-    def test_lists_and_integers_do(self) -> None:
+    def test_lists_and_integers_are_accepted(self) -> None:
         np.testing.assert_allclose(allocate([[1, 1], [3, 1]], [2, 9], "proportional"), [[0.5, 1], [1.5, 1]])
 
 
@@ -208,23 +208,23 @@ class TestEdges:
         rest = {"weights": np.arange(1.0, size + 1), "rng": np.random.default_rng(0)} | rest
         return allocate(requests, capacity, strategy, **rest)
 
-    def test_no_capacity_grants_nothing(self, strategy: str) -> None:
+    def test_zero_capacity_grants_nothing(self, strategy: str) -> None:
         np.testing.assert_array_equal(self.allocated(strategy, np.ones((3, 2)), [0, 0]), np.zeros((3, 2)))
         several = self.allocated(strategy, np.ones((3, 2)), np.zeros((2, 2)), membership=CHAIN)
         np.testing.assert_array_equal(several, np.zeros((3, 2)))
 
-    def test_no_request_is_granted_nothing(self, strategy: str) -> None:
+    def test_zero_requests_get_zero_grants(self, strategy: str) -> None:
         np.testing.assert_array_equal(self.allocated(strategy, np.zeros((3, 2)), [1, 0]), np.zeros((3, 2)))
         several = self.allocated(strategy, np.zeros((3, 2)), [[1, 0], [np.inf, 2]], membership=CHAIN)
         np.testing.assert_array_equal(several, np.zeros((3, 2)))
 
-    def test_what_binds_nobody_grants_all(self, strategy: str) -> None:
+    def test_infinite_capacity_grants_all_requests(self, strategy: str) -> None:
         requests = np.arange(6.0).reshape(3, 2)  # (N, R)
         np.testing.assert_array_equal(self.allocated(strategy, requests, [np.inf, np.inf]), requests)
         loose = self.allocated(strategy, requests, np.full((2, 2), np.inf), membership=CHAIN)
         np.testing.assert_array_equal(loose, requests)
 
-    def test_enough_for_all_grants_all(self, strategy: str) -> None:
+    def test_sufficient_capacity_grants_all_requests(self, strategy: str) -> None:
         requests = np.array([[1.0, 2.0], [2.0, 2.0], [2.0, 0.0]])  # (N, R)
         np.testing.assert_allclose(self.allocated(strategy, requests, [6, 6]), requests, rtol=1e-12)
         several = self.allocated(strategy, requests, [[4, 4], [4, 5]], membership=CHAIN)
@@ -234,7 +234,7 @@ class TestEdges:
         np.testing.assert_allclose(self.allocated(strategy, [[5.0]], [2]), [[2.0]], rtol=1e-12)
         np.testing.assert_allclose(self.allocated(strategy, [[1.0]], [2]), [[1.0]], rtol=1e-12)
 
-    def test_agents_in_no_group_are_bound_by_nothing(self, strategy: str) -> None:
+    def test_agents_in_no_group_are_unconstrained(self, strategy: str) -> None:
         membership = [[1, 1, 0], [1, 0, 0]]
         grants = self.allocated(strategy, np.full((3, 1), 4.0), [[2], [1]], membership=membership)
         assert grants[2, 0] == 4.0
@@ -242,23 +242,23 @@ class TestEdges:
         nobody = self.allocated(strategy, np.full((3, 1), 4.0), [[2], [1]], membership=np.zeros((2, 3)))
         np.testing.assert_array_equal(nobody, np.full((3, 1), 4.0))
 
-    def test_empty_groups_bind_nobody(self, strategy: str) -> None:
+    def test_empty_groups_have_no_effect(self, strategy: str) -> None:
         membership = [[0, 0, 0], [1, 1, 1], [0, 0, 0]]
         grants = self.allocated(strategy, np.full((3, 1), 4.0), [[0], [6], [0]], membership=membership)
         assert grants.sum() == pytest.approx(6.0)
 
-    def test_no_access_is_granted_nothing(self, strategy: str) -> None:
+    def test_agents_without_access_get_nothing(self, strategy: str) -> None:
         access = [[1, 0], [0, 1], [1, 1]]
         grants = self.allocated(strategy, np.full((3, 2), 4.0), [6, 6], access=access)
         assert grants[0, 1] == grants[1, 0] == 0.0
         assert (grants.sum(axis=0) > 5.9).all() or strategy == "drf"
 
-    def test_two_groups_of_the_same_members(self, strategy: str) -> None:
+    def test_duplicate_groups_act_as_one(self, strategy: str) -> None:
         grants = self.allocated(strategy, np.full((2, 1), 4.0), [[3], [3]], membership=np.ones((2, 2)))
         assert grants.sum() == pytest.approx(3.0)
 
     @pytest.mark.parametrize("membership", [np.ones((1, 3)), CHAIN], ids=["one", "chain"])
-    def test_amounts_below_the_least_count_as_zero(self, strategy: str, membership: np.ndarray) -> None:
+    def test_tiny_amounts_count_as_zero(self, strategy: str, membership: np.ndarray) -> None:
         limits = np.full((len(membership), 2), [1e-310, 1.0])  # (K, R)
         requests = np.array([[5e-324, 5e-324], [1e-308, 0.25], [1.0, 1e-160]])  # (N, R)
         grants = self.allocated(strategy, requests, limits, membership=membership)
@@ -287,7 +287,7 @@ ONES = np.ones((3, 2))  # (N, R)
         ({"capacity": [1, -2]}, r"capacity must be from 0 .* got -2.0 at \[1\]"),
         (
             {"capacity": [1, 2, 3]},
-            r"capacity must have the shape \(1, 2\) or \(1, 1, 2\) or \(2,\), as .*, got \(3,\)",
+            r"capacity must have the shape \(1, 2\) or \(1, 1, 2\) or \(2,\) to match .*, got \(3,\)",
         ),
         ({"capacity": 3.0}, r"capacity must have the shape .* got \(\)"),
         (
@@ -296,17 +296,20 @@ ONES = np.ones((3, 2))  # (N, R)
         ),
         (
             {"membership": CHAIN},
-            r"capacity must have the shape \(2, 2\) or \(1, 2, 2\), as .* got \(2,\)",
+            r"capacity must have the shape \(2, 2\) or \(1, 2, 2\) to match .* got \(2,\)",
         ),
         ({"capacity": np.ones((4, 1, 2))}, r"capacity must have the shape .* got \(4, 1, 2\)"),
-        ({"membership": np.ones((1, 4))}, r"membership must have the shape \(1, 3\), .* got \(1, 4\)"),
+        (
+            {"membership": np.ones((1, 4))},
+            r"membership must have the shape \(1, 3\) to match .* got \(1, 4\)",
+        ),
         ({"membership": [[1, 0.5, 1]]}, r"membership must be 0 or 1 .* got 0.5 at \[0, 1\]"),
-        ({"access": np.ones((3, 1))}, r"access must have the shape \(3, 2\), .* got \(3, 1\)"),
+        ({"access": np.ones((3, 1))}, r"access must have the shape \(3, 2\) to match .* got \(3, 1\)"),
         ({"access": np.full((3, 2), 2)}, r"access must be 0 or 1 .* got 2.0 at \[0, 0\]"),
         ({"weights": [1, 0, 1]}, r"weights must be from 1e-100 .* got 0.0 at \[1\]"),
         ({"weights": [1, -1, 1]}, r"weights must be from 1e-100 .* got -1.0 at \[1\]"),
         ({"weights": [1, np.nan, 1]}, r"weights must be from 1e-100 .* got nan at \[1\]"),
-        ({"weights": [1, 1]}, r"weights must have the shape \(3,\) or \(1, 3\), .* got \(2,\)"),
+        ({"weights": [1, 1]}, r"weights must have the shape \(3,\) or \(1, 3\) to match .* got \(2,\)"),
         ({"order": [1, np.inf, 1]}, r"order must be from -1e\+150 to 1e\+150, got inf at \[1\]"),
         (
             {"strategy": "max-min"},
@@ -320,19 +323,19 @@ ONES = np.ones((3, 2))  # (N, R)
         ({"strategy": "weighted_random", "rng": 3}, r"rng must be a numpy.random.Generator .* got 3"),
     ],
 )
-def test_bad_arguments_are_refused(arguments: dict[str, object], message: str) -> None:
+def test_invalid_arguments_are_rejected(arguments: dict[str, object], message: str) -> None:
     given = {"requests": ONES, "capacity": [1, 1], "strategy": "proportional"} | arguments
     with pytest.raises(AllocationError, match=message):
         allocate(**given)
 
 
-def test_bare_lottery_needs_a_generator() -> None:
+def test_unchecked_lottery_requires_a_generator() -> None:
     with pytest.raises(AllocationError, match=r"rng must be .* for weighted_random, got None"):
         get_mechanism("weighted_random")(
             np.ones((1, 2, 1)), np.ones((1, 1, 1)), Groups.from_membership(np.ones((1, 2)))
         )
 
 
-def test_unknown_names_are_refused() -> None:
+def test_unknown_strategy_is_rejected() -> None:
     with pytest.raises(AllocationError, match="Did you mean 'priority'"):
         is_deterministic("priorities")

@@ -1,4 +1,4 @@
-"""Fair mechanisms against the optima that define them, ranked ones against serving one rank at a time."""
+"""Fair mechanisms compared with the optima that define them, and ranked ones with sequential service."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ AMOUNTS = st.integers(0, 8).map(float) | st.floats(1e-2, 8.0)
 def levels_by_linear_programmes(top: np.ndarray, coefficients: np.ndarray, limits: np.ndarray) -> np.ndarray:
     """Return the max-min fair levels (n,) with level <= top and coefficients @ level <= limits.
 
-    One LP finds the highest level that all open agents can have, then one LP for each whether it could have
-    more: who could not is closed.
+    One LP finds the highest level that all open agents can reach together. One more LP per agent then checks
+    whether it could get more, and the agents that could not are closed.
     """
     size = len(top)
     low = np.zeros(size)
@@ -76,7 +76,7 @@ def instances(
 @pytest.mark.parametrize("strategy", ["max_min", "weighted_max_min"])
 @settings(max_examples=25, deadline=None, derandomize=True)
 @given(instance=instances())
-def test_max_min_is_what_sequential_linear_programmes_give(
+def test_max_min_matches_sequential_linear_programmes(
     strategy: str, instance: tuple[np.ndarray, ...]
 ) -> None:
     requests, capacity, membership, weights = instance
@@ -91,7 +91,7 @@ def test_max_min_is_what_sequential_linear_programmes_give(
 
 @settings(max_examples=30, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=3))
-def test_drf_is_what_sequential_linear_programmes_give(instance: tuple[np.ndarray, ...]) -> None:
+def test_drf_matches_sequential_linear_programmes(instance: tuple[np.ndarray, ...]) -> None:
     requests, capacity, membership, _ = instance
     grants = allocate(requests, capacity, "drf", membership=membership)  # (N, R)
     drawn = (
@@ -117,8 +117,8 @@ def assert_prices_explain(
 ) -> None:
     """Assert that grants (N,) maximise the sum of weights * log(grants).
 
-    They do where they fit and full groups have prices at which an agent pays its whole weight for its grant,
-    or less where it gets all that it asks for.
+    By the KKT conditions, they do if they are feasible and the full groups have prices at which each agent
+    pays exactly its weight for its grant, or less if its request is met in full.
     """
     load = membership @ grants  # (K,)
     assert (load <= limits * (1 + 1e-9)).all()
@@ -161,7 +161,7 @@ def test_proportional_fair_meets_the_optimality_conditions(data: st.DataObject) 
 
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=1))
-def test_proportional_fair_is_what_a_general_solver_finds(instance: tuple[np.ndarray, ...]) -> None:
+def test_proportional_fair_matches_a_general_solver(instance: tuple[np.ndarray, ...]) -> None:
     requests, capacity, membership, weights = instance
     grants = allocate(requests, capacity, "proportional_fair", weights, membership)[:, 0]  # (N,)
     live = grants > 0.0
@@ -186,7 +186,7 @@ def test_proportional_fair_is_what_a_general_solver_finds(instance: tuple[np.nda
 
 
 def hierarchy(num_agents: int, num_groups: int, memberships: int, seed: int) -> np.ndarray:
-    """Return a random membership (K, N) with each agent in so many groups."""
+    """Return a random membership matrix (K, N) with each agent in ``memberships`` groups."""
     rng = np.random.default_rng(seed)
     membership = np.zeros((num_groups, num_agents))
     for agent in range(num_agents):
@@ -199,8 +199,10 @@ LARGE = [hierarchy(700, 30, 3, 0), hierarchy(700, 30, 1, 1), np.ones((1, 700))]
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
 @pytest.mark.parametrize("strategy", ["max_min", "weighted_max_min"])
-def test_large_max_min_has_a_bottleneck_for_everybody(strategy: str, membership: np.ndarray) -> None:
-    # Bertsekas and Gallager: fair iff everybody unmet has a full group where nobody's level is higher.
+def test_large_max_min_gives_every_unsatisfied_agent_a_bottleneck(
+    strategy: str, membership: np.ndarray
+) -> None:
+    # Bertsekas and Gallager: fair iff each unsatisfied agent has the highest level in some full group.
     rng = np.random.default_rng(2)
     requests = rng.lognormal(0, 1, (700, 2))  # (N, R)
     capacity = membership @ requests * rng.uniform(0.2, 1.1, (len(membership), 2))  # (K, R)
@@ -214,7 +216,7 @@ def test_large_max_min_has_a_bottleneck_for_everybody(strategy: str, membership:
 
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
-def test_large_drf_has_a_bottleneck_for_everybody(membership: np.ndarray) -> None:
+def test_large_drf_gives_every_unsatisfied_agent_a_bottleneck(membership: np.ndarray) -> None:
     rng = np.random.default_rng(2)
     requests = rng.lognormal(0, 1, (700, 3)) * (rng.random((700, 3)) < 0.6)  # (N, R)
     capacity = membership @ requests * rng.uniform(0.2, 1.1, (len(membership), 3))  # (K, R)
@@ -252,7 +254,7 @@ def assert_stopped_by_bottlenecks(
 def served_one_rank_at_a_time(
     requests: np.ndarray, capacity: np.ndarray, membership: np.ndarray, order: np.ndarray
 ) -> np.ndarray:
-    """Return grants (N, R) as the definition of `first_come` has them."""
+    """Return the grants (N, R) of `first_come`, computed directly from its definition."""
     grants = np.zeros_like(requests)
     for rank in np.unique(order):
         agents = np.flatnonzero(order == rank)
@@ -267,7 +269,7 @@ def served_one_rank_at_a_time(
 
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=3), data=st.data())
-def test_first_come_is_serving_one_rank_at_a_time(
+def test_first_come_matches_serving_one_rank_at_a_time(
     instance: tuple[np.ndarray, ...], data: st.DataObject
 ) -> None:
     requests, capacity, membership, _ = instance

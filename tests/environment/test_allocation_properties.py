@@ -1,4 +1,4 @@
-"""The table of mechanisms and properties: every entry is proven by random instances, or refuted by one."""
+"""A table of mechanism properties; each entry is tested on random instances or has a counterexample."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ WEIGHTED = ("weighted_max_min", "proportional_fair")  # fair per unit of weight
 
 
 class Holds(StrEnum):
-    """How far a property holds."""
+    """The conditions under which a property holds."""
 
     ALWAYS = "always"
     DISJOINT = "disjoint"  # while no agent is in two groups
@@ -36,10 +36,10 @@ _COLUMNS = (
     "feasible",  # every group's load is within its capacity
     "work_conserving",  # per resource, an unmet request has a full group (or no access)
     "equivariant",  # renumbering the agents renumbers the grants
-    "capacity_monotone",  # more of any capacity cuts nobody's grants
-    "request_monotone",  # asking for more of a resource cuts none of one's own grants
-    "envy_free",  # among members of the same groups nobody would rather have another's grants
-    "scale_invariant",  # in other units the grants are the same amounts
+    "capacity_monotone",  # raising a capacity never lowers a grant
+    "request_monotone",  # raising a request never lowers that agent's grants
+    "envy_free",  # no agent prefers the grants of another with the same groups
+    "scale_invariant",  # changing the units does not change the grants
 )
 
 _TABLE = {
@@ -57,11 +57,11 @@ _TABLE = {
 }
 
 PROPERTIES = {name: dict(zip(_COLUMNS, row, strict=True)) for name, row in _TABLE.items()}
-"""`PROPERTIES[strategy][property]` says how far it holds.
+"""`PROPERTIES[strategy][property]` gives the conditions under which the property holds.
 
 Notes. `work_conserving` fails for the ranked mechanisms only where equal ranks share over overlapping groups.
-`drf` keeps bundles whole: it is work-conserving for bundles (who wants more draws on something full) and free
-of envy for bundles. `weighted_random` is equivariant in distribution; its other entries compare the same
+`drf` keeps bundles whole: it is work-conserving for bundles (an unsatisfied agent uses a full resource) and
+envy-free for bundles. `weighted_random` is equivariant in distribution; its other entries compare the same
 draw. `envy_free` for `weighted_max_min` and `proportional_fair` is of grants per unit of
 weight, for `equal`, `max_min` and `drf` of grants.
 """
@@ -69,7 +69,7 @@ weight, for `equal`, `max_min` and `drf` of grants.
 
 @dataclass(frozen=True, eq=False)
 class Problem:
-    """Arguments of `allocate` for one copy, and what changes in the properties about change."""
+    """The arguments of `allocate` for one environment, and the perturbations that the properties apply."""
 
     requests: np.ndarray  # (N, R)
     capacity: np.ndarray  # (K, R)
@@ -78,8 +78,8 @@ class Problem:
     order: np.ndarray  # (N,)
     access: np.ndarray  # (N, R)
     seed: int = 0
-    more: np.ndarray | float = 0.0  # (K, R), what capacities grow by
-    raised: tuple[int, int, float] = (0, 0, 0.0)  # agent, resource, what its request grows by
+    more: np.ndarray | float = 0.0  # (K, R), increase in capacity
+    raised: tuple[int, int, float] = (0, 0, 0.0)  # agent, resource, increase in its request
     permutation: tuple[int, ...] = ()
     scale: float = 1.0
 
@@ -103,13 +103,13 @@ class Problem:
         return float(self.requests.max(initial=0.0))
 
 
-# How far a mechanism is from a property, as an amount; zero where the property holds. ----------------------
+# Each check returns the size of a property's violation, or zero if the property holds.
 
 
 def within_request(strategy: str, problem: Problem) -> float:
     grants = problem.grants(strategy)
     asked = problem.requests * problem.access  # (N, R)
-    return float(np.maximum(grants - asked, -grants).max()) * 1e9  # exact: no rounding is forgiven
+    return float(np.maximum(grants - asked, -grants).max()) * 1e9  # exact: no tolerance for rounding
 
 
 def feasible(strategy: str, problem: Problem) -> float:
@@ -165,7 +165,7 @@ def envy_free(strategy: str, problem: Problem) -> float:
             wanted = asked[mine] > 0  # (R,)
             if strategy != "drf":
                 worst = max(worst, float((theirs - grants[mine]).max()))
-            elif wanted.any():  # what part of its bundle an agent could make of the other's grants
+            elif wanted.any():  # the share of its bundle that the other's grants would cover
                 envied, own = ((part[wanted] / asked[mine, wanted]).min() for part in (theirs, grants[mine]))
                 worst = max(worst, float(envied - own) * problem.size)
     return worst
@@ -260,7 +260,7 @@ CHAIN = np.array([[1.0, 1.0, 0.0], [0.0, 1.0, 1.0]])  # (K, N), the middle agent
 
 
 def problem_of(requests: list[list[float]], capacity: list[list[float]], **rest: object) -> Problem:
-    """Return a problem with one group, equal weights and ranks, unless told otherwise."""
+    """Return a problem that by default has one group and equal weights and ranks."""
     asked = np.array(requests, dtype=float)  # (N, R)
     size = len(asked)
     defaults: dict[str, object] = {
@@ -273,15 +273,15 @@ def problem_of(requests: list[list[float]], capacity: list[list[float]], **rest:
     return Problem(asked, np.array(capacity, dtype=float), **(defaults | rest | numbers))
 
 
-# Proportional cuts of group 0 leave room in group 1, which agent 2's own cut there does not know of.
+# Scaling down group 0 frees room in group 1, but agent 2 is scaled down there regardless.
 WASTED = problem_of([[2], [2], [2]], [[1], [3]], membership=CHAIN)
-# What the middle agent gains where group 0 grows, it takes from agent 2 in group 1.
+# When group 0 grows, the middle agent gains at the expense of agent 2 in group 1.
 MIDDLE_FIRST = {"weights": [1, 1e9, 1], "order": [1, 0, 1]}
 SQUEEZED = problem_of([[9], [9], [9]], [[1], [4]], membership=CHAIN, more=np.array([[1.0], [0.0]]))
 SQUEEZED_BY_RANK = problem_of(
     [[9], [9], [9]], [[1], [4]], membership=CHAIN, more=np.array([[1.0], [0.0]]), **MIDDLE_FIRST
 )
-# One gets all, the other, who would like it as much, nothing.
+# Of two agents with equal requests, one gets everything.
 ALL_TO_ONE = problem_of([[1], [1]], [[1]], weights=[1, 9], order=[1, 0])
 
 COUNTEREXAMPLES: dict[tuple[str, str], Problem] = {
@@ -303,7 +303,7 @@ COUNTEREXAMPLES: dict[tuple[str, str], Problem] = {
     ("first_come", "work_conserving"): WASTED,
     ("first_come", "capacity_monotone"): SQUEEZED_BY_RANK,
     ("first_come", "envy_free"): ALL_TO_ONE,
-    # What does not fit as a whole is passed over, and of equal ranks the lower index goes first.
+    # A request that does not fit entirely is skipped, and ties go to the lower index.
     ("whole", "work_conserving"): problem_of([[2]], [[1]]),
     ("whole", "equivariant"): problem_of([[1], [1]], [[1]], permutation=(1, 0)),
     ("whole", "capacity_monotone"): problem_of([[2], [1]], [[1]], more=np.array([[1.0]])),
@@ -314,7 +314,7 @@ COUNTEREXAMPLES: dict[tuple[str, str], Problem] = {
     ("highest_bid", "capacity_monotone"): problem_of([[2], [1]], [[1]], more=np.array([[1.0]])),
     ("highest_bid", "request_monotone"): problem_of([[1]], [[1]], raised=(0, 0, 1.0)),
     ("highest_bid", "envy_free"): ALL_TO_ONE,
-    # The lots are drawn by place, whoever stands there.
+    # Lottery tickets are tied to the index, not to the agent.
     ("weighted_random", "equivariant"): problem_of([[1], [1]], [[1]], permutation=(1, 0)),
     ("weighted_random", "capacity_monotone"): SQUEEZED_BY_RANK,
     ("weighted_random", "envy_free"): ALL_TO_ONE,
@@ -322,14 +322,14 @@ COUNTEREXAMPLES: dict[tuple[str, str], Problem] = {
 
 
 @pytest.mark.parametrize(("strategy", "name"), COUNTEREXAMPLES)
-def test_properties_fail(strategy: str, name: str) -> None:
+def test_counterexample_violates_its_property(strategy: str, name: str) -> None:
     problem = COUNTEREXAMPLES[strategy, name]
     assert CHECKS[name](strategy, problem) > 0.02 * problem.size
     one_group = len(problem.membership) == 1
     assert one_group == (PROPERTIES[strategy][name] is Holds.NEVER)
 
 
-def test_every_property_has_a_check_and_no_counterexample_is_idle() -> None:
+def test_every_property_has_a_check_and_every_exception_a_counterexample() -> None:
     assert all(set(row) == set(CHECKS) for row in PROPERTIES.values())
     refuted = {(strategy, name) for name in CHECKS for strategy in holding(name, Holds.DISJOINT, Holds.NEVER)}
     assert set(COUNTEREXAMPLES) == refuted
@@ -355,7 +355,7 @@ def test_drf_is_work_conserving_for_bundles(problem: Problem) -> None:
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
-def test_ranks_without_ties_waste_nothing(problem: Problem) -> None:
+def test_ranked_mechanisms_are_work_conserving_without_ties(problem: Problem) -> None:
     ranks = np.arange(1.0, len(problem.order) + 1)[list(problem.permutation)]  # (N,)
     untied = replace(problem, weights=ranks, order=ranks)
     for strategy in ("priority", "first_come"):

@@ -1,4 +1,4 @@
-"""Capacity groups, limits and access as configured, and what is refused."""
+"""Building capacity groups, limits and access rights from the configuration."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_one_pool_is_the_default() -> None:
     assert np.isinf(constraints.agent_limit).all()
 
 
-def test_racks_are_consecutive_and_have_an_even_part_of_the_pool() -> None:
+def test_racks_are_consecutive_and_split_the_pool_by_size() -> None:
     constraints = Constraints.from_config(problem(num_agents=5, constraints={"num_groups": 2}))
     np.testing.assert_array_equal(constraints.membership, [[1, 1, 1, 0, 0], [0, 0, 0, 1, 1]])
     np.testing.assert_allclose(constraints.capacity, [[24.0, 4.8], [16.0, 3.2]])
@@ -37,7 +37,7 @@ def test_racks_are_consecutive_and_have_an_even_part_of_the_pool() -> None:
     assert constraints.group_names == ("rack_0", "rack_1")
 
 
-def test_explicit_groups_come_on_top_of_the_pool() -> None:
+def test_explicit_groups_are_added_to_the_pool() -> None:
     groups = [
         {"name": "cell", "agents": [0, "agent_1"], "limits": {"cpu": 6.0}},
         {"name": "feeder", "agents": [1], "limits": {"cpu": 50.0, "memory": 1.0}},
@@ -50,27 +50,27 @@ def test_explicit_groups_come_on_top_of_the_pool() -> None:
     np.testing.assert_allclose(constraints.fair_share, [[3.0, 2.0], [3.0, 1.0], [10.0, 2.0], [10.0, 2.0]])
 
 
-def test_limits_and_access() -> None:
+def test_agent_limits_and_access_are_applied() -> None:
     constraints = built(agent_limits={"memory": 1.5}, access={"cpu": [0, "agent_3"]})
     np.testing.assert_array_equal(constraints.agent_limit, [[INF, 1.5]] * 4)
     np.testing.assert_array_equal(constraints.access, [[1, 1], [0, 1], [0, 1], [1, 1]])
-    np.testing.assert_array_equal(constraints.fair_share, [[20.0, 2.0]] * 4)  # of who has access
+    np.testing.assert_array_equal(constraints.fair_share, [[20.0, 2.0]] * 4)  # among agents with access
 
 
-def test_a_group_without_capacity_shuts_its_members_out() -> None:
+def test_zero_capacity_group_removes_its_members_access() -> None:
     constraints = built(groups=[{"name": "cell", "agents": [0, 1], "limits": {"cpu": 0.0}}])
     np.testing.assert_array_equal(constraints.access, [[0, 1], [0, 1], [1, 1], [1, 1]])
     np.testing.assert_array_equal(constraints.fair_share[2:], [[20.0, 2.0]] * 2)
     assert (constraints.fair_share > 0.0).all()
 
 
-def test_where_no_group_binds_the_fair_share_is_the_limit() -> None:
+def test_fair_share_is_the_agent_limit_if_no_group_binds() -> None:
     membership = np.array([[1.0, 0.0]])  # (K, N)
     constraints = Constraints.build(membership, np.array([[4.0, INF]]), np.array([[9.0, 3.0], [5.0, 6.0]]))
     np.testing.assert_array_equal(constraints.fair_share, [[4.0, 3.0], [5.0, 6.0]])
 
 
-def test_racks_and_explicit_groups_exclude_each_other() -> None:
+def test_racks_and_explicit_groups_are_mutually_exclusive() -> None:
     message = r"give num_groups \(equal racks\) or groups \(explicit\), not both, got num_groups 2 and 1 gr"
     with pytest.raises(ConfigurationError, match=message):
         built(num_groups=2, groups=[{"name": "a", "agents": [0], "limits": {}}])

@@ -1,4 +1,4 @@
-"""The short cut for proportional sharing grants what the mechanism grants."""
+"""The fast path for proportional sharing, compared with the general mechanism."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.environment.problems import problem
 
 COPIES = 3
 AGENTS = 5
-# Who shares what; agents 0 and 4 are in no group of "loners".
+# Membership matrices; in "loners", agents 0 and 4 are in no group.
 MEMBERSHIPS: dict[str, Any] = {
     "one pool": [[1, 1, 1, 1, 1]],
     "racks": [[1, 1, 0, 0, 0], [0, 0, 1, 1, 1]],
@@ -27,9 +27,9 @@ MEMBERSHIPS: dict[str, Any] = {
 def resolved(
     capacity: Any, membership: Any, now: Any = None, contention: float = 1.0
 ) -> tuple[Resolution, np.ndarray]:
-    """Return how random requests are resolved, and the requests (B, N, R).
+    """Return the resolution of random requests, and the requests (B, N, R).
 
-    The capacities (K, R) are the nominal ones, and those of the step: None for the nominal ones.
+    ``capacity`` (K, R) is the nominal capacity, and ``now`` the capacity of this step if it differs.
     """
     members = np.array(membership, float)
     nominal = np.array(capacity, float)
@@ -43,9 +43,7 @@ def resolved(
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)
 @pytest.mark.parametrize("contention", [0.0, 0.3, 5.0])
 @pytest.mark.parametrize("plenty", [0.5, 3.0, 100.0])
-def test_the_short_cut_grants_what_the_mechanism_grants(
-    membership: Any, contention: float, plenty: float
-) -> None:
+def test_fast_path_matches_the_mechanism(membership: Any, contention: float, plenty: float) -> None:
     capacity = np.outer(np.arange(1, len(membership) + 1), [1.0, math.inf]) * plenty
     short, _ = resolved(capacity, membership, contention=contention)
     long, _ = resolved(capacity, membership, now=capacity, contention=contention)
@@ -53,7 +51,7 @@ def test_the_short_cut_grants_what_the_mechanism_grants(
 
 
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)
-def test_the_share_is_that_of_the_mechanism(membership: Any) -> None:
+def test_granted_share_matches_the_mechanism(membership: Any) -> None:
     capacity = np.outer(
         np.arange(1, len(membership) + 1), [1.0, 20.0]
     )  # the first overloaded, not the second
@@ -66,7 +64,7 @@ def test_the_share_is_that_of_the_mechanism(membership: Any) -> None:
 
 
 @pytest.mark.parametrize(("nominal", "now"), [(0.0, None), (5.0, 0.0)], ids=["never", "not in this step"])
-def test_what_does_not_exist_is_not_granted(nominal: float, now: float | None) -> None:
+def test_zero_capacity_grants_nothing(nominal: float, now: float | None) -> None:
     pool = MEMBERSHIPS["one pool"]
     now, _ = resolved([[nominal, 5.0]], pool, now=None if now is None else [[now, 5.0]])
     assert (now.grants[..., 0] == 0.0).all()

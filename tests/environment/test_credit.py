@@ -32,7 +32,7 @@ MARGINAL: dict[str, Any] = {"credit": "marginal", "max_episode_length": 6}
     load=st.floats(0.1, 3.0),
     seed=st.integers(0, 2**20),
 )
-def test_the_closed_form_is_the_definition(
+def test_closed_form_matches_the_reference(
     size: Any, contention: Any, costs: Any, backlog_limit: Any, eventful: bool, load: float, seed: int
 ) -> None:
     config = problem(
@@ -52,7 +52,7 @@ def test_the_closed_form_is_the_definition(
 
 @pytest.mark.parametrize("num_groups", [1, 3])
 @pytest.mark.parametrize("costs", [(0.003, 1.0), (2.0, 0.1)])
-def test_the_closed_form_for_many_agents_is_the_definition(
+def test_closed_form_matches_the_reference_for_many_agents(
     num_groups: int, costs: tuple[float, float]
 ) -> None:
     config = problem(
@@ -67,7 +67,7 @@ def test_the_closed_form_for_many_agents_is_the_definition(
     play_both(config, 2, seed=1)
 
 
-def test_agents_in_no_group_neither_take_from_others_nor_lose_to_them(
+def test_credit_matches_the_reference_for_agents_in_no_group(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     membership = [
@@ -93,9 +93,7 @@ def closed_form_rewards(config: Any, seed: int) -> list[np.ndarray]:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_sorting_kinks_gives_what_comparing_all_pairs_gives(
-    seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sorting_kinks_matches_comparing_all_pairs(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     config = problem(EVENTFUL, num_agents=9, backlog_limit=0.4, **MARGINAL)
     pairs = closed_form_rewards(config, seed)
     calls = []
@@ -106,7 +104,7 @@ def test_sorting_kinks_gives_what_comparing_all_pairs_gives(
     assert calls
 
 
-def test_units_make_no_difference_even_to_what_is_left_of_nothing() -> None:
+def test_credit_is_unit_invariant_even_with_total_outages() -> None:
     outages = EVENTFUL | {"outage_fraction": 1.0}
 
     def rewards(unit: float) -> list[np.ndarray]:
@@ -118,10 +116,10 @@ def test_units_make_no_difference_even_to_what_is_left_of_nothing() -> None:
         np.testing.assert_allclose(rewards(unit), rewards(1.0), rtol=1e-6, atol=1e-9)
 
 
-# The reference does not know what bidders may have at most: see the test after the next one.
+# The reference does not model maximum bids, so highest_bid has its own test below.
 @pytest.mark.parametrize("mechanism", sorted({*STRATEGIES} - {"weighted_random", "highest_bid"}))
 @pytest.mark.parametrize("overlapping", [False, True])
-def test_every_deterministic_mechanism_has_the_credit_of_the_definition(
+def test_credit_matches_the_reference_for_every_deterministic_mechanism(
     mechanism: str, overlapping: bool
 ) -> None:
     groups = [{"name": "cell", "agents": [0, 2, 4], "limits": {"cpu": 12.0}}] if overlapping else None
@@ -136,7 +134,7 @@ def test_every_deterministic_mechanism_has_the_credit_of_the_definition(
     play_both(config, 2, seed=5)
 
 
-def test_who_wins_by_its_bid_is_credited_with_what_it_is_worth_over_the_runner_up() -> None:
+def test_auction_winner_is_credited_with_its_margin_over_the_runner_up() -> None:
     config = problem(
         CONSTANT | {"load": 2.4, "price_base": 0.0},
         num_agents=3,
@@ -156,24 +154,24 @@ def test_who_wins_by_its_bid_is_credited_with_what_it_is_worth_over_the_runner_u
     np.testing.assert_allclose(rewards, [0.0, 0.8 * (3.0 - 2.0), 0.0], atol=1e-9)
 
 
-def test_solving_again_in_chunks_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunking_counterfactual_steps_does_not_change_rewards(monkeypatch: pytest.MonkeyPatch) -> None:
     config = problem(EVENTFUL, num_agents=7, mechanism="max_min", **MARGINAL)
     at_once = closed_form_rewards(config, seed=6)
     monkeypatch.setattr(credit, "_CHUNK_CELLS", 3 * 7 * 2 * 2)  # two of seven agents at a time
     np.testing.assert_allclose(closed_form_rewards(config, seed=6), at_once, rtol=1e-12, atol=1e-14)
 
 
-def test_whoever_asks_for_nothing_is_rewarded_for_itself() -> None:
+def test_agent_without_a_request_is_credited_with_its_own_value() -> None:
     env = VectorEnvironment(problem(CONSTANT | {"load": 4.0}, **MARGINAL), 3)
     env.reset()
-    actions = np.array([[0, 9, 9, 0]] * 3)  # six of four fair shares are asked for
+    actions = np.array([[0, 9, 9, 0]] * 3)  # six fair shares are requested, four are available
     result = env.step(actions)
     idle = actions == 0
     np.testing.assert_allclose(result.rewards[idle], result.info["values"][idle], rtol=1e-12)
     assert (result.rewards[~idle] < result.info["values"][~idle]).all()
 
 
-def test_nothing_is_resolved_again_where_there_is_a_closed_form(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_form_avoids_counterfactual_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*args: Any) -> Any:
         raise AssertionError("solved again")
 
@@ -187,7 +185,7 @@ HEARD = np.array([True, False, True, True])  # (N,)
 
 
 class HalfDeafAgreement:
-    """Some agents hear of the total load; who hears of too much asks for less."""
+    """Only some agents see the total load, and they reduce their requests if it is too high."""
 
     rounds = 1
     messages = 0
@@ -197,7 +195,7 @@ class HalfDeafAgreement:
         return np.where(HEARD[:, None], requests / np.maximum(excess, 1.0), requests)
 
 
-def test_credit_under_an_agreement_asks_what_would_have_been_agreed_on() -> None:
+def test_counterfactual_steps_reapply_the_agreement() -> None:
     config = problem({"load": 2.0}, **MARGINAL)
     env = VectorEnvironment(config, 1, agreement=HalfDeafAgreement())
     env.reset()
@@ -220,7 +218,7 @@ def values_under(
     reference: ReferenceEnvironment,
     events: Events,
 ) -> np.ndarray:
-    """Return the values (N,) of agents some of whom ``heard`` of the load, with nothing asked for by one."""
+    """Return the values (N,) if only the ``heard`` agents react and agent ``without`` requests nothing."""
     kept = intended * (np.arange(len(intended)) != without)[:, None]  # (N, R)
     excess = np.maximum(kept.sum(axis=0) / np.array(events.capacity[0]), 1.0)
     agreed = np.where(heard[:, None], kept / excess, kept)
@@ -230,7 +228,7 @@ def values_under(
     return values
 
 
-def test_the_credit_does_not_touch_the_draws_of_the_messages() -> None:
+def test_credit_does_not_affect_the_message_random_stream() -> None:
     def observations(credit_kind: str) -> list[np.ndarray]:
         config = problem(topology="ring", message_loss=0.5, credit=credit_kind)
         env = VectorEnvironment(config, 2, agreement=HalfDeafAgreement())
@@ -241,12 +239,12 @@ def test_the_credit_does_not_touch_the_draws_of_the_messages() -> None:
 
 
 def worth_to(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> float:
-    """Agent 0 earns three times what the others do of the same."""
+    """Reward agent 0 three times as much as the others for the same grant."""
     return float(allocation[0]) * (3.0 if agent_id == "agent_0" else 1.0)
 
 
 def rewarded(credit_kind: str, num_agents: int, steps: int = 1, reward_fn: Any = worth_to) -> np.ndarray:
-    """Return the rewards (T, N) where everybody asks for twice its part in every step."""
+    """Return the rewards (T, N) if every agent requests twice its fair share in every step."""
     limits = {"cpu": 5.0 * num_agents}
     config = problem(
         CONSTANT | {"load": 2.0},
@@ -263,13 +261,13 @@ def rewarded(credit_kind: str, num_agents: int, steps: int = 1, reward_fn: Any =
     return np.array([env.step_requests(asked).rewards[0] for _ in range(steps)])
 
 
-def test_a_reward_of_the_users_own_is_credited_with_what_a_request_changed_for_all() -> None:
-    # Each gets its part of what both want twice. Alone it would have got all of it.
+def test_custom_reward_gets_marginal_credit() -> None:
+    # Each agent gets half of its request, and would have got all of it alone.
     np.testing.assert_allclose(rewarded("individual", 2), [[3.0, 1.0]])
     np.testing.assert_allclose(rewarded("marginal", 2), [[3.0 - (2.0 - 1.0), 1.0 - (6.0 - 3.0)]])
 
 
-def test_of_many_agents_a_few_are_asked_so_that_the_mean_over_steps_is_that_of_all(
+def test_sampled_custom_reward_credit_is_unbiased_over_steps(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     asked: list[str] = []
@@ -279,7 +277,8 @@ def test_of_many_agents_a_few_are_asked_so_that_the_mean_over_steps_is_that_of_a
         return worth_to(agent_id, allocation, resources)
 
     sampled = rewarded("marginal", 13, steps=3, reward_fn=counted)
-    assert len(asked) == 3 * 13 * (1 + 4)  # for what was granted, and for four of twelve others
+    # one call for the actual grant, and four for a sample of twelve others
+    assert len(asked) == 3 * 13 * (1 + 4)
     monkeypatch.setattr(credit, "_ASKED", 12)
     everybody = rewarded("marginal", 13)[0]
     assert np.ptp(sampled, axis=0).max() > 0.1

@@ -1,4 +1,4 @@
-"""Conflicts resolved by a function of the user's own."""
+"""User-defined allocation mechanisms."""
 
 from __future__ import annotations
 
@@ -31,9 +31,7 @@ def halves(requests: np.ndarray, capacity: np.ndarray, groups: Groups, weights: 
     arrays(float, (2, 3, 1), elements=st.floats(0.0, 1e6, allow_subnormal=False)),
     arrays(float, (1, 2, 1), elements=st.floats(0.0, 1e6, allow_subnormal=False)),
 )
-def test_it_never_grants_more_than_is_asked_for_or_there_is(
-    requests: np.ndarray, capacity: np.ndarray
-) -> None:
+def test_grants_never_exceed_requests_or_capacity(requests: np.ndarray, capacity: np.ndarray) -> None:
     groups = Groups.from_membership([[1, 1, 0], [0, 1, 1]])
     greedy = get_mechanism(lambda requests, *_: 2.0 * requests + 1.0)
     granted = greedy(requests, capacity, groups)
@@ -41,12 +39,12 @@ def test_it_never_grants_more_than_is_asked_for_or_there_is(
     assert (groups.load(granted) <= capacity * (1.0 + 1e-9)).all()
 
 
-def test_it_decides_in_every_environment() -> None:
+def test_mechanism_can_be_a_function_or_a_dotted_path() -> None:
     env = VectorEnvironment({**SMALL, "mechanism": halves, "contention": 0.0}, num_envs=2)
     env.reset(0)
     most = env.state.offer.most
     grants = env.grants_of(most)
-    # Each of the halvings is of all: requests and grants differ by a power of 2.
+    # All requests are halved together, so requests and grants differ by one power of 2.
     shares = (grants / most)[most > 0.0]
     assert np.allclose(shares, shares[0])
     assert np.log2(shares[0]) == np.rint(np.log2(shares[0])) < 0.0
@@ -60,7 +58,7 @@ def test_it_decides_in_every_environment() -> None:
 def in_a_row(
     requests: np.ndarray, capacity: np.ndarray, groups: Groups, weights: np.ndarray, most: np.ndarray
 ) -> np.ndarray:
-    """Serve one after the other of what is left, which is kept in the arguments themselves."""
+    """Serve agents sequentially, modifying the arguments in place."""
     granted = np.zeros_like(requests)
     for agent in range(requests.shape[1]):
         granted[:, agent] = np.minimum(requests[:, agent], capacity[:, 0])
@@ -70,7 +68,7 @@ def in_a_row(
     return granted
 
 
-def test_it_may_work_on_its_arguments() -> None:
+def test_mechanism_may_modify_its_arguments() -> None:
     env = VectorEnvironment({**SMALL, "mechanism": in_a_row, "contention": 0.0})
     env.reset(0)
     capacity = env.constraints.capacity.copy()
@@ -88,23 +86,23 @@ def test_it_may_work_on_its_arguments() -> None:
 @pytest.mark.parametrize(
     ("mechanism", "message"),
     [
-        (lambda requests, *_: requests, r"must grant at most what there is, got 2000 where that is 1000"),
-        (lambda requests, *_: requests + 1.0, r"must grant at most what each agent asks for"),
+        (lambda requests, *_: requests, r"must grant at most the capacity, got 2000 for a limit of 1000"),
+        (lambda requests, *_: requests + 1.0, r"must grant at most each agent's request"),
         (lambda requests, *_: requests * np.nan, r"must return finite grants of 0 or more, got nan"),
         (lambda requests, *_: -requests, r"must return finite grants of 0 or more, got -"),
-        (lambda requests, *_: requests[0], r"of the shape of the requests, \(1, 3, 5\), got \(3, 5\)"),
+        (lambda requests, *_: requests[0], r"shaped like the requests, \(1, 3, 5\), got \(3, 5\)"),
         (lambda requests: requests, r"\(requests, capacity, groups\) raised TypeError"),
-        ("builtins.min", r"min\(requests, capacity, groups\) raised "),  # it does not say what it takes
+        ("builtins.min", r"min\(requests, capacity, groups\) raised "),  # it has no signature
         ("camac_dra.no_such_rule", r"must be the dotted path of a function that can be imported"),
         ("fair_shares", r"must be one of proportional, equal, .* got 'fair_shares'"),
     ],
 )
-def test_a_wrong_one_is_refused_before_anything_is_played(mechanism: Any, message: str) -> None:
+def test_invalid_mechanism_is_rejected_at_construction(mechanism: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=rf"environment\.mechanism.*{message}"):
         VectorEnvironment({**SMALL, "mechanism": mechanism})
 
 
-def test_another_one_can_take_over_between_episodes() -> None:
+def test_mechanism_can_be_replaced_between_episodes() -> None:
     env = VectorEnvironment({**SMALL, "contention": 0.0})
     env.reset(0)
     most = env.state.offer.most
@@ -118,7 +116,7 @@ def test_another_one_can_take_over_between_episodes() -> None:
     assert env.config.mechanism == "equal"
 
 
-def test_episodes_say_how_much_each_agent_gave_way() -> None:
+def test_episodes_report_each_agents_ungranted_share() -> None:
     env = Environment({**SMALL, "contention": 0.0, "max_episode_length": 2})
     env.reset(0)
     asked, granted = np.zeros((2, 3))

@@ -1,4 +1,4 @@
-"""A new field is one file and its configuration: it is trained, and compared with its heuristics."""
+"""A custom scenario needs only one file and a configuration to be trained and evaluated."""
 
 from __future__ import annotations
 
@@ -16,28 +16,30 @@ from camac_dra.utils.errors import ConfigurationError
 WORKSHOP = str(Path(__file__).with_name("workshop.yaml"))
 
 
-def test_it_is_trained_and_compared(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_custom_scenario_is_trained_and_compared_with_heuristics(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     options = ["--training.output_dir", str(tmp_path), "--training.name", "run", "--quiet"]
     assert main(["--config", WORKSHOP, "--training.num_episodes", "100", *options]) == 0
     comparison = json.loads((tmp_path / "run" / "comparison.json").read_text())
     rows = {row["name"]: row["measures"] for row in comparison["rows"]}
     assert {"trained", "greedy", "last_minute"} < set(rows)
-    assert "myopic" not in rows  # which plans queues
+    assert "myopic" not in rows  # it needs a queueing scenario
     assert comparison["optimum"] is None
     assert rows["greedy"]["served"] == pytest.approx(rows["greedy"]["demanded"])
 
 
-def test_marginal_credit_plays_the_step_again() -> None:
+def test_marginal_credit_works_without_a_closed_form() -> None:
     env = VectorEnvironment(build_config(WORKSHOP), 2, seed=1)
     env.reset()
     result = env.step(np.ones((2, 5), int))
     granted = result.info["grants"][..., 0] > 0.0  # (B, N)
     assert granted.sum(axis=1).tolist() == [2, 2]
-    # Whoever got a machine kept somebody else from it, and nothing is overdue yet.
+    # Each agent that got a machine displaced another, and nothing is overdue yet.
     np.testing.assert_allclose(result.rewards, 0.0, atol=1e-12)
 
 
-def test_its_settings_are_checked() -> None:
+def test_scenario_settings_are_validated() -> None:
     for options, message in (
         ({"long": 3}, r"dynamics\.options\.long: is not a setting\. Did you mean"),
         ({"longest": 0}, r"dynamics\.options\.longest: must be a whole number of at least 1, got 0"),
@@ -46,7 +48,7 @@ def test_its_settings_are_checked() -> None:
             VectorEnvironment(build_config(WORKSHOP, {"environment.dynamics.options": options}))
 
 
-def test_agents_learn_to_choose_by_what_an_action_is(
+def test_agents_learn_to_choose_by_action_features(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     docks = str(Path(__file__).with_name("docks.yaml"))

@@ -1,4 +1,4 @@
-"""Demand that can wait so long and no longer, beside work that is played by its age."""
+"""Demand with deadlines, compared with simulations that track work by age."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CALM = {"contention": 0.0, "holding_cost": 0.0}
 
 
 def problem_of(work: Work, units: float, folder: Path) -> dict[str, Any]:
-    """Return the problem of some work, with steps at the end in which nothing comes and all ends."""
+    """Return the problem for ``work``, with enough idle steps at the end for every deadline to pass."""
     steps, agents = work.amounts.shape
     names = [f"agent_{number}" for number in range(agents)]
     trace = folder / "demand.csv"
@@ -68,7 +68,7 @@ def played(problem: dict[str, Any], rule: str) -> tuple[VectorEnvironment, dict[
 
 
 @pytest.mark.parametrize("rule", RULES)
-def test_each_rule_serves_what_the_plan_says_that_it_serves(rule: str, tmp_path: Path) -> None:
+def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path) -> None:
     for seed in range(3):
         work = work_of(seed, steps=30)
         units = 0.8 * work.wanted
@@ -78,7 +78,7 @@ def test_each_rule_serves_what_the_plan_says_that_it_serves(rule: str, tmp_path:
         assert measures["lost_share"] > 0.01
 
 
-def test_the_optimum_is_what_urgent_work_first_reaches_where_all_is_worth_the_same(tmp_path: Path) -> None:
+def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> None:
     for seed in range(3):
         work = work_of(seed, steps=30)
         work.worth[:] = 1.0
@@ -91,8 +91,8 @@ def test_the_optimum_is_what_urgent_work_first_reaches_where_all_is_worth_the_sa
 
 
 @given(st.integers(0, 10_000), st.integers(1, 6))
-def test_what_waits_is_never_older_than_patience_whatever_agents_ask_for(seed: int, patience: int) -> None:
-    """Each lot is served in the order in which it came, and lost when it is too old."""
+def test_backlog_is_never_older_than_the_deadline(seed: int, patience: int) -> None:
+    """Each batch of arrivals is served oldest first, and is lost when its deadline passes."""
     problem = {**CALM, "num_agents": 3, "num_resources": 3, "patience": patience, "max_episode_length": 20}
     env = VectorEnvironment(problem)
     env.reset(seed)
@@ -109,8 +109,8 @@ def test_what_waits_is_never_older_than_patience_whatever_agents_ask_for(seed: i
         np.testing.assert_allclose(info["backlog"], lots.sum(axis=0), atol=1e-9 * env.constraints.unit.max())
 
 
-def test_rules_share_several_resources_and_pools_that_overlap() -> None:
-    """Nobody goes without what all its groups have left."""
+def test_least_slack_is_work_conserving_with_overlapping_pools() -> None:
+    """An agent is left unsatisfied only if one of its groups is full."""
     groups = [
         {"name": "a", "agents": [0, 1], "limits": {"cpu": 100.0}},
         {"name": "b", "agents": [1, 2], "limits": {}},
@@ -131,7 +131,7 @@ def test_rules_share_several_resources_and_pools_that_overlap() -> None:
         env.step_requests(asked)
 
 
-def test_times_count_in_the_steps_of_the_trace(tmp_path: Path) -> None:
+def test_patience_durations_are_converted_to_trace_steps(tmp_path: Path) -> None:
     rows = [f"2024-01-0{1 + hour // 24}T{hour % 24:02}:00,agent_0,gpus,1.0" for hour in range(48)]
     trace = tmp_path / "hours.csv"
     trace.write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
@@ -165,6 +165,6 @@ def test_times_count_in_the_steps_of_the_trace(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_patience_that_makes_no_sense_is_refused(settings: dict[str, Any], message: str) -> None:
+def test_invalid_patience_is_rejected(settings: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         VectorEnvironment(settings).reset()

@@ -1,4 +1,4 @@
-"""The default problem is frozen, and its heuristics earn the shares of the optimum that it was made for."""
+"""The default problem is frozen, and each heuristic earns its expected share of the optimum."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from camac_dra.utils.schema import Config
 
 SEED = 1_000_000
 EPISODES = 8
-# What agents earn that always ask for their fair share. Whoever changes it makes all figures measured so far
-# incomparable.
+# The efficiency of agents that always request their fair share. A change here invalidates all results
+# measured so far.
 FROZEN = [1027.4904371572554, 1173.1585153567792]
 
 
@@ -28,11 +28,11 @@ def test_the_problem_is_frozen() -> None:
 @pytest.fixture(scope="module")
 def optimum() -> np.ndarray:
     solution = solve_oracle(record_episodes(Config().environment, EPISODES, SEED))
-    assert solution.gap < 1e-4  # the bound is the optimum, for all that shares can show
+    assert solution.gap < 1e-4  # the bound is tight at the precision of these shares
     return solution.efficiency  # (B,)
 
 
-# Shares of the optimum in percent: what the problem was made for, then what better heuristics earn.
+# Shares of the optimum in percent: first the problem's design targets, then the stronger heuristics.
 BANDS: dict[str, tuple[Heuristic, float, float]] = {
     "random": (HEURISTICS["random"](), -95.0, -55.0),
     "greedy": (HEURISTICS["greedy"](), -95.0, -55.0),

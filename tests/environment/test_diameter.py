@@ -1,4 +1,4 @@
-"""The most hops between any two nodes, against networkx and by hand."""
+"""The graph diameter, compared with networkx and with known values."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ def of(graph: nx.Graph) -> int:
 
 
 @given(st.integers(1, 40), st.floats(0.0, 1.0), st.integers(0, 10**6))
-def test_any_graph_has_the_diameter_that_networkx_finds(size: int, density: float, seed: int) -> None:
+def test_diameter_matches_networkx_on_random_graphs(size: int, density: float, seed: int) -> None:
     graph = nx.random_labeled_tree(size, seed=seed)
     graph.add_edges_from(nx.gnp_random_graph(size, density**3, seed=seed).edges)
     assert of(graph) == nx.diameter(graph)
 
 
 @given(st.integers(3, 50), st.integers(1, 49))
-def test_a_ring_with_a_short_cut_or_a_tail_has_too(size: int, end: int) -> None:
+def test_diameter_matches_networkx_on_rings_with_a_chord_or_tail(size: int, end: int) -> None:
     assume(end < size)
     graph = nx.cycle_graph(size)
     graph.add_edge(0, end)
@@ -45,7 +45,7 @@ def test_a_ring_with_a_short_cut_or_a_tail_has_too(size: int, end: int) -> None:
     ],
     ids=["ring", "path", "star", "tree", "grid", "dense"],
 )
-def test_thousands_of_nodes_need_few_searches(monkeypatch, graph: nx.Graph, expected: int) -> None:
+def test_large_graphs_need_few_searches(monkeypatch, graph: nx.Graph, expected: int) -> None:
     searches = []
 
     def counted(*arguments: object) -> int:

@@ -1,4 +1,4 @@
-"""From episode to episode: seeds, resets, ends, and what may be changed between steps."""
+"""The episode lifecycle: seeding, resetting and autoreset."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ RANDOM_EVERYWHERE: dict[str, Any] = {
 
 
 def play(env: VectorEnvironment, steps: int, policy_seed: int = 0) -> list[np.ndarray]:
-    """Return all that an environment shows over some steps under random actions."""
+    """Return every array that an environment produces over some steps of random actions."""
     rng = np.random.default_rng(policy_seed)
     shown = []
     for _ in range(steps):
@@ -38,7 +38,7 @@ def same(first: list[np.ndarray], second: list[np.ndarray]) -> bool:
     return len(first) == len(second) and all(map(np.array_equal, first, second))
 
 
-def test_the_same_seed_brings_the_same_episodes() -> None:
+def test_same_seed_gives_the_same_episodes() -> None:
     config = problem(**RANDOM_EVERYWHERE)
     first, second = (VectorEnvironment(config, 3, seed=5) for _ in range(2))
     np.testing.assert_array_equal(first.reset(), second.reset())
@@ -49,7 +49,7 @@ def test_the_same_seed_brings_the_same_episodes() -> None:
     assert same(episodes, play(first, 30))
 
 
-def test_other_seeds_bring_other_episodes() -> None:
+def test_different_seeds_give_different_episodes() -> None:
     config = problem(**RANDOM_EVERYWHERE)
     envs = [VectorEnvironment(config, 3, seed) for seed in (0, 1)]
     assert not np.array_equal(envs[0].reset(), envs[1].reset())
@@ -62,7 +62,7 @@ def test_the_configured_seed_is_used_when_none_is_given() -> None:
     np.testing.assert_array_equal(VectorEnvironment(one).reset(), VectorEnvironment(other, seed=7).reset())
 
 
-def test_a_reset_without_a_seed_goes_on() -> None:
+def test_reset_without_a_seed_continues_the_random_stream() -> None:
     env = VectorEnvironment(problem(), 2)
     first = env.reset()
     second = env.reset()
@@ -71,14 +71,14 @@ def test_a_reset_without_a_seed_goes_on() -> None:
     np.testing.assert_array_equal(env.reset(), second)
 
 
-def test_copies_meet_different_events() -> None:
+def test_environments_see_different_events() -> None:
     env = VectorEnvironment(problem(), 2)
     env.reset()
     assert not np.array_equal(env.state.draw.arrivals[0], env.state.draw.arrivals[1])
 
 
 @pytest.mark.parametrize("mechanism", ["proportional", "weighted_random"])
-def test_events_do_not_depend_on_what_agents_do(mechanism: str) -> None:
+def test_events_do_not_depend_on_actions(mechanism: str) -> None:
     config = problem(EVENTFUL, mechanism=mechanism, topology="ring", message_loss=0.5)
 
     def events(level: int, agreement: PerfectAgreement | None) -> list[np.ndarray]:
@@ -95,7 +95,7 @@ def test_events_do_not_depend_on_what_agents_do(mechanism: str) -> None:
     assert same(events(0, None), events(9, PerfectAgreement()))
 
 
-def test_an_episode_that_ends_is_followed_by_the_next_at_once() -> None:
+def test_autoreset_starts_the_next_episode_in_the_same_step() -> None:
     config = problem(max_episode_length=3)
     env = VectorEnvironment(config, 2)
     apart = VectorEnvironment(config, 2, autoreset=False)
@@ -122,7 +122,7 @@ def test_an_episode_that_ends_is_followed_by_the_next_at_once() -> None:
     assert not env.state.backlog.any()
 
 
-def test_measures_are_those_of_one_episode() -> None:
+def test_metrics_cover_only_one_episode() -> None:
     env = VectorEnvironment(problem(max_episode_length=4), 2)
     env.reset()
     sums = []
@@ -153,7 +153,7 @@ def test_stepping_needs_a_running_episode() -> None:
         env.step(actions)
 
 
-def test_contention_wastes_what_too_many_ask_for() -> None:
+def test_contention_wastes_overloaded_capacity() -> None:
     everything = np.full((1, 4), 9)
     infos = []
     for contention in (0.0, 100.0):
@@ -166,7 +166,7 @@ def test_contention_wastes_what_too_many_ask_for() -> None:
     assert not crowded["grants"].any()
 
 
-def test_who_has_priority_is_served_first() -> None:
+def test_highest_priority_agent_is_served_first() -> None:
     env = VectorEnvironment(
         problem({"load": 3.0}, contention=0.0, weights=[1.0, 1.0, 1.0, 4.0], mechanism="priority")
     )
@@ -176,6 +176,6 @@ def test_who_has_priority_is_served_first() -> None:
 
 
 @pytest.mark.parametrize("num_envs", [0, -1])
-def test_there_must_be_copies(num_envs: int) -> None:
+def test_num_envs_must_be_positive(num_envs: int) -> None:
     with pytest.raises(ConfigurationError, match=f"num_envs must be at least 1, got {num_envs}"):
         VectorEnvironment(problem(), num_envs)

@@ -1,4 +1,4 @@
-"""NaN and infinity from the user's own dynamics end at the environment's edge."""
+"""The environment catches NaN and infinity from user-defined dynamics."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_finite_means_finite_in_float32(values: list[float], expected: bool) -> 
         ("served", 1, "rewards .* Outcome.served"),  # marginal credit spreads it to all agents
     ],
 )
-def test_the_agent_and_the_step_are_named(array: str, step: int, message: str, number: str) -> None:
+def test_error_names_the_agent_and_the_step(array: str, step: int, message: str, number: str) -> None:
     options = {"array": array, "step": step, "number": number}
     dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
     env = VectorEnvironment({"num_agents": 3, "max_episode_length": 3, "dynamics": dynamics}, 2)
@@ -47,7 +47,7 @@ def test_the_agent_and_the_step_are_named(array: str, step: int, message: str, n
         play()
 
 
-def test_a_scenarios_tiny_feature_is_shown():
+def test_tiny_scenario_feature_is_not_zeroed():
     options = {"array": "features", "step": 0, "number": "1e-20"}
     dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
     assert np.float32(1e-20) in VectorEnvironment({"num_agents": 3, "dynamics": dynamics}, 2).reset()

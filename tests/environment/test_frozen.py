@@ -1,4 +1,4 @@
-"""The same seeds give the same episodes, grants and rewards as before queues went behind `Dynamics`."""
+"""Regression test: fixed seeds give the recorded grants and rewards."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def problem(name: str, root: Path, folder: Path) -> Any:
         ("sessions", 16.679929405860765, -132.17970483048904),
     ],
 )
-def test_figures_are_what_they_were(
+def test_grants_and_rewards_match_the_recorded_checksums(
     name: str, granted: float, rewarded: float, root: Path, tmp_path: Path
 ) -> None:
     env = VectorEnvironment(problem(name, root, tmp_path), 3, seed=5)

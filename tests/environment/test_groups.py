@@ -1,4 +1,4 @@
-"""Capacity groups against sums and minima written out."""
+"""Capacity groups, compared with explicit sums and minima."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def membership(request: pytest.FixtureRequest) -> np.ndarray:
     return MEMBERSHIPS[request.param]
 
 
-def test_sums_and_minima_are_those_of_the_membership_matrix(membership: np.ndarray) -> None:
+def test_sums_and_minima_match_the_membership_matrix(membership: np.ndarray) -> None:
     groups = Groups.from_membership(membership)
     num_groups, num_agents = membership.shape
     rng = np.random.default_rng(0)
@@ -52,7 +52,7 @@ def test_sums_and_minima_are_those_of_the_membership_matrix(membership: np.ndarr
     np.testing.assert_array_equal(groups.members, membership)
 
 
-def test_structure_is_recognised() -> None:
+def test_structure_flags_are_detected() -> None:
     flags = {name: (g.single, g.disjoint, g.covered) for name, g in built().items()}
     assert flags["one"] == (True, True, True)
     assert flags["one, not all in it"] == (False, True, False)
@@ -66,14 +66,14 @@ def built() -> dict[str, Groups]:
     return {name: Groups.from_membership(matrix) for name, matrix in MEMBERSHIPS.items()}
 
 
-def test_fair_share_is_the_least_capacity_per_member() -> None:
+def test_fair_share_is_the_smallest_capacity_per_member() -> None:
     groups = Groups.from_membership(TREE)
     capacity = np.array([[[4.0], [10.0], [15.0], [1.0]]])  # (B, K, R)
     share = groups.equal_share(capacity)  # (B, N, R)
     np.testing.assert_allclose(share[0, :, 0], [2, 2, 3, 3, 3, np.inf])
 
 
-def test_fair_share_counts_who_is_present_and_has_access() -> None:
+def test_fair_share_counts_only_present_agents_with_access() -> None:
     access = np.array([[1, 1], [1, 0], [0, 1]])  # (N, R)
     groups = Groups.from_membership(np.ones((1, 3)), access)
     np.testing.assert_array_equal(groups.sizes, [[2, 2]])
@@ -84,7 +84,7 @@ def test_fair_share_counts_who_is_present_and_has_access() -> None:
     np.testing.assert_allclose(groups.equal_share(capacity, np.zeros((1, 3))), [[[6, 6]]])
 
 
-def test_narrowed_groups_are_those_of_the_columns_left(membership: np.ndarray) -> None:
+def test_restricted_groups_match_groups_built_from_the_subset(membership: np.ndarray) -> None:
     kept = np.arange(0, membership.shape[1], 2)
     narrowed = Groups.from_membership(membership).among(kept)
     anew = Groups.from_membership(membership[:, kept])
@@ -98,14 +98,14 @@ def test_narrowed_groups_are_those_of_the_columns_left(membership: np.ndarray) -
     np.testing.assert_array_equal(narrowed.load(amounts), anew.load(amounts))
 
 
-def test_narrowed_groups_keep_access() -> None:
+def test_restricted_groups_keep_access() -> None:
     access = np.array([[1, 1], [1, 0], [0, 1]])  # (N, R)
     narrowed = Groups.from_membership(np.ones((1, 3)), access).among(np.array([1, 2]))
     np.testing.assert_array_equal(narrowed.access, access[1:])
     np.testing.assert_array_equal(narrowed.sizes, [[1, 1]])
 
 
-def test_groups_cross_process_borders() -> None:
+def test_groups_can_be_pickled() -> None:
     groups = pickle.loads(pickle.dumps(Groups.from_membership(TREE)))
     amounts = np.ones((1, 6, 1))  # (B, N, R)
     np.testing.assert_array_equal(groups.load(amounts)[0, :, 0], [2, 2, 5, 0])
@@ -127,6 +127,6 @@ def test_groups_cross_process_borders() -> None:
         ),
     ],
 )
-def test_bad_groups_are_refused(membership: object, access: object, message: str) -> None:
+def test_invalid_groups_are_rejected(membership: object, access: object, message: str) -> None:
     with pytest.raises(AllocationError, match=message):
         Groups.from_membership(membership, access)

@@ -1,4 +1,4 @@
-"""Prices that fill capacities."""
+"""Market clearing."""
 
 import numpy as np
 import pytest
@@ -23,9 +23,7 @@ def falling_demand(rng: np.random.Generator, agents: int, resources: int = 2) ->
 
 @settings(max_examples=60, deadline=None)
 @given(st.integers(0, 10_000), st.sampled_from([RACKS, NESTED]), st.floats(0.0, 8.0))
-def test_what_is_taken_fits_and_fills_where_more_was_wanted(
-    seed: int, members: np.ndarray, room: float
-) -> None:
+def test_cleared_quantities_fit_and_fill_scarce_capacity(seed: int, members: np.ndarray, room: float) -> None:
     rng = np.random.default_rng(seed)
     groups = Groups.from_membership(members)
     demand = falling_demand(rng, members.shape[1])
@@ -42,7 +40,7 @@ def test_what_is_taken_fits_and_fills_where_more_was_wanted(
         np.testing.assert_allclose(load, np.minimum(wanted, capacity), atol=1e-9)
 
 
-def test_the_price_is_that_of_a_bisection() -> None:
+def test_clearing_price_matches_bisection() -> None:
     rng = np.random.default_rng(3)
     demand = falling_demand(rng, 5, 1)
     places = np.arange(len(PRICES))
@@ -59,10 +57,8 @@ def test_the_price_is_that_of_a_bisection() -> None:
     assert paid[0, 0, 0] == pytest.approx(np.interp(low, places, PRICES))
 
 
-def test_units_go_to_those_whom_they_are_worth_most() -> None:
-    """Each unit is worth what it would be bought for at most: the market finds what a linear programme
-    does.
-    """
+def test_units_go_to_the_agents_that_value_them_most() -> None:
+    """With truthful bids, the market reaches the optimum of the linear programme."""
     rng = np.random.default_rng(8)
     worth = PRICES[rng.integers(2, len(PRICES) - 1, 12)]  # of one unit of each agent
     demand = (worth[:, None] >= PRICES).astype(float)[None, :, :, None]  # (1, N, P, 1)
@@ -71,22 +67,22 @@ def test_units_go_to_those_whom_they_are_worth_most() -> None:
     assert (taken[0, :, 0] * worth).sum() == pytest.approx(-best.fun)
 
 
-def test_prices_of_a_tree_of_two_levels() -> None:
-    """3 kW for all; a and b share a panel of 2 kW. Each wants 2 kW up to what they are worth to it."""
+def test_nested_groups_have_separate_prices() -> None:
+    """Three agents share 3 kW, and a and b share a 2 kW panel. Each bids for 2 kW up to its value."""
     worth = np.array([6.0, 4.0, 1.0])
     demand = 2.0 * (worth[:, None] > PRICES)[None, :, :, None]  # (1, N, P, 1)
     groups = Groups.from_membership([[1, 1, 1], [1, 1, 0]])
     taken, paid = cleared(demand, np.array([[[3.0], [2.0]]]), groups)
-    assert taken[0, :, 0] == pytest.approx([2.0, 0.0, 1.0], abs=0.15)  # a few prices stand for all
+    assert taken[0, :, 0] == pytest.approx([2.0, 0.0, 1.0], abs=0.15)  # the price grid is coarse
     assert (groups.load(taken)[0, :, 0] <= [3.0 + 1e-9, 2.0 + 1e-9]).all()
     a, b, c = np.broadcast_to(paid, taken.shape)[0, :, 0]
     assert a == b
-    assert 4.0 <= a <= 6.0  # what keeps b out
-    assert 0.0 < c <= 1.5  # the transformer's alone
+    assert 4.0 <= a <= 6.0  # high enough to exclude b
+    assert 0.0 < c <= 1.5  # only the transformer's price
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_who_draws_on_two_groups_pays_for_both(seed: int) -> None:
+def test_agent_in_two_groups_pays_both_prices(seed: int) -> None:
     rng = np.random.default_rng(seed)
     members = np.zeros((3, 30))
     members[0, :14] = 1
@@ -94,7 +90,7 @@ def test_who_draws_on_two_groups_pays_for_both(seed: int) -> None:
     members[2] = 1
     room = np.array([4.0, 5.0, 12.0])
     worth = rng.uniform(0.3, 5.0, 30)
-    # Everybody takes less and less of two units the more they cost, and none at what they are worth.
+    # Each agent's demand falls linearly from two units to zero at its value.
     demand = 2.0 * np.clip(1.0 - PRICES / worth[:, None], 0.0, 1.0)[None, :, :, None]  # (1, N, P, 1)
     taken, paid = cleared(demand, room[None, :, None], Groups.from_membership(members))
     assert (members @ taken[0, :, 0] <= room + 1e-9).all()
@@ -107,13 +103,13 @@ def test_who_draws_on_two_groups_pays_for_both(seed: int) -> None:
         method="trust-constr",
     )
     earned = (worth * (taken[0, :, 0] - taken[0, :, 0] ** 2 / 4.0)).sum()
-    assert earned == pytest.approx(-gain.fun, rel=0.025)  # a few prices stand for all
-    # Whoever draws on the same groups pays the same, and more groups cost more.
+    assert earned == pytest.approx(-gain.fun, rel=0.025)  # the price grid is coarse
+    # Agents with the same groups pay the same, and more groups cost more.
     assert len(np.unique(np.round(paid[0, 8:14], 9))) == 1
     assert paid[0, 8, 0] >= max(paid[0, 0, 0], paid[0, 20, 0]) - 1e-9
 
 
-def test_bids_are_cut_to_what_may_be_asked_for() -> None:
+def test_bids_are_clipped_to_the_maximum_request() -> None:
     shares = np.ones((1, 1, 3, 1)) * np.array([1.0, 0.5, 0.0])[:, None]
     most = np.array([[[4.0]]])
     pending = np.array([[[10.0]]])
@@ -134,7 +130,7 @@ def test_an_environment_clears_bids_and_shows_the_price() -> None:
     np.testing.assert_allclose(env.observations[:, :, places], paid, rtol=1e-6)
 
 
-def test_who_asks_for_more_at_a_higher_price_gets_no_more_than_at_a_lower_one() -> None:
+def test_rising_bids_are_made_non_increasing() -> None:
     shares = np.linspace(0.1, 1.0, len(PRICES))[None, None, :, None]  # rising
     demand = demand_of(shares, np.array([[[4.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand, 0.4)
@@ -145,14 +141,14 @@ def test_who_asks_for_more_at_a_higher_price_gets_no_more_than_at_a_lower_one() 
     assert (result.info["requests"] <= 0.1 * result.info["pending"] + 1e-9).all()
 
 
-def test_bids_beyond_what_is_pending_are_refused() -> None:
+def test_bids_above_pending_demand_are_rejected() -> None:
     env = VectorEnvironment({"action_type": "bids"}, 1)
     env.reset(1)
     with pytest.raises(ActionError, match=r"actions must be numbers from 0 to 1, got 1\.5"):
         env.step(np.full((1, 10, *env.single_action_space.shape), 1.5))
 
 
-def test_who_needs_two_units_to_serve_one_pays_twice_the_price() -> None:
-    shares = np.exp(-PRICES)  # of what is pending, by the price of a unit that is served
+def test_half_yield_doubles_the_price_per_served_unit() -> None:
+    shares = np.exp(-PRICES)  # share of pending demand, by the price per served unit
     demand = demand_of(shares[None, None, :, None], np.array([[[8.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand[0, 0, :, 0], 8.0 * np.interp(2.0 * PRICES, PRICES, shares))

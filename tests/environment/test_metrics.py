@@ -1,4 +1,4 @@
-"""Measures of an episode against figures worked out by hand."""
+"""Episode metrics, compared with hand-computed values."""
 
 from __future__ import annotations
 
@@ -31,14 +31,14 @@ def test_jain_index(ratios: list[float], expected: float) -> None:
     assert jain_index(np.array([ratios]), EVERYBODY) == pytest.approx([expected])
 
 
-def test_jain_index_leaves_out_who_is_not_counted() -> None:
+def test_jain_index_ignores_uncounted_agents() -> None:
     ratios = np.array([[1.0, 0.5, 0.0, 1.0], [1.0, 1.0, 1.0, 1.0]])  # (B, N)
     counted = np.array([[True, True, False, False], [False, False, False, False]])
     np.testing.assert_allclose(jain_index(ratios, counted), [1.5**2 / (2 * 1.25), 1.0])
 
 
 @pytest.mark.parametrize("num_agents", [1, 4])
-def test_sums_do_not_depend_on_how_often_they_are_made(num_agents: int) -> None:
+def test_get_state_at_every_step_does_not_change_metrics(num_agents: int) -> None:
     config = problem(
         EVENTFUL, num_agents=num_agents, num_resources=1, resource_limits={"cpu": 40.0}, max_episode_length=60
     )
@@ -63,7 +63,7 @@ def test_service_ratios_count_resources_in_fair_shares() -> None:
 
 
 def played(requests: list[list[float]], load: float = 1.0, **settings: Any) -> dict[str, float]:
-    """Return the measures of two agents that each meet a demand of 5 ``load`` of 10 at every step."""
+    """Return the metrics of two agents that share 10 units and each demand 5 * ``load`` per step."""
     config = problem(
         CONSTANT | {"load": load, "price_base": 0.5},
         num_agents=2,
@@ -82,18 +82,18 @@ def played(requests: list[list[float]], load: float = 1.0, **settings: Any) -> d
     return result.episodes[0]
 
 
-def test_an_episode_by_hand() -> None:
-    # Agent 0 gets all of its 10, agent 1 of its 10 the 5 that it asks for too late to keep what may not wait.
+def test_metrics_match_a_hand_computed_episode() -> None:
+    # Agent 0 gets all of its 10 units. Agent 1 gets 5 of its 10, too late to avoid overflowing its backlog.
     measures = played([[5, 0], [5, 5]], backlog_limit=0.6)
     expected = {
         "demanded": 4.0,
         "served": 3.0,
         "granted": 3.0,
-        "lost": 0.4,  # of the first 5 that agent 1 left, 3 may wait; of the 8 of which it took 5, too
+        "lost": 0.4,  # agent 1 leaves 5 in the first step, and only 3 may wait
         "served_share": 0.75,
         "lost_share": 0.1,
         "waiting_share": 0.15,
-        "waited": (3 + 3) / 5 / 4.0,  # shares that waited, step by step, by shares demanded
+        "waited": (3 + 3) / 5 / 4.0,  # fair shares waiting in each step / fair shares demanded
         "cost": 1.5,
         "success_rate": 0.5,
         "jain": 1.5**2 / (2 * 1.25),
@@ -109,14 +109,14 @@ def test_an_episode_by_hand() -> None:
     assert measures == pytest.approx(expected)
 
 
-def test_a_conflict_is_a_load_above_the_capacity_and_not_at_it() -> None:
+def test_load_equal_to_capacity_is_not_a_conflict() -> None:
     assert played([[5, 5], [5, 5]])["conflict_rate"] == 0.0
     assert played([[0, 0], [10, 5]])["conflict_rate"] == 0.5
     assert played([[0, 0], [10, 5]])["utilisation"] == pytest.approx(0.5)
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_service_that_adds_up_in_parts_reaches_the_target(
+def test_success_rate_tolerates_rounding_of_partial_service(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(module, "SERVED", 1.0)
@@ -126,7 +126,7 @@ def test_a_service_that_adds_up_in_parts_reaches_the_target(
     assert played([*parts, [0.0, 0.0]], **settings)["success_rate"] == 0.0
 
 
-def test_who_wants_nothing_is_no_success(tmp_path: Path) -> None:
+def test_agents_without_demand_do_not_count_as_successes(tmp_path: Path) -> None:
     trace = tmp_path / "demand.csv"
     wanted = {"cpu": 5, "memory": 0}
     rows = [f"{step},agent_0,{name},{amount}" for step in range(4) for name, amount in wanted.items()]
@@ -139,7 +139,7 @@ def test_who_wants_nothing_is_no_success(tmp_path: Path) -> None:
     assert result.episodes[0]["success_rate"] == 0.0
 
 
-def test_without_demand_all_is_well() -> None:
+def test_episode_without_demand_has_neutral_metrics() -> None:
     env = VectorEnvironment(problem(CONSTANT | {"load": 0.0}), 2)
     env.reset()
     for _ in range(12):
@@ -157,7 +157,7 @@ def test_only_groups_that_bind_are_counted() -> None:
     )
     env = VectorEnvironment(config)
     env.reset()
-    # Agents 0 and 1 have a fair share of 2 cpu; they may have all 4 and want 8. Others want their 10 of 40.
+    # Agents 0 and 1 request 8 cpu of their cell's 4. The others request their 10 of the pool's 40.
     requests = np.array([[[4.0, 0.0], [4.0, 0.0], [10.0, 2.0], [10.0, 2.0]]])
     env.state.pending[...] = requests
     measures = env.step_requests(requests).episodes[0]
@@ -165,7 +165,7 @@ def test_only_groups_that_bind_are_counted() -> None:
     assert measures["utilisation"] == pytest.approx((24 / 40 + 4 / 8 + 4 / 4) / 3)
 
 
-def test_measures_are_sums_over_the_steps() -> None:
+def test_metrics_are_sums_over_steps() -> None:
     env = VectorEnvironment(problem(EVENTFUL, constraints={"num_groups": 2}), 2)
     env.reset()
     share = env.constraints.fair_share
@@ -193,7 +193,7 @@ def test_measures_are_sums_over_the_steps() -> None:
         assert measures["lost_share"] == pytest.approx(expected["lost"] / expected["demanded"])
 
 
-def test_measures_do_not_depend_on_when_they_are_added_up() -> None:
+def test_occasional_get_state_does_not_change_metrics() -> None:
     def measures(look: bool) -> list[dict[str, float]]:
         env = VectorEnvironment(problem(EVENTFUL, max_episode_length=40), 20)
         env.reset()
@@ -218,7 +218,7 @@ def test_measures_do_not_depend_on_when_they_are_added_up() -> None:
     ],
     ids=", ".join,
 )
-def test_what_a_team_earned_does_not_depend_on_who_is_credited_for_it(rewarded: dict[str, Any]) -> None:
+def test_earned_total_does_not_depend_on_credit_assignment(rewarded: dict[str, Any]) -> None:
     episodes = {}
     for credit in ("individual", "team", "marginal"):
         env = VectorEnvironment(problem(EVENTFUL, credit=credit, **rewarded), 2)

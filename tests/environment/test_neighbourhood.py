@@ -1,4 +1,4 @@
-"""What agents hear from their neighbours, against loops over names."""
+"""Messages between neighbours, compared with naive loops."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def topology(kind: str, size: int) -> Topology:
 
 
 def naive_sums(graph: Topology, weights: np.ndarray, heard: np.ndarray) -> np.ndarray:
-    """Return (B, N, 3 R) from ``heard`` (B, N, N, R): what one agent heard from another."""
+    """Return the sums (B, N, 3 R) of ``heard`` (B, N, N, R), indexed by receiver and then sender."""
     size = len(graph.agents)
     sums = np.zeros((len(weights), size, 3, heard.shape[-1]))
     for copy in range(len(weights)):
@@ -46,7 +46,7 @@ PATHS = [
 
 
 @pytest.mark.parametrize(("kind", "size"), PATHS)
-def test_sums_are_those_of_the_neighbours_above_at_and_below(kind: str, size: int) -> None:
+def test_sums_split_neighbours_by_higher_equal_and_lower_weight(kind: str, size: int) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, COPIES, RESOURCES, delay=0.0, loss=0.0)
     rng = np.random.default_rng(size)
@@ -61,7 +61,7 @@ def test_sums_are_those_of_the_neighbours_above_at_and_below(kind: str, size: in
             assert (sums >= 0.0).all()
 
 
-def test_thousands_that_all_hear_each_other_need_no_edges() -> None:
+def test_large_complete_graph_is_summed_without_listing_edges() -> None:
     size = 5_000  # twelve million edges, which the topology refuses to list
     demand = NeighbourDemand(topology("fully_connected", size), 1, 1, delay=0.0, loss=0.0)
     demand.begin(np.ones((1, size)))
@@ -71,7 +71,7 @@ def test_thousands_that_all_hear_each_other_need_no_edges() -> None:
 
 @pytest.mark.parametrize("kind", ["fully_connected", "grid"])
 @pytest.mark.parametrize("size", [7, 70])
-def test_sums_are_late_by_the_delay_rounded_up(kind: str, size: int) -> None:
+def test_sums_lag_by_the_delay_rounded_up(kind: str, size: int) -> None:
     graph = topology(kind, size)
     demand = NeighbourDemand(graph, COPIES, RESOURCES, delay=1.5, loss=0.0)  # 2 steps
     rng = np.random.default_rng(size)
@@ -102,14 +102,14 @@ def test_every_edge_has_its_own_delay() -> None:
     assert shown[3] == [[30, 200], [3, 400], [2, 40]]
 
 
-def test_longer_edges_take_a_step_at_least() -> None:
+def test_long_edges_take_at_least_one_step() -> None:
     weights = np.array([0.0, 0.5, 1.0, 1.5, 300.0])
     assert edge_delays(weights, 0.0).tolist() == [0, 0, 0, 1, 1]
     assert edge_delays(weights, 0.01).tolist() == [0, 1, 1, 1, 3]
     assert edge_delays(weights, 2.0).tolist() == [0, 1, 2, 3, 600]
 
 
-def test_new_neighbours_are_heard_and_what_others_said_stays() -> None:
+def test_topology_change_adds_neighbours_and_keeps_received_rows() -> None:
     graph = Topology(["a", "b", "c"], [("a", "b", 1.0)])
     mailbox = Mailbox(graph, 1, 1, delay=1.0, loss=0.0)
     rng = np.random.default_rng(0)
@@ -122,11 +122,11 @@ def test_new_neighbours_are_heard_and_what_others_said_stays() -> None:
         rows = (time + 1) * np.array([[[1.0], [10.0], [100.0]]])  # (B, N, F)
         shown.append(mailbox.exchange(rows, rng)[0, 0, :, 0].tolist())
     assert shown[:3] == [[0], [10], [20]]
-    # Of b, nothing as old as the longer way was kept: what a heard last stays until there is.
+    # No row from b is old enough for the longer delay yet, so a keeps the last one until one is.
     assert shown[3:] == [[20, 300], [20, 400], [30, 500], [40, 600], [50, 700]]
 
 
-def test_padding_is_silent_and_the_nearest_are_heard() -> None:
+def test_mailbox_keeps_the_nearest_neighbours_and_pads_with_zeros() -> None:
     graph = Topology(["a", "b", "c", "d"], [("a", "b", 0.9), ("a", "c", 0.2), ("a", "d", 0.3)])
     mailbox = Mailbox(graph, 1, 1, delay=0.0, loss=0.0, max_neighbors=2)
     np.testing.assert_array_equal(mailbox.known, [[True, True], [True, False], [True, False], [True, False]])
@@ -136,7 +136,7 @@ def test_padding_is_silent_and_the_nearest_are_heard() -> None:
 
 
 @pytest.mark.parametrize("delay", [0.0, 2.0])
-def test_what_is_lost_leaves_what_was_heard_before(delay: float) -> None:
+def test_lost_message_leaves_the_previous_row(delay: float) -> None:
     graph = topology("ring", 20)
     mailbox = Mailbox(graph, 2, 1, delay, loss=0.3)
     rng = np.random.default_rng(0)
@@ -156,7 +156,7 @@ def test_what_is_lost_leaves_what_was_heard_before(delay: float) -> None:
     assert lost / cells == pytest.approx(0.3, abs=0.02)
 
 
-def test_where_everything_is_lost_nothing_is_heard() -> None:
+def test_total_message_loss_gives_zero_sums() -> None:
     demand = NeighbourDemand(topology("ring", 5), 2, 1, delay=0.0, loss=1.0)
     demand.begin(np.ones((2, 5)))
     rng = np.random.default_rng(0)
@@ -164,7 +164,7 @@ def test_where_everything_is_lost_nothing_is_heard() -> None:
         assert not demand.sums(np.ones((2, 5, 1)), rng).any()
 
 
-def test_new_episodes_forget_what_was_heard() -> None:
+def test_new_episode_clears_the_mailbox() -> None:
     mailbox = Mailbox(topology("ring", 5), 1, 1, delay=1.0, loss=0.0)
     rng = np.random.default_rng(0)
     for _ in range(3):

@@ -1,4 +1,4 @@
-"""Several objectives at once: what each is, how it is weighed and credited, and who is shown the weights."""
+"""Multi-objective rewards: their components, weighting, credit assignment and observed preferences."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def test_weighted_components_add_up_to_the_reward(section: Any, credit: str, wei
         ),
     ],
 )
-def test_other_reward_functions_are_special_weights(credit: str, reward: Any, weights: Any) -> None:
+def test_other_reward_functions_equal_fixed_objective_weights(credit: str, reward: Any, weights: Any) -> None:
     known = steps_of(problem(EVENTFUL, credit=credit, **reward))
     weighted = {"reward_function": "weighted", "objective_weights": weights}
     for one, other in zip(known, steps_of(problem(EVENTFUL, credit=credit, **weighted)), strict=True):
@@ -84,8 +84,8 @@ def test_other_reward_functions_are_special_weights(credit: str, reward: Any, we
             assert mine == pytest.approx(theirs)
 
 
-def test_rewards_of_the_default_problem_are_what_they_were() -> None:
-    """Figures of the version before there were several objectives."""
+def test_default_problem_rewards_match_the_recorded_values() -> None:
+    """Regression test for the single-objective rewards."""
     expected = {
         ("efficiency", "marginal"): (-3199.043719461, -10947.706525287),
         ("efficiency", "individual"): (390.92843995, 4539.619802628),
@@ -101,9 +101,7 @@ def test_rewards_of_the_default_problem_are_what_they_were() -> None:
 
 
 def fair_of(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray, left_out: int | None) -> float:
-    """Return what was served of one copy's agents times Jain's index of those that had demand, from sums
-    (N, R), without one of them.
-    """
+    """Return one environment's fair service from its totals (N, R), optionally leaving out one agent."""
     asked = (demanded / unit).sum(axis=1)
     got = (served / unit).sum(axis=1)
     ratios = [got[j] / asked[j] for j in range(len(got)) if asked[j] > 0.0 and j != left_out]
@@ -113,8 +111,10 @@ def fair_of(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray, left_out
 
 
 def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: Any) -> None:
-    """Play an episode; at every step, ask again for each agent without its request, from the same state, and
-    leave each agent out of what is served fairly.
+    """Check the marginal credit of each objective against its definition, at every step.
+
+    Service and cost are checked by re-running the step without each agent's request, and fairness by leaving
+    each agent out of the fair service.
     """
     config = config.model_copy(update={"max_episode_length": 6})
     env, again = (VectorEnvironment(config, 2, seed, autoreset=False, **made) for _ in range(2))
@@ -123,7 +123,7 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: 
     rng = np.random.default_rng(seed)
     unit = env.constraints.unit
     served = demanded = np.zeros(env.state.pending.shape)  # (B, N, R)
-    before = np.zeros((2, env.num_agents))  # what an agent adds to that
+    before = np.zeros((2, env.num_agents))  # each agent's contribution to the fair service so far
     while not env._over:
         requests = env.requests_from_actions(random_actions(config, 2, rng))  # (B, N, R)
         state = env.get_state()
@@ -149,7 +149,7 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: 
 
 @pytest.mark.parametrize("backlog_limit", [None, 0.4])
 @pytest.mark.parametrize("num_groups", [1, 3])
-def test_the_closed_form_is_the_definition_in_each_objective(
+def test_closed_form_credit_matches_the_definition_per_objective(
     num_groups: int, backlog_limit: float | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("camac_dra.environment.rewards.credit.repeated", None)
@@ -174,13 +174,13 @@ def test_the_closed_form_is_the_definition_in_each_objective(
     ],
     ids=["max_min", "lottery", "leontief", "agreement"],
 )
-def test_solving_again_is_the_definition_in_each_objective(made: dict[str, Any]) -> None:
+def test_counterfactual_credit_matches_the_definition_per_objective(made: dict[str, Any]) -> None:
     agreed = {"agreement": made["agreement"]} if "agreement" in made else {}
     section = {} if agreed else made
     assert_marginal_by_definition(problem(EVENTFUL, credit="marginal", **section, **WEIGHTED), 5, **agreed)
 
 
-def test_a_team_shares_each_objective() -> None:
+def test_team_credit_averages_each_objective() -> None:
     for result in steps_of(problem(EVENTFUL, credit="team", **WEIGHTED)):
         earned = result.info["objectives"]
         active = result.active
@@ -191,7 +191,7 @@ def test_a_team_shares_each_objective() -> None:
 
 
 def test_episodes_report_the_sum_of_each_objective() -> None:
-    steps = steps_of(problem({"load": 2.0}, **WEIGHTED))  # everybody is there, always
+    steps = steps_of(problem({"load": 2.0}, **WEIGHTED))  # all agents are always present
     sums = sum(result.info["objectives"].sum(axis=1) for result in steps)  # (B, O)
     for episode, expected in zip(steps[-1].episodes, sums, strict=True):
         got = [episode[f"objective_{name}"] for name in OBJECTIVES]
@@ -199,7 +199,7 @@ def test_episodes_report_the_sum_of_each_objective() -> None:
         assert episode["reward"] == pytest.approx(float(expected @ FACTORS))
 
 
-def test_a_face_for_loops_by_hand_shows_what_each_agent_earned() -> None:
+def test_dict_adapter_reports_each_agents_objectives() -> None:
     env = Environment(problem(**WEIGHTED))
     env.reset()
     _, rewards, _, info = env.step(dict.fromkeys(env.agent_ids, 4))
@@ -211,13 +211,13 @@ def test_a_face_for_loops_by_hand_shows_what_each_agent_earned() -> None:
 
 
 @pytest.mark.parametrize(("kind", "size"), [("partial", 64), ("full", 66 + 3 * 5), ("graph", None)])
-def test_conditioned_observations_hold_the_preference(kind: str, size: int | None) -> None:
+def test_observations_include_the_sampled_preferences(kind: str, size: int | None) -> None:
     config = problem(EVENTFUL, observation_type=kind, **SAMPLED)
     env = VectorEnvironment(config, 5)
     observations = env.reset()
     plain = problem(EVENTFUL, observation_type=kind)
     own = VectorEnvironment(plain, 5)._observer._own.size  # type: ignore[attr-defined]
-    if kind == "partial":  # neighbours come before what belongs to no resource
+    if kind == "partial":  # the neighbours' demand precedes the scalar features
         own += 3 * config.num_resources
     assert size is None or observations.shape[-1] >= own + 3
     for _ in range(14):  # into the second episode
@@ -228,7 +228,7 @@ def test_conditioned_observations_hold_the_preference(kind: str, size: int | Non
         observations = env.step(random_actions(config, 5, np.random.default_rng(0))).observations
 
 
-def test_all_else_is_as_without_preferences() -> None:
+def test_sampling_preferences_changes_nothing_else() -> None:
     config = problem(EVENTFUL, **SAMPLED)
     plain = problem(EVENTFUL)
     for one, other in zip(steps_of(config), steps_of(plain), strict=True):
@@ -257,7 +257,7 @@ def test_preferences_are_drawn_per_episode_from_the_seed() -> None:
 
 
 @pytest.mark.parametrize(("concentration", "low", "high"), [(1.0, 0.3, 0.45), (50.0, 0.0, 0.01)])
-def test_the_concentration_says_how_far_preferences_spread(
+def test_concentration_controls_the_spread_of_preferences(
     concentration: float, low: float, high: float
 ) -> None:
     env = VectorEnvironment(problem(objective_concentration=concentration, **SAMPLED), 2000)
@@ -267,7 +267,7 @@ def test_the_concentration_says_how_far_preferences_spread(
     assert low - 0.06 <= extreme <= high
 
 
-def test_a_preference_is_set_from_the_next_reset_on() -> None:
+def test_set_preference_takes_effect_at_the_next_reset() -> None:
     env = VectorEnvironment(problem(**SAMPLED), 3)
     env.reset()
     before = env.preferences
@@ -313,7 +313,7 @@ def test_preferences_survive_a_snapshot() -> None:
         ([1.0, 2.0], r"must be 3 numbers, got 2"),
     ],
 )
-def test_wrong_preferences_are_refused(weights: Any, message: str) -> None:
+def test_invalid_preferences_are_rejected(weights: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         checked_weights(weights)
     env = VectorEnvironment(problem(**SAMPLED), 1)
@@ -321,7 +321,7 @@ def test_wrong_preferences_are_refused(weights: Any, message: str) -> None:
         env.set_preference(weights)
 
 
-def test_a_preference_that_nobody_sees_is_refused() -> None:
+def test_set_preference_requires_sampled_weights() -> None:
     env = VectorEnvironment(problem(**WEIGHTED), 1)
     with pytest.raises(ConfigurationError, match=r"acts only with environment.objective_weights 'sampled'"):
         env.set_preference({"service": 1.0})
@@ -333,6 +333,6 @@ def test_a_preference_that_nobody_sees_is_refused() -> None:
         ({"reward_function": "weighted"}, "objective_weights: is needed with reward_function 'weighted'"),
     ],
 )
-def test_settings_that_do_not_go_together_are_refused(section: dict[str, Any], message: str) -> None:
+def test_inconsistent_reward_settings_are_rejected(section: dict[str, Any], message: str) -> None:
     with pytest.raises(ValueError, match=message):
         problem(**section)

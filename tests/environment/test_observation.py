@@ -1,4 +1,4 @@
-"""Every feature of an observation at its documented place, against loops."""
+"""The documented layout of observations, compared with naive loops."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def own_row(env: VectorEnvironment, copy: int, agent: int) -> list[float]:
     row = [amount[copy, agent, r] / shares[r] for amount in amounts for r in range(env.num_resources)]
     for values in (state.last_load, state.last_overload):
         row += [max(values[copy, k, r] for k in groups) for r in range(env.num_resources)]
-    useful, pending = state.draw.service_yield, state.pending[copy, agent]  # what gets lost is paid as well
+    useful, pending = state.draw.service_yield, state.pending[copy, agent]  # yield losses are paid for too
     each = [1.0 if useful is None or not pending[r] else useful[copy, agent, r] for r in range(len(pending))]
     row += [state.draw.price[0, r] / each[r] for r in range(env.num_resources)]
     capacity = np.broadcast_to(state.capacity, (COPIES, *constraints.capacity.shape))[copy]
@@ -81,14 +81,12 @@ def nominal_members(env: VectorEnvironment, group: int, resource: int) -> int:
 
 
 def rows(env: VectorEnvironment) -> np.ndarray:
-    """Return everybody's own row (B, N, F)."""
+    """Return every agent's own row (B, N, F)."""
     return np.array([[own_row(env, b, i) for i in range(env.num_agents)] for b in range(COPIES)])
 
 
 def neighbour_sums(env: VectorEnvironment) -> np.ndarray:
-    """Return the neighbours' pending demand (B, N, 3 R) above, at and below one's own weight, over their
-    number.
-    """
+    """Return the neighbours' demand (B, N, 3 R) by higher, equal and lower weight, per neighbour."""
     sums = np.zeros((COPIES, env.num_agents, 3, env.num_resources))
     for b in range(COPIES):
         for i, name in enumerate(env.agent_ids):
@@ -105,7 +103,7 @@ def neighbour_sums(env: VectorEnvironment) -> np.ndarray:
 
 
 def walk(config: EnvironmentConfig) -> Any:
-    """Yield an environment and what it shows, over some steps under random actions."""
+    """Yield an environment and its observations over some steps of random actions."""
     env = VectorEnvironment(config, COPIES, seed=3)
     rng = np.random.default_rng(0)
     observations = env.reset()
@@ -119,7 +117,7 @@ def walk(config: EnvironmentConfig) -> Any:
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
 @pytest.mark.parametrize("constraints", KINDS.values(), ids=KINDS)
 @pytest.mark.parametrize("topology", ["fully_connected", "ring"])
-def test_partial(synthetic: Any, constraints: Any, topology: str) -> None:
+def test_partial_observation_layout(synthetic: Any, constraints: Any, topology: str) -> None:
     config = problem(synthetic, num_agents=5, constraints=constraints, topology=topology)
     for env, observations in walk(config):
         assert env.single_observation_space.shape == (64,)
@@ -129,7 +127,7 @@ def test_partial(synthetic: Any, constraints: Any, topology: str) -> None:
         assert not observations[..., 27:].any()
 
 
-def test_partial_is_padded_only_where_fewer_features_are_needed() -> None:
+def test_partial_observation_is_padded_to_the_minimum_size() -> None:
     def width(**settings: Any) -> int:
         return VectorEnvironment(problem(**settings)).single_observation_space.shape[0]
 
@@ -141,7 +139,7 @@ def test_partial_is_padded_only_where_fewer_features_are_needed() -> None:
 
 
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
-def test_full(synthetic: Any) -> None:
+def test_full_observation_layout(synthetic: Any) -> None:
     config = problem(synthetic, num_agents=5, observation_type="full", constraints=OVERLAPPING)
     for env, observations in walk(config):
         expected = rows(env)  # (B, N, F)
@@ -153,7 +151,7 @@ def test_full(synthetic: Any) -> None:
             np.testing.assert_allclose(everybody, expected, rtol=1e-5, atol=1e-6)
 
 
-def test_full_is_padded() -> None:
+def test_full_observation_is_padded() -> None:
     config = problem(num_agents=1, observation_type="full")
     for env, observations in walk(config):
         assert observations.shape[-1] == 64
@@ -163,7 +161,7 @@ def test_full_is_padded() -> None:
 
 @pytest.mark.parametrize("max_neighbors", [None, 2, 6])
 @pytest.mark.parametrize(("topology", "degree"), [("star", 4), ("ring", 2), ("fully_connected", 4)])
-def test_graph(topology: str, degree: int, max_neighbors: int | None) -> None:
+def test_graph_observation_layout(topology: str, degree: int, max_neighbors: int | None) -> None:
     config = problem(
         EVENTFUL, num_agents=5, observation_type="graph", topology=topology, max_neighbors=max_neighbors
     )
@@ -183,7 +181,7 @@ def test_graph(topology: str, degree: int, max_neighbors: int | None) -> None:
             assert not observations[:, i, 1:][:, real == 0.0].any()
 
 
-def test_graph_rows_come_late() -> None:
+def test_graph_rows_are_delayed() -> None:
     config = problem(observation_type="graph", topology="ring", message_delay=2.0)
     sent = []
     for env, observations in walk(config):
@@ -191,7 +189,7 @@ def test_graph_rows_come_late() -> None:
         heard = observations[:, 0, 1:, :-1]  # (B, M, F) of agents 1 and 3
         if env.state.time < 2:
             assert not heard.any()
-            assert not observations[:, :, 1:, -1].any()  # nobody was heard yet
+            assert not observations[:, :, 1:, -1].any()  # no row has arrived yet
         else:
             np.testing.assert_allclose(heard, sent[-3][:, [1, 3]], rtol=1e-5, atol=1e-6)
             assert observations[:, :, 1:, -1].all()
@@ -210,7 +208,7 @@ CONNECTED = [
 
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
 @pytest.mark.parametrize(("topology", "size", "weight", "delay"), CONNECTED)
-def test_edges_act_from_the_next_step_on(
+def test_new_edges_take_effect_in_the_next_step(
     observation_type: str, topology: str, size: int, weight: float, delay: float
 ) -> None:
     config = problem(
@@ -234,18 +232,18 @@ def test_edges_act_from_the_next_step_on(
     always = seen(0)
     late = seen(4)
     np.testing.assert_array_equal(late[:4], never[:4])
-    since = 4 + math.ceil(weight * delay)  # what is as old as a long way was not kept
+    since = 4 + math.ceil(weight * delay)  # rows old enough for the longer delay were not kept
     np.testing.assert_allclose(late[since:], always[since:], rtol=1e-5, atol=1e-6)
     assert (late[4, :, 0] != never[4, :, 0]).any()
     np.testing.assert_allclose(late[:, :, 3:], never[:, :, 3:], rtol=1e-5, atol=1e-6)  # others see no change
 
 
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
-def test_farther_neighbours_are_heard_later(observation_type: str) -> None:
+def test_distant_neighbours_are_observed_later(observation_type: str) -> None:
     others = slice(8 * 2, 8 * 2 + 6) if observation_type == "partial" else slice(1, None)
 
     def heard_at(weight: float, delay: float) -> int:
-        """Return the step in which agent 1 hears of what agent 0, its only neighbour, did in the first."""
+        """Return the step in which agent 1 sees the first action of agent 0, its only neighbour."""
         heard = []
         for request in (0, 9):
             env = VectorEnvironment(
@@ -261,7 +259,7 @@ def test_farther_neighbours_are_heard_later(observation_type: str) -> None:
     assert [heard_at(weight, 1.0) for weight in (0.0, 1.0, 2.0, 5.0)] == [1, 2, 3, 6]
 
 
-def test_more_neighbours_than_rows_leave_out_the_farthest(caplog: pytest.LogCaptureFixture) -> None:
+def test_farthest_neighbours_are_dropped_when_rows_run_out(caplog: pytest.LogCaptureFixture) -> None:
     env = VectorEnvironment(problem(num_agents=6, topology="ring", observation_type="graph"), COPIES)
     env.reset()
     for neighbour, weight in (("agent_2", 5.0), ("agent_3", 0.5), ("agent_4", 0.6)):
@@ -269,13 +267,14 @@ def test_more_neighbours_than_rows_leave_out_the_farthest(caplog: pytest.LogCapt
         shape = env.step(np.zeros((COPIES, 6), int)).observations.shape
         assert shape[2:] == env.single_observation_space.shape
     assert [record.getMessage() for record in caplog.records] == [
-        "agent_0 has 3 neighbours now, and sees the nearest 2: environment.max_neighbors makes room for more"
+        "agent_0 now has 3 neighbours but observes only the nearest 2. "
+        "Raise environment.max_neighbors to observe more"
     ]
     rows = env.observations  # of agents 3 and 4, which are nearest
     np.testing.assert_array_equal(rows[:, 0, 1:], rows[:, [3, 4], 0])
 
 
-def test_neighbours_whose_rows_are_all_lost_are_not_shown() -> None:
+def test_neighbours_are_masked_until_a_row_arrives() -> None:
     config = problem(observation_type="graph", topology="ring", message_loss=0.5)
     ever = None
     for env, observations in walk(config):
@@ -283,13 +282,13 @@ def test_neighbours_whose_rows_are_all_lost_are_not_shown() -> None:
         if env.state.time == 0:
             assert 0.0 < shown.mean() < 1.0
             ever = shown
-        assert (shown >= ever).all()  # who was heard stays
+        assert (shown >= ever).all()  # a valid row stays valid
         assert not observations[:, :, 1:, :-1][shown == 0.0].any()
         ever = shown
 
 
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
-def test_new_episodes_start_without_rows_of_the_old(observation_type: str) -> None:
+def test_new_episode_starts_without_old_messages(observation_type: str) -> None:
     config = problem(
         observation_type=observation_type, topology="ring", message_delay=1.0, max_episode_length=3
     )
@@ -303,12 +302,12 @@ def test_new_episodes_start_without_rows_of_the_old(observation_type: str) -> No
     assert (result.final_observations[..., others] if observation_type == "partial" else first + 1).any()
 
 
-def test_fixed_weights_are_shown_over_their_mean() -> None:
+def test_fixed_weights_are_shown_relative_to_their_mean() -> None:
     env = VectorEnvironment(problem(weights=[1.0, 1.0, 2.0, 4.0]), COPIES)
     np.testing.assert_allclose(env.reset()[0, :, 11 * 2 + 3], [0.5, 0.5, 1.0, 2.0])
 
 
-def test_the_load_of_a_group_without_capacity_is_a_number_for_networks() -> None:
+def test_load_of_a_zero_capacity_group_is_capped() -> None:
     outages = {"outage_probability": 1.0, "outage_fraction": 1.0, "load": 2.0}
     config = problem(outages, max_multiple=None)
     for env, observations in walk(config):

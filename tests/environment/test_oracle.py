@@ -1,4 +1,4 @@
-"""The oracle: nobody earns more, its grants earn what it says, and small problems agree with enumeration."""
+"""The oracle: its bound holds, its grants earn the reported value, and it agrees with enumeration."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ OVERLAPPING = {
     "agent_limits": {"memory": 1.5},
     "access": {"cpu": [0, 1, 2]},
 }
-# What is asked of each: the largest gap between the bound and what its grants earn.
+# Each problem, with the largest allowed gap between the bound and the attained value.
 PROBLEMS: dict[str, tuple[EnvironmentConfig, float]] = {
     "one pool": (problem(max_episode_length=40), 3e-4),
     "racks": (problem(num_agents=6, constraints={"num_groups": 3}, max_episode_length=40), 1e-3),
@@ -43,7 +43,7 @@ PROBLEMS: dict[str, tuple[EnvironmentConfig, float]] = {
 
 
 def played(config: EnvironmentConfig, grants: np.ndarray, seed: int = SEED) -> np.ndarray:
-    """Return the efficiency (B,) of asking for ``grants`` (T, B, N, R) in the environment."""
+    """Return the efficiency (B,) of requesting ``grants`` (T, B, N, R) in the environment."""
     env = VectorEnvironment(config, grants.shape[1], autoreset=False)
     env.reset(seed)
     for requests in grants:
@@ -61,12 +61,12 @@ def solved(request: pytest.FixtureRequest) -> tuple[EnvironmentConfig, Episodes,
 Solved = tuple[EnvironmentConfig, Episodes, OracleSolution, float]
 
 
-def test_its_grants_asked_for_earn_what_it_says(solved: Solved) -> None:
+def test_oracle_grants_earn_the_reported_value(solved: Solved) -> None:
     config, _, solution, _ = solved
     np.testing.assert_allclose(played(config, solution.grants), solution.attained, rtol=1e-6, atol=1e-6)
 
 
-def test_its_bound_is_nearly_attained(solved: Solved) -> None:
+def test_bound_is_nearly_attained(solved: Solved) -> None:
     _, _, solution, gap = solved
     assert (solution.attained <= solution.efficiency + 1e-6).all()
     shortfall = (solution.efficiency - solution.attained).sum()
@@ -74,7 +74,7 @@ def test_its_bound_is_nearly_attained(solved: Solved) -> None:
     assert solution.gap == pytest.approx(shortfall / np.abs(solution.efficiency).sum())
 
 
-def test_its_grants_respect_every_bound_at_every_step(solved: Solved) -> None:
+def test_oracle_grants_are_feasible_at_every_step(solved: Solved) -> None:
     _, episodes, solution, _ = solved
     constraints = episodes.dynamics.constraints
     load = constraints.membership @ solution.grants  # (T, B, K, R)
@@ -87,9 +87,7 @@ def test_its_grants_respect_every_bound_at_every_step(solved: Solved) -> None:
         assert (solution.grants[:, :, constraints.access == 0.0] == 0.0).all()
 
 
-def test_parts_solved_apart_or_together_give_the_same(
-    solved: Solved, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_solving_in_parts_gives_the_same_bound(solved: Solved, monkeypatch: pytest.MonkeyPatch) -> None:
     _, episodes, solution, _ = solved
     monkeypatch.setattr(queue_plan, "CALL_CELLS", 1)
     apart = solve_oracle(episodes)
@@ -98,7 +96,7 @@ def test_parts_solved_apart_or_together_give_the_same(
 
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_no_requests_earn_more(section: dict[str, Any], seed: int) -> None:
+def test_random_requests_never_beat_the_bound(section: dict[str, Any], seed: int) -> None:
     section = section | {"credit": "individual"}
     if section["coupling"] == "leontief":
         section["backlog_limit"] = None
@@ -118,7 +116,7 @@ def test_no_requests_earn_more(section: dict[str, Any], seed: int) -> None:
         assert result.episodes[0]["efficiency"] <= bound[0] + 1e-6
 
 
-# Against other ways to the optimum ----------------------------------------------------------------
+# Comparison with other solvers --------------------------------------------------------------------
 
 
 def episodes_of(
@@ -128,7 +126,7 @@ def episodes_of(
     price: np.ndarray,
     weights: np.ndarray,
 ) -> Episodes:
-    """Return one episode of one resource by hand: (T, N), (T, K), (T,) and (N,)."""
+    """Build a one-resource episode from arrivals (T, N), capacity (T, K), price (T,) and weights (N,)."""
     dynamics = make_dynamics(config, Constraints.from_config(config), 1)
     steps = zip(arrivals, capacity, price, strict=True)
     draws = [
@@ -155,7 +153,7 @@ def test_one_job_waits_for_the_cheap_step() -> None:
     assert solution.attained[0] == pytest.approx(solution.efficiency[0])
 
 
-def test_without_demand_there_is_nothing_to_earn() -> None:
+def test_optimum_is_zero_without_demand() -> None:
     config = problem({"load": 0.0})
     solution = solve_oracle(record_episodes(config, 2, SEED))
     np.testing.assert_array_equal(solution.efficiency, 0.0)
@@ -166,7 +164,7 @@ def test_without_demand_there_is_nothing_to_earn() -> None:
 def enumerated(
     episodes: Episodes, membership: np.ndarray, limit: float, holding: float, loss: float
 ) -> float:
-    """Return the best that whole grants can earn, all tried; one copy, one resource, fair share 1."""
+    """Return the best value over all integer grants, for one environment, one resource and fair share 1."""
     weights = episodes.weights[0]
     draws = episodes.draws
 
@@ -192,7 +190,7 @@ def enumerated(
 
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
-def test_small_problems_agree_with_trying_everything(data: st.DataObject) -> None:
+def test_small_problems_agree_with_enumeration(data: st.DataObject) -> None:
     steps = 3
     agents = 2
     own_pools = data.draw(st.booleans())
@@ -223,13 +221,13 @@ def test_small_problems_agree_with_trying_everything(data: st.DataObject) -> Non
     )
     assert solution.attained[0] <= best + 1e-6
     assert best <= solution.efficiency[0] + 1e-6
-    # What may be lost early saves its holding cost, and nothing else.
+    # The bound may drop demand early, which saves at most its holding cost.
     slack = 0.0 if limit is None else steps * config.holding_cost * weights.max() * arrivals.sum()
     assert solution.efficiency[0] <= best + slack + 1e-6
 
 
-def test_the_bound_lies_between_its_plan_and_the_programme_with_free_losses() -> None:
-    """Written down the usual way, with variables for grants, queues and losses, and demand lost at will."""
+def test_bound_lies_between_the_attained_value_and_the_textbook_lp() -> None:
+    """The textbook LP has variables for grants, queues and losses, and may drop demand at any time."""
     config = problem({"load": 1.1}, num_resources=1, resource_limits={"cpu": 40.0}, max_episode_length=30)
     episodes = record_episodes(config, 1, SEED)
     solution = solve_oracle(episodes)
@@ -256,10 +254,10 @@ def test_the_bound_lies_between_its_plan_and_the_programme_with_free_losses() ->
     assert solution.efficiency[0] == pytest.approx(-found.fun, rel=1e-2)
 
 
-# What is recorded ---------------------------------------------------------------------------------
+# Recording ----------------------------------------------------------------------------------------
 
 
-def test_recorded_is_what_every_policy_meets() -> None:
+def test_recorded_episodes_match_the_environment() -> None:
     config = problem(EVENTFUL)
     episodes = record_episodes(config, 2, SEED)
     env = VectorEnvironment(config, 2, autoreset=False)
@@ -274,16 +272,16 @@ def test_recorded_is_what_every_policy_meets() -> None:
     np.testing.assert_allclose(episodes.demanded, demanded)
 
 
-# What it refuses ----------------------------------------------------------------------------------
+# Errors -------------------------------------------------------------------------------------------
 
 
-def test_bundles_with_a_backlog_limit_are_refused() -> None:
+def test_bundles_with_a_backlog_limit_are_rejected() -> None:
     config = problem(coupling="leontief")
     with pytest.raises(OracleError, match=r"environment\.backlog_limit: must be null .* got 8"):
         solve_oracle(record_episodes(config, 1, SEED))
 
 
-def test_bundles_of_changing_proportions_are_refused() -> None:
+def test_bundles_with_varying_proportions_are_rejected() -> None:
     config = problem(coupling="leontief", backlog_limit=None)
     episodes = record_episodes(config, 1, SEED)
     episodes.draws[4].arrivals[0, 2, 1] *= 2.0
@@ -292,7 +290,7 @@ def test_bundles_of_changing_proportions_are_refused() -> None:
 
 
 @pytest.mark.parametrize("flaw", ["no solution", "not optimal"])
-def test_what_is_not_certified_is_refused(flaw: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uncertified_solution_is_rejected(flaw: str, monkeypatch: pytest.MonkeyPatch) -> None:
     def flawed(*programme: Any, **options: Any) -> Any:
         if flaw == "no solution":
             return SimpleNamespace(x=None, message="out of time")

@@ -1,4 +1,4 @@
-"""What actions mean, and which are refused."""
+"""Validating actions and converting them to requests."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def started(synthetic: dict[str, Any] | None = None, **settings: Any) -> VectorE
     return env
 
 
-def test_spaces_are_those_of_one_agent() -> None:
+def test_single_action_space_matches_the_action_type() -> None:
     assert started(action_size=7).single_action_space == spaces.Discrete(7)
     levels = started(action_type="multi_discrete", action_size=7).single_action_space
     assert levels == spaces.MultiDiscrete([7, 7])
@@ -40,27 +40,27 @@ def test_actions_are_multiples_of_the_fair_share(action_type: str, action: Any) 
     np.testing.assert_allclose(requests, np.broadcast_to([15.0, 3.0], CELLS))
 
 
-def test_nobody_asks_for_more_than_is_pending() -> None:
+def test_requests_are_clipped_to_pending_demand() -> None:
     env = started(CONSTANT | {"load": 0.5})
     requests = env.requests_from_actions(np.full((2, 4), 9))
     np.testing.assert_allclose(requests, np.broadcast_to([5.0, 1.0], CELLS))
 
 
-def test_nobody_asks_for_more_than_its_limit() -> None:
+def test_requests_are_clipped_to_the_agent_limit() -> None:
     env = started(CONSTANT | {"load": 10.0}, constraints={"agent_limits": {"cpu": 12.0}})
     requests = env.requests_from_actions(np.full((2, 4), 9))
     np.testing.assert_allclose(requests, np.broadcast_to([12.0, 6.0], CELLS))
     np.testing.assert_allclose(env.state.offer.most, np.broadcast_to([12.0, 20.0], CELLS))
 
 
-def test_without_a_multiple_levels_are_parts_of_the_limit_or_of_what_is_pending() -> None:
+def test_without_max_multiple_levels_scale_the_limit_or_pending_demand() -> None:
     limits = {"agent_limits": {"cpu": 12.0}}
     env = started(CONSTANT | {"load": 10.0}, constraints=limits, action_size=5, max_multiple=None)
     requests = env.requests_from_actions(np.full((2, 4), 1))
     np.testing.assert_allclose(requests, np.broadcast_to([3.0, 5.0], CELLS))
 
 
-def test_fair_shares_are_those_of_the_present_agents() -> None:
+def test_fair_shares_count_only_present_agents() -> None:
     env = started(
         CONSTANT | {"load": 10.0, "leave_probability": 0.5, "join_probability": 0.0}, max_multiple=1.0
     )
@@ -73,7 +73,7 @@ def test_fair_shares_are_those_of_the_present_agents() -> None:
         assert not requests[copy, ~here].any()
 
 
-def test_requests_in_units_are_cut_to_what_may_be_asked_for() -> None:
+def test_requests_in_units_are_clipped_to_the_maximum() -> None:
     env = started(CONSTANT | {"load": 1.0}, constraints={"agent_limits": {"cpu": 7.0}})
     wanted = np.array([[[3.0, 1.0], [8.0, 1.0], [np.inf, 5.0], [0.0, 0.0]]] * 2)
     requests = env.step_requests(wanted).info["requests"]
@@ -87,10 +87,10 @@ def test_requests_in_units_are_cut_to_what_may_be_asked_for() -> None:
         ("discrete", np.zeros((2, 4, 1), int), r"actions must have the shape \(2, 4\), got \(2, 4, 1\)"),
         ("discrete", [[0, 0, 0, 10], [0] * 4], r"levels from 0 to 9, got 10 at \[0, 3\]"),
         ("discrete", [[0] * 4, [0, -1, 0, 0]], r"levels from 0 to 9, got -1 at \[1, 1\]"),
-        ("discrete", np.full((2, 4), 1.5), r"actions must be levels, .* integer type, got float64"),
-        ("discrete", np.full((2, 4), np.nan), r"actions must be levels, .* integer type, got float64"),
-        ("discrete", np.full((2, 4), True), r"actions must be levels, .* integer type, got bool"),
-        ("discrete", [[None] * 4] * 2, r"actions must be levels, .* integer type, got object"),
+        ("discrete", np.full((2, 4), 1.5), r"actions must be levels of an integer type, got float64"),
+        ("discrete", np.full((2, 4), np.nan), r"actions must be levels of an integer type, got float64"),
+        ("discrete", np.full((2, 4), True), r"actions must be levels of an integer type, got bool"),
+        ("discrete", [[None] * 4] * 2, r"actions must be levels of an integer type, got object"),
         ("multi_discrete", np.zeros((2, 4), int), r"shape \(2, 4, 2\), got \(2, 4\)"),
         ("multi_discrete", np.full(CELLS, 10), r"levels from 0 to 9, got 10 at \[0, 0, 0\]"),
         ("continuous", np.zeros((2, 4)), r"actions must have the shape \(2, 4, 2\), got \(2, 4\)"),
@@ -100,7 +100,9 @@ def test_requests_in_units_are_cut_to_what_may_be_asked_for() -> None:
         ("continuous", "much", r"actions must be an array of numbers, got 'much'"),
     ],
 )
-def test_wrong_actions_are_refused_and_change_nothing(action_type: str, actions: Any, message: str) -> None:
+def test_invalid_actions_are_rejected_without_side_effects(
+    action_type: str, actions: Any, message: str
+) -> None:
     env = started(action_type=action_type)
     pending = env.state.pending.copy()
     with pytest.raises(ActionError, match=message):
@@ -113,11 +115,11 @@ def test_wrong_actions_are_refused_and_change_nothing(action_type: str, actions:
     ("requests", "message"),
     [
         (np.zeros((2, 4)), r"requests must have the shape \(2, 4, 2\), got \(2, 4\)"),
-        (np.full(CELLS, -1.0), r"requests must be numbers from 0 up, got -1.0 at \[0, 0, 0\]"),
-        (np.full(CELLS, np.nan), r"requests must be numbers from 0 up, got nan"),
+        (np.full(CELLS, -1.0), r"requests must be non-negative numbers, got -1.0 at \[0, 0, 0\]"),
+        (np.full(CELLS, np.nan), r"requests must be non-negative numbers, got nan"),
     ],
 )
-def test_wrong_requests_are_refused(requests: np.ndarray, message: str) -> None:
+def test_invalid_requests_are_rejected(requests: np.ndarray, message: str) -> None:
     with pytest.raises(ActionError, match=message):
         started().step_requests(requests)
 
@@ -125,7 +127,7 @@ def test_wrong_requests_are_refused(requests: np.ndarray, message: str) -> None:
 @pytest.mark.parametrize(
     ("action_type", "wrong"), [("discrete", 99), ("multi_discrete", -1), ("continuous", np.nan)]
 )
-def test_whatever_absent_agents_do_is_ignored(action_type: str, wrong: float) -> None:
+def test_actions_of_absent_agents_are_ignored(action_type: str, wrong: float) -> None:
     env = started(EVENTFUL, action_type=action_type)
     idle = np.zeros(CELLS[:2] if action_type == "discrete" else CELLS, type(wrong))
     while env.present.all():
@@ -143,7 +145,9 @@ def test_whatever_absent_agents_do_is_ignored(action_type: str, wrong: float) ->
 
 @pytest.mark.parametrize("action_type", ["discrete", "multi_discrete", "continuous"])
 @pytest.mark.parametrize("limits", [{}, {"max_multiple": None}, {"max_multiple": None, "limited": True}])
-def test_some_agents_actions_mean_what_they_mean_among_all(action_type: str, limits: dict[str, Any]) -> None:
+def test_subset_of_agents_gets_the_same_requests_as_the_full_batch(
+    action_type: str, limits: dict[str, Any]
+) -> None:
     limits = dict(limits)
     if limits.pop("limited", False):
         limits["constraints"] = {"agent_limits": {"cpu": 0.7}}
@@ -165,7 +169,7 @@ def test_some_agents_actions_mean_what_they_mean_among_all(action_type: str, lim
         reader.of_agents(actions[0][:3], agents, env.state.offer.most[0][agents], share[0][agents])
 
 
-def test_a_menu_may_name_the_resource_that_an_action_asks_all_of() -> None:
+def test_menu_of_resource_indices_requests_the_maximum() -> None:
     env = started(action_size=3)
     reader = RequestReader(env.config, env.constraints, 1)
     agents = np.arange(4)

@@ -1,4 +1,4 @@
-"""Rewards of the user's own, and those that a team shares."""
+"""Custom reward functions, team credit and fairness rewards."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ NOT_CALLABLE = 3
 
 
 def share_of_the_part(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> np.ndarray:
-    """Return an array, which is averaged; spoil the arguments, which must not matter."""
+    """Return an array, which is averaged, and overwrite the arguments, which must be harmless."""
     share = allocation / resources + float(agent_id[-1])
     allocation[:] = resources[:] = np.nan
     return share
 
 
-WEIGHT = torch.ones(1, requires_grad=True)  # becomes no array
+WEIGHT = torch.ones(1, requires_grad=True)  # cannot be converted to an array
 
 
 def stepped(level: int = 5, **settings: Any) -> Any:
@@ -34,21 +34,21 @@ def stepped(level: int = 5, **settings: Any) -> Any:
 
 
 @pytest.mark.parametrize("reward_fn", [share_of_the_part, f"{__name__}.share_of_the_part"])
-def test_the_users_reward_is_of_shares_of_the_fair_part(reward_fn: Any) -> None:
+def test_custom_reward_receives_grants_in_equal_shares(reward_fn: Any) -> None:
     result = stepped(reward_fn=reward_fn)
     expected = (result.info["grants"] / np.array([10.0, 2.0])).mean(axis=2) + np.arange(4)
     np.testing.assert_allclose(result.rewards, expected)
     assert np.isfinite(result.info["backlog"]).all()
 
 
-def test_the_users_reward_can_be_shared_by_the_team() -> None:
+def test_custom_reward_supports_team_credit() -> None:
     own = stepped(reward_fn=share_of_the_part)
     team = stepped(reward_fn=share_of_the_part, credit="team")
     np.testing.assert_allclose(team.rewards, np.repeat(own.rewards.mean(axis=1, keepdims=True), 4, axis=1))
 
 
 @pytest.mark.parametrize("returned", [np.nan, np.inf, None, "much", [], [1.0, np.nan], {}, WEIGHT])
-def test_the_users_reward_must_be_finite(returned: Any) -> None:
+def test_custom_reward_must_be_finite(returned: Any) -> None:
     with pytest.raises(
         ConfigurationError, match=r"reward_fn: must return a finite number .* for 'agent_0' with"
     ):
@@ -76,14 +76,14 @@ def of_two_arguments(agent_id: str, allocation: np.ndarray) -> float:
         ),
     ],
 )
-def test_errors_of_the_users_reward_name_the_setting(reward_fn: Any, message: str) -> None:
+def test_custom_reward_errors_name_the_setting(reward_fn: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=rf"environment\.reward_fn: {message}") as raised:
         stepped(reward_fn=reward_fn)
     assert isinstance(raised.value.__cause__, KeyError | TypeError)
 
 
 @pytest.mark.parametrize("path", ["nowhere", "nowhere.at_all", f"{__name__}.missing", "", "math."])
-def test_a_path_must_lead_somewhere(path: str) -> None:
+def test_reward_path_must_be_importable(path: str) -> None:
     with pytest.raises(
         ConfigurationError, match=r"environment.reward_fn: must be the dotted path of a function"
     ):
@@ -91,9 +91,7 @@ def test_a_path_must_lead_somewhere(path: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["def reward(:", "raise RuntimeError('no key')"])
-def test_a_module_that_cannot_be_imported_names_the_setting(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str
-) -> None:
+def test_import_error_names_the_setting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str) -> None:
     (tmp_path / "broken_rewards.py").write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
     message = (
@@ -103,12 +101,12 @@ def test_a_module_that_cannot_be_imported_names_the_setting(
         load_reward_fn("broken_rewards.reward")
 
 
-def test_a_path_must_lead_to_a_function() -> None:
+def test_reward_path_must_be_callable() -> None:
     with pytest.raises(ConfigurationError, match=r"NOT_CALLABLE' must be callable, got int"):
         load_reward_fn(f"{__name__}.NOT_CALLABLE")
 
 
-def test_a_team_is_who_is_present() -> None:
+def test_team_mean_counts_only_present_agents() -> None:
     rewards = np.array([[1.0, 2.0, 6.0], [1.0, 2.0, 3.0]])  # (B, N)
     np.testing.assert_allclose(share_among_team(rewards, None), [[3.0] * 3, [2.0] * 3])
     present = np.array([[True, True, False], [False, False, False]])
@@ -116,8 +114,9 @@ def test_a_team_is_who_is_present() -> None:
 
 
 def rewarded(requests: list[list[float]], reward_function: str) -> float:
-    """Return what two agents earn together in a pool of 10 units, of which each wants 2.5, half its fair
-    share, at every step. A unit costs half of what it is worth.
+    """Return the total reward of two agents that share 10 units and each demand 2.5 per step.
+
+    That is half a fair share. The price of a unit is half its value.
     """
     section = {"num_agents": 2, "num_resources": 1, "resource_limits": {"cpu": 10.0}, "credit": "team"}
     config = problem(
@@ -136,15 +135,15 @@ def rewarded(requests: list[list[float]], reward_function: str) -> float:
 @pytest.mark.parametrize(
     ("requests", "fairness", "efficiency"),
     [
-        ([[0, 0], [0, 0]], 0.0, 0.0),  # nobody is served: nothing is fair about it
-        ([[2.5, 2.5], [2.5, 2.5]], 2.0, 1.0),  # all get all, two fair shares
+        ([[0, 0], [0, 0]], 0.0, 0.0),  # no service earns no fairness reward
+        ([[2.5, 2.5], [2.5, 2.5]], 2.0, 1.0),  # both are fully served, two fair shares in total
         ([[1.25, 1.25], [1.25, 1.25]], 1.0, 0.5),  # all get half
-        ([[2.5, 0], [2.5, 0]], 0.5, 0.5),  # as much is served, but one has it all: half as good
+        ([[2.5, 0], [2.5, 0]], 0.5, 0.5),  # the same total, but all to one agent: half as good
         ([[2.5, 0], [2.5, 2.5]], 1.5 * 1.5**2 / (2 * 1.25), 0.75),  # one has all, the other half
-        ([[2.5, 0], [2.5, 5]], 2.0, 1.0),  # who waited has caught up
+        ([[2.5, 0], [2.5, 5]], 2.0, 1.0),  # the waiting agent has caught up
     ],
 )
-def test_fairness_rewards_service_by_how_evenly_it_is_shared(
+def test_fairness_reward_favours_even_service(
     requests: list[list[float]], fairness: float, efficiency: float
 ) -> None:
     assert rewarded(requests, "efficiency") == pytest.approx(efficiency)

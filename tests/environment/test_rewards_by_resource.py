@@ -1,4 +1,4 @@
-"""Rewards by resource: they add up to the rewards, and each is that of its own resource's requests."""
+"""Per-resource rewards: they add up to the rewards, and each depends only on that resource's requests."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ problems = st.fixed_dictionaries(
 
 
 def make(given: dict[str, Any], wanted: bool, reward_function: str = "efficiency") -> VectorEnvironment:
-    """Return a problem, with or without rewards by resource."""
+    """Return an environment with per-resource rewards enabled or disabled."""
     num_agents = max(given["num_agents"], given["num_groups"])
     config = problem(
         EVENTFUL if given["eventful"] else {"load": 1.5},
@@ -56,7 +56,7 @@ def make(given: dict[str, Any], wanted: bool, reward_function: str = "efficiency
 
 @settings(max_examples=40, deadline=None)
 @given(given=problems, reward_function=st.sampled_from(["efficiency", "fairness", "hybrid"]))
-def test_they_add_up_to_the_rewards(given: dict[str, Any], reward_function: str) -> None:
+def test_per_resource_rewards_add_up_to_the_rewards(given: dict[str, Any], reward_function: str) -> None:
     plain = make(given, False, reward_function)
     split = make(given, True, reward_function)
     rng = np.random.default_rng(given["seed"])
@@ -78,7 +78,7 @@ def test_they_add_up_to_the_rewards(given: dict[str, Any], reward_function: str)
 
 @settings(max_examples=30, deadline=None)
 @given(given=problems)
-def test_what_is_asked_of_one_resource_changes_nothing_of_another(given: dict[str, Any]) -> None:
+def test_requests_for_one_resource_do_not_affect_anothers_reward(given: dict[str, Any]) -> None:
     one = make(given, True)
     other = make(given, True)
     actions = random_actions(one.config, COPIES, np.random.default_rng(given["seed"]))
@@ -91,7 +91,7 @@ def test_what_is_asked_of_one_resource_changes_nothing_of_another(given: dict[st
     np.testing.assert_allclose(second[..., 0], first[..., 0], rtol=1e-9, atol=1e-9)
 
 
-def test_they_begin_and_end_when_asked_for() -> None:
+def test_per_resource_rewards_can_be_toggled() -> None:
     env = VectorEnvironment(problem(), COPIES, 0)
     env.reset()
     for wanted in (True, False):
@@ -106,7 +106,7 @@ def test_they_begin_and_end_when_asked_for() -> None:
         ({"reward_fn": "numpy.mean"}, r"environment\.reward_fn: must be null .* got 'numpy\.mean'"),
     ],
 )
-def test_rewards_that_are_no_sums_over_resources_are_refused(section: dict[str, Any], message: str) -> None:
+def test_non_additive_rewards_cannot_be_split_by_resource(section: dict[str, Any], message: str) -> None:
     config: EnvironmentConfig = problem(**section)
     env = VectorEnvironment(config, COPIES, 0)
     with pytest.raises(ConfigurationError, match=message):

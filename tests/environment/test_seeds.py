@@ -1,4 +1,4 @@
-"""Wrong seeds get one and the same answer at every face, and leave everything as it was."""
+"""Every adapter rejects invalid seeds with the same error, and without side effects."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ FACES: dict[str, Callable[[], Any]] = {
 
 @pytest.mark.parametrize("seed", WRONG, ids=repr)
 @pytest.mark.parametrize("face", FACES)
-def test_reset_refuses_wrong_seeds(face: str, seed: Any) -> None:
+def test_reset_rejects_invalid_seeds(face: str, seed: Any) -> None:
     env = FACES[face]()
     with pytest.raises(ConfigurationError, match=r"seed must be a whole number of at least 0, got "):
         env.reset(seed=seed)
@@ -43,13 +43,13 @@ def test_reset_refuses_wrong_seeds(face: str, seed: Any) -> None:
     [VectorEnvironment, lambda config, seed: ForeignVectorEnvironment(lambda: parallel_env(config), 1, seed)],
     ids=["vector", "foreign"],
 )
-def test_constructors_refuse_wrong_seeds(make: Callable[..., Any], seed: Any) -> None:
+def test_constructors_reject_invalid_seeds(make: Callable[..., Any], seed: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"seed must be a whole number of at least 0, got "):
         make(CONFIG, seed=seed)
 
 
 @pytest.mark.parametrize("face", ["vector", "foreign"])
-def test_a_refused_seed_changes_nothing(face: str) -> None:
+def test_rejected_seed_changes_nothing(face: str) -> None:
     shown = []
     for wrong in (False, True):
         env = FACES[face]()
@@ -66,7 +66,7 @@ def test_a_refused_seed_changes_nothing(face: str) -> None:
 
 
 @pytest.mark.parametrize("face", FACES)
-def test_whole_numbers_of_any_kind_are_seeds(face: str) -> None:
+def test_python_and_numpy_integers_are_equivalent_seeds(face: str) -> None:
     seen = []
     for seed in (2**40, np.uint64(2**40)):
         answer = FACES[face]().reset(seed=seed)

@@ -1,4 +1,4 @@
-"""Who goes first where capacity is short: by hand, and what is refused."""
+"""The order in which charging sessions are served when capacity is short."""
 
 from __future__ import annotations
 
@@ -47,14 +47,14 @@ def problem(folder: Path, rows: list[str], order: str, **settings: Any) -> dict[
 
 
 def granted(config: dict[str, Any]) -> list[float]:
-    """Return what each station gets at 1:00 where all ask for all they can use, and nobody did before."""
+    """Return each station's grant at 1:00 if all request their maximum, having requested nothing before."""
     env = VectorEnvironment(config, autoreset=False)
     env.reset(0)
     everything = np.full((1, env.num_agents, 1), 2.0)
     env.step_requests(0.0 * everything)
     expected = env.grants_of(everything)
     grants = env.step_requests(everything).info["grants"]
-    assert np.array_equal(grants, expected)  # what a deployment is told
+    assert np.array_equal(grants, expected)  # deployments rely on this prediction
     return [float(grant) for grant in grants[0, :, 0]]
 
 
@@ -67,18 +67,18 @@ def granted(config: dict[str, Any]) -> list[float]:
         ("laxity", [0.0, 0.0, 2.0]),
     ],
 )
-def test_the_first_is_served_first_and_equals_share(
+def test_sessions_are_served_in_order_and_ties_share(
     tmp_path: Path, order: str, expected: list[float]
 ) -> None:
     assert granted(problem(tmp_path, SESSIONS, order)) == pytest.approx(expected)
 
 
-def test_who_announced_nothing_counts_as_about_to_leave(tmp_path: Path) -> None:
+def test_session_without_an_announcement_is_treated_as_about_to_leave(tmp_path: Path) -> None:
     rows = [*SESSIONS, UNKNOWN]
     assert granted(problem(tmp_path, rows, "deadline")) == pytest.approx([0.0, 1.0, 0.0, 1.0])
 
 
-def test_announcements_count_as_far_as_earlier_sessions_kept_theirs(tmp_path: Path) -> None:
+def test_announced_departures_are_discounted_by_past_reliability(tmp_path: Path) -> None:
     # On 11 days three sessions announced to stay for 4 hours, and left after 2. Then a came at 0:00 and
     # announced 6:00, and b came at 2:00 and announced 5:00.
     rows = [
@@ -101,7 +101,7 @@ def test_announcements_count_as_far_as_earlier_sessions_kept_theirs(tmp_path: Pa
     assert [order[11, :2].tolist() for order in slack if order is not None] == [[3.0, 2.0], [0.0, 0.5]]
 
 
-def test_marginal_credit_knows_the_order(tmp_path: Path) -> None:
+def test_marginal_credit_respects_the_service_order(tmp_path: Path) -> None:
     config = problem(tmp_path, SESSIONS, "deadline", credit="marginal", holding_cost=0.0)
     env = VectorEnvironment(config, num_envs=2, autoreset=False)
     env.reset(0)
@@ -114,6 +114,6 @@ def test_marginal_credit_knows_the_order(tmp_path: Path) -> None:
     assert result.rewards == pytest.approx(np.zeros((2, 3)))
 
 
-def test_unknown_orders_are_refused(tmp_path: Path) -> None:
+def test_unknown_service_order_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"service_order: must be one of .*laxity, .* got 'slack'"):
         validated({"environment": problem(tmp_path, SESSIONS, "slack")})

@@ -1,4 +1,4 @@
-"""Sessions' own plans as observations and as choices; `test_session_heuristics` follows them."""
+"""Charging sessions' own plans, as observations and as actions. See also `test_session_heuristics`."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ DAY = "2019-07-01T"
 
 
 def problem(folder: Path, **settings: Any) -> dict[str, Any]:
-    """Return an ``environment`` section: slots of an hour, two stations of 2 kW, 2 kW for both.
+    """Return an ``environment`` section with hourly slots and two 2 kW stations that share 2 kW.
 
-    Station a announces to leave in an hour and needs all of it, b has until 4:00; the price falls at 2:00.
+    Station a announces that it leaves in an hour and needs the whole hour; b has until 4:00. The price falls
+    at 2:00.
     """
     (folder / "sessions.csv").write_text(
         "station_id,arrival,departure,amount,estimated_departure\n"
@@ -70,7 +71,7 @@ def test_agents_see_their_plan(tmp_path: Path) -> None:
     assert not served[0, :, -3:-1].any()  # nothing is left to plan
 
 
-def test_plans_are_seen_only_where_they_are_asked_for(tmp_path: Path) -> None:
+def test_plan_features_appear_only_if_configured(tmp_path: Path) -> None:
     with_plan = VectorEnvironment(problem(tmp_path)).dynamics.num_features
     without = VectorEnvironment(problem(tmp_path, sessions={"plan": None})).dynamics.num_features
     assert with_plan == without + 3
@@ -87,7 +88,7 @@ def test_a_restored_environment_shows_the_same_plans(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("plan", [{"stay": 0.0}, {"stay": 1.5}, {"worth": 0.0}, {"patience": 1.0}])
-def test_plans_that_make_no_sense_are_refused(tmp_path: Path, plan: dict[str, float]) -> None:
+def test_invalid_plan_settings_are_rejected(tmp_path: Path, plan: dict[str, float]) -> None:
     with pytest.raises(ConfigurationError, match=r"dynamics\.sessions\.plan\." + next(iter(plan))):
         validated({"environment": problem(tmp_path, sessions={"plan": plan})})
 
@@ -98,11 +99,12 @@ def chooser(folder: Path) -> dict[str, Any]:
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
 
-def test_agents_may_choose_how_far_they_trust_their_session_to_stay(tmp_path: Path) -> None:
+def test_actions_choose_the_assumed_stay_probability(tmp_path: Path) -> None:
     env = VectorEnvironment(chooser(tmp_path), autoreset=False)
     env.reset(0)
     asked = [env.requests_from_actions(np.full((1, 2), level))[0, :, 0].tolist() for level in (0, 1)]
-    # b gains 10 - 3 now, at most 10 - 1 two hours later; nobody waits who stays with a half only.
+    # b gains 10 - 3 now, or at most 10 - 1 in two hours. Waiting does not pay if it stays with probability
+    # 0.5.
     assert asked == [[2.0, 2.0], [2.0, 0.0]]
     menu = env.state.offer.menu
     assert menu is not None
@@ -111,7 +113,7 @@ def test_agents_may_choose_how_far_they_trust_their_session_to_stay(tmp_path: Pa
     assert VectorEnvironment(problem(tmp_path)).single_action_space.n == 10  # type: ignore[attr-defined]
 
 
-def test_choices_are_read_alike_where_agents_run_by_themselves(tmp_path: Path) -> None:
+def test_choices_are_read_the_same_for_a_subset_of_agents(tmp_path: Path) -> None:
     env = VectorEnvironment(chooser(tmp_path), autoreset=False)
     env.reset(0)
     menu = env.state.offer.menu
@@ -126,12 +128,12 @@ def test_choices_are_read_alike_where_agents_run_by_themselves(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("changes", [{"action_size": 3}, {"action_type": "continuous"}])
-def test_there_must_be_as_many_choices_as_levels(tmp_path: Path, changes: dict[str, Any]) -> None:
+def test_number_of_choices_must_equal_action_size(tmp_path: Path, changes: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError, match=r"plan\.choices: must be as many as action_size"):
         validated({"environment": chooser(tmp_path) | changes})
 
 
-def test_agents_elsewhere_are_told_what_they_choose_from(tmp_path: Path) -> None:
+def test_plant_state_includes_the_action_menu(tmp_path: Path) -> None:
     plant = SimulatedPlant(chooser(tmp_path), 0)
     state = plant.observe()
     told = state.of(np.array([1])).menu

@@ -1,4 +1,4 @@
-"""What agents that bid by slack see, on hand-computed traces."""
+"""Slack observations on hand-computed traces."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ from tests.priced import priced
 
 
 def seen_after(folder: Path, steps: int, prices: Any = (2.0,), **settings: Any) -> np.ndarray:
-    """Return the observation of an agent that gets 1, 2, 3, ... units, and runs none for so many steps."""
+    """Return the observation of an agent that serves nothing for ``steps`` steps as 1, 2, 3, ... units
+    arrive.
+    """
     demand = np.arange(1.0, 121.0)[:, None]
     settings = {"patience": 4, "observation_type": "slack", **settings}
     config = priced(folder, np.resize(prices, 120), demand, 48, **settings)
@@ -52,19 +54,19 @@ def test_prices_and_costs_are_in_mean_weights(tmp_path: Path) -> None:
     assert seen[Column.LOWEST_AHEAD : Column.LATE_COST] == pytest.approx([3.0, 3.0, 3.0, 0.5, 0.5])
 
 
-def test_an_absurd_price_hardly_moves_the_averages(tmp_path: Path) -> None:
+def test_price_outlier_barely_moves_the_averages(tmp_path: Path) -> None:
     seen = seen_after(tmp_path, 24, [2.0] * 24 + [2e6])
     assert seen[Column.DAILY_TARIFF] == pytest.approx(1.0 + 9.0 / 24)
 
 
-def test_the_pool_is_shown_against_its_capacity(tmp_path: Path) -> None:
+def test_pool_features_are_relative_to_capacity(tmp_path: Path) -> None:
     seen = seen_after(tmp_path, 2)  # 1, 2 and 3 units arrived; the capacity is 10
     backlog = np.array([0.0, 0.1, 0.3, 0.6 / (4 / 3)])
     assert seen[Column.POOL_BACKLOG : Column.POOL_ARRIVALS] == pytest.approx(backlog - 0.5)
     assert seen[Column.POOL_ARRIVALS : NUM_COLUMNS] == pytest.approx([0.3 - 0.7, 3 * (0.2 - 0.7)])
 
 
-def test_it_does_not_depend_on_the_length_of_the_episode(tmp_path: Path) -> None:
+def test_observation_does_not_depend_on_episode_length(tmp_path: Path) -> None:
     def third(length: int) -> np.ndarray:
         settings = {"observation_type": "slack", "max_episode_length": length}
         problem = priced(tmp_path, [1.0, 2.0] * 50, np.ones((100, 1)), 90, **settings).environment
@@ -75,6 +77,6 @@ def test_it_does_not_depend_on_the_length_of_the_episode(tmp_path: Path) -> None
     np.testing.assert_array_equal(third(5), third(80))
 
 
-def test_it_needs_patience() -> None:
+def test_slack_observation_requires_patience() -> None:
     with pytest.raises(ConfigurationError, match=r"'slack' needs environment\.patience"):
         VectorEnvironment(build_config(None, {"environment.observation_type": "slack"}))

@@ -1,4 +1,4 @@
-"""Whatever is going on: what is saved in mid-episode continues bit by bit as what it was taken from."""
+"""A state saved in mid-episode resumes bit for bit, under any configuration."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ COPIES = 2
 
 
 def play(env: VectorEnvironment, steps: int, rng: np.random.Generator) -> list[np.ndarray]:
-    """Return all that an environment shows over some steps under random actions."""
+    """Return every array that an environment produces over some steps of random actions."""
     shown = []
     for _ in range(steps):
         result = env.step(random_actions(env.config, env.num_envs, rng))
@@ -42,7 +42,7 @@ def assert_continues(config: EnvironmentConfig, num_envs: int = COPIES) -> None:
 
     other = VectorEnvironment(config, num_envs, 99)
     for begun in (False, True):
-        if begun:  # whatever happened since leaves no trace
+        if begun:  # earlier steps must leave no trace
             other.reset()
             play(other, 5, np.random.default_rng(3))
         other.set_state(saved)
@@ -62,11 +62,11 @@ EVENTS = {
 
 @pytest.mark.parametrize("events", EVENTS.values(), ids=EVENTS)
 @pytest.mark.parametrize("num_envs", [1, 2])
-def test_dynamics_continue(events: dict[str, Any], num_envs: int) -> None:
+def test_dynamics_resume_exactly(events: dict[str, Any], num_envs: int) -> None:
     assert_continues(problem(events), num_envs)
 
 
-def test_dynamics_continue_between_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dynamics_resume_exactly_across_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(synthetic, "_CHUNK_CELLS", COPIES * 4 * 3)
     assert_continues(problem(EVENTFUL))
 
@@ -78,7 +78,7 @@ NETWORKS = [(0.0, 0.0), (2.0, 0.0), (0.0, 0.4), (2.0, 0.4)]  # delay and loss
     ("observation_type", "network"),
     [("full", NETWORKS[0]), *itertools.product(["partial", "graph"], NETWORKS)],
 )
-def test_observations_continue(observation_type: str, network: tuple[float, float]) -> None:
+def test_observations_resume_exactly(observation_type: str, network: tuple[float, float]) -> None:
     delay, loss = network
     assert_continues(
         problem(
@@ -93,7 +93,7 @@ def test_observations_continue(observation_type: str, network: tuple[float, floa
 
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
 @pytest.mark.parametrize("network", NETWORKS)
-def test_changed_topologies_continue(observation_type: str, network: tuple[float, float]) -> None:
+def test_changed_topology_resumes_exactly(observation_type: str, network: tuple[float, float]) -> None:
     delay, loss = network
     config = problem(
         EVENTFUL,
@@ -125,23 +125,23 @@ def test_changed_topologies_continue(observation_type: str, network: tuple[float
 
 
 @pytest.mark.parametrize("size", [("fully_connected", 70), ("grid", 70)])
-def test_sums_over_many_neighbours_continue(size: tuple[str, int]) -> None:
+def test_neighbour_sums_of_large_graphs_resume_exactly(size: tuple[str, int]) -> None:
     assert_continues(problem(EVENTFUL, topology=size[0], num_agents=size[1]))
 
 
 @pytest.mark.parametrize("mechanism", STRATEGIES)
-def test_mechanisms_continue(mechanism: str) -> None:
+def test_mechanisms_resume_exactly(mechanism: str) -> None:
     assert_continues(problem(EVENTFUL, mechanism=mechanism, action_type="continuous"))
 
 
 @pytest.mark.parametrize(
     "reward", [{"credit": "marginal"}, {"credit": "team"}, {"reward_function": "hybrid"}], ids=str
 )
-def test_rewards_continue(reward: dict[str, Any]) -> None:
+def test_rewards_resume_exactly(reward: dict[str, Any]) -> None:
     assert_continues(problem(EVENTFUL, **reward))
 
 
-def test_the_end_of_an_episode_continues() -> None:
+def test_finished_episode_is_restored_as_finished() -> None:
     env, other = (VectorEnvironment(problem(max_episode_length=1), COPIES, autoreset=False) for _ in range(2))
     env.reset()
     env.step(np.zeros((COPIES, 4), int))
@@ -152,7 +152,7 @@ def test_the_end_of_an_episode_continues() -> None:
     np.testing.assert_array_equal(other.reset(), env.reset())
 
 
-def test_saving_changes_nothing_and_the_copy_is_its_own() -> None:
+def test_get_state_has_no_side_effects_and_returns_a_copy() -> None:
     def rewards(look: bool) -> list[np.ndarray]:
         env = VectorEnvironment(problem(EVENTFUL, topology="ring", message_loss=0.2), COPIES)
         env.reset()
@@ -177,7 +177,7 @@ def spoil(state: Any) -> None:
         state[...] = 0
 
 
-def test_a_state_may_be_used_twice() -> None:
+def test_state_can_be_restored_twice() -> None:
     config = problem(EVENTFUL)
     env = VectorEnvironment(config, COPIES)
     env.reset()
@@ -214,8 +214,8 @@ def assert_plain(state: Any) -> None:
         assert type(state) in (np.ndarray, int, float, bool, str), state
 
 
-def test_there_must_be_something_to_save() -> None:
-    with pytest.raises(ActionError, match=r"get_state: no episode was begun; call reset\(\) first"):
+def test_get_state_requires_a_started_episode() -> None:
+    with pytest.raises(ActionError, match=r"get_state: no episode has started; call reset\(\) first"):
         VectorEnvironment(problem()).get_state()
 
 
@@ -228,7 +228,7 @@ def test_there_must_be_something_to_save() -> None:
         (2, {"constraints": {"num_groups": 2}}, r"\(2, 4, 2, 2\)"),
     ],
 )
-def test_states_of_another_size_are_refused(num_envs: int, settings: Any, got: str) -> None:
+def test_state_of_a_different_size_is_rejected(num_envs: int, settings: Any, got: str) -> None:
     env = VectorEnvironment(problem(), COPIES)
     other = VectorEnvironment(problem(**settings), num_envs)
     env.reset(), other.reset()

@@ -24,7 +24,7 @@ def pairs_of(topology: Topology) -> set[frozenset[int]]:
     return {frozenset(edge) for edge in topology.edges.tolist()}
 
 
-def test_neighbours_come_in_the_agents_order_whatever_the_order_of_the_edges() -> None:
+def test_neighbours_are_listed_in_agent_order() -> None:
     topology = Topology(["b", "a", "c"], [("c", "b", 2.0), ("a", "b")])
     assert topology.get_neighbors("b") == ["a", "c"]
     assert topology.get_neighbors("a") == ["b"]
@@ -60,13 +60,13 @@ def test_add_edge_connects_and_replaces_weights() -> None:
         ([("agent_0", "agent_1", 1.0), ("agent_1", "agent_0", 2.0)], "one weight, got 1 and 2"),
     ],
 )
-def test_bad_connections_are_named(connections: list, message: str) -> None:
+def test_invalid_connections_are_rejected(connections: list, message: str) -> None:
     with pytest.raises(TopologyError, match=message):
         Topology(names(3), connections)
 
 
-def test_bad_names_are_named() -> None:
-    with pytest.raises(TopologyError, match="at least one, got none"):
+def test_invalid_agent_and_topology_names_are_rejected() -> None:
+    with pytest.raises(TopologyError, match="one or more unique names, got none"):
         Topology([])
     with pytest.raises(TopologyError, match="got 'a' twice"):
         Topology(["a", "b", "a"])
@@ -96,11 +96,11 @@ def test_generated_graphs_are_connected_and_reproducible(kind: str, count: int) 
     topology, again = (Topology.generate(kind, names(count), wanted) for _ in range(2))
     assert topology.is_connected()
     assert np.array_equal(topology.edges, again.edges)
-    assert all(len(pair) == 2 for pair in pairs_of(topology))  # nobody hears itself
+    assert all(len(pair) == 2 for pair in pairs_of(topology))  # no self-loops
     assert topology.get_diameter() >= min(count - 1, 1)
 
 
-def test_random_graphs_hold_the_ring_and_about_the_asked_share_of_the_other_edges() -> None:
+def test_random_graphs_contain_the_ring_and_match_the_edge_probability() -> None:
     count = 200
     probability = 0.1
     topology = Topology.generate("random", names(count), options(edge_probability=probability, seed=1))
@@ -125,7 +125,7 @@ def test_configured_edges_are_added() -> None:
 
 
 @pytest.mark.parametrize("kind", ["ring", "fully_connected"])
-def test_changes_are_known_and_can_be_undone(kind: str) -> None:
+def test_changes_are_recorded_and_can_be_undone(kind: str) -> None:
     topology, before = (Topology.generate(kind, names(6)) for _ in range(2))
     assert topology.changes.shape == (0, 3)
     topology.add_edge("agent_3", "agent_0", 2.0)
@@ -160,7 +160,7 @@ def test_neighbor_arrays_pad_and_keep_the_nearest() -> None:
 
 
 @pytest.mark.parametrize("most", [None, 1, 3, 8, 20])
-def test_complete_graphs_are_the_same_whether_or_not_their_edges_are_stored(most: int | None) -> None:
+def test_implicit_and_explicit_complete_graphs_are_equivalent(most: int | None) -> None:
     agents = names(9)
     implicit = Topology.generate("fully_connected", agents)
     explicit = Topology(agents, [(a, b) for i, a in enumerate(agents) for b in agents[:i]])
@@ -175,7 +175,7 @@ def test_complete_graphs_are_the_same_whether_or_not_their_edges_are_stored(most
     assert implicit.neighbor_arrays()[1][1].tolist() == [1.0, 1.0, 7.0, 1.0, 1.0, 1.0, 1.0, 1.0]
 
 
-def test_ten_thousand_that_all_hear_each_other_need_no_edges() -> None:
+def test_large_complete_graph_stores_no_edges() -> None:
     topology = Topology.generate("fully_connected", names(10_000))
     assert topology.is_complete
     assert topology.is_connected()
@@ -189,7 +189,7 @@ def test_ten_thousand_that_all_hear_each_other_need_no_edges() -> None:
         topology.add_edge("agent_0", "agent_1", 2.0)
 
 
-def test_thousands_in_a_grid_are_no_trouble_and_too_many_edges_are_refused() -> None:
+def test_large_grid_works_but_too_many_edges_are_rejected() -> None:
     grid = Topology.generate("grid", names(2_500))
     assert (grid.neighbor_arrays()[0] >= 0).sum() == 2 * grid.num_edges
     assert grid.get_diameter() == 98

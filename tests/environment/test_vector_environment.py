@@ -1,4 +1,4 @@
-"""One step: the core against the slow reference, a toy instance by hand, and what must always hold."""
+"""The step: comparison with the slow reference, a hand-computed instance, and invariants."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def test_episodes_under_an_agreement_agree_with_the_reference(section: Any, seed
 
 
 def toy(**settings: Any) -> VectorEnvironment:
-    """Return two agents, worth 1 and 2 a unit, who each meet a demand of 5 of a pool of 10 at every step."""
+    """Return an environment whose two agents, of weight 1 and 2, each demand 5 of 10 units per step."""
     config = problem(
         CONSTANT | {"load": 1.0},
         num_agents=2,
@@ -73,9 +73,10 @@ def assert_step(env: VectorEnvironment, actions: list[int], **expected: list[flo
 
 
 @pytest.mark.parametrize("credit", ["individual", "team", "marginal"])
-def test_a_toy_instance_worked_by_hand(credit: str) -> None:
+def test_toy_instance_matches_hand_computed_values(credit: str) -> None:
     env = toy(credit=credit)
-    # What both ask for is there. Agent 0 gains 5 * 1 and pays 5, agent 1 gains 5 * 2 and pays 5; over 5.
+    # Both requests fit. Agent 0 gains 5 * 1 and pays 5; agent 1 gains 5 * 2 and pays 5. Values are divided by
+    # 5.
     rewards = {"individual": [0, 1], "team": [0.5, 0.5], "marginal": [0, 1]}
     first = {
         "requests": [5, 5],
@@ -112,7 +113,7 @@ def test_a_toy_instance_worked_by_hand(credit: str) -> None:
     assert measures["conflict_rate"] == pytest.approx(1 / 3)
 
 
-def test_a_bundle_is_served_by_its_scarcest_part_worked_by_hand() -> None:
+def test_bundle_is_limited_by_its_scarcest_resource() -> None:
     config = problem(
         CONSTANT | {"load": 1.0},
         num_agents=2,
@@ -135,7 +136,7 @@ def test_a_bundle_is_served_by_its_scarcest_part_worked_by_hand() -> None:
 
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_what_arrived_was_served_or_lost_or_waits(section: Any, seed: int) -> None:
+def test_arrivals_equal_served_plus_lost_plus_backlog(section: Any, seed: int) -> None:
     config = EnvironmentConfig.model_validate(section | {"credit": "individual"})
     env = VectorEnvironment(config, 3, seed)
     env.reset()
@@ -154,14 +155,14 @@ def test_what_arrived_was_served_or_lost_or_waits(section: Any, seed: int) -> No
 
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
-def test_grants_fit_whatever_is_asked_for(section: Any, seed: int) -> None:
+def test_grants_are_feasible_for_any_requests(section: Any, seed: int) -> None:
     config = EnvironmentConfig.model_validate(section | {"credit": "individual"})
     env = VectorEnvironment(config, 3, seed)
     env.reset()
     rng = np.random.default_rng(seed)
     for _ in range(config.max_episode_length):
         pending = env.state.pending
-        # Far more than there is, far more than is pending.
+        # Far more than both the capacity and the pending demand.
         wanted = env.constraints.fair_share * rng.exponential(5.0, pending.shape)
         result = env.step_requests(wanted)
         grants = result.info["grants"]
@@ -177,7 +178,7 @@ def test_grants_fit_whatever_is_asked_for(section: Any, seed: int) -> None:
             assert not grants[~result.active].any()
 
 
-def test_a_unit_is_worth_and_costs_the_same_behind_a_weak_feeder() -> None:
+def test_unit_value_and_price_are_the_same_in_every_group() -> None:
     feeder = {"name": "feeder", "agents": [0, 1], "limits": {"cpu": 2.0, "memory": 1.0}}
     free_to_wait = {"holding_cost": 0.0, "loss_cost": 0.0}
     config = problem(CONSTANT, weights=[3.0] * 4, constraints={"groups": [feeder]}, **free_to_wait)
@@ -188,14 +189,14 @@ def test_a_unit_is_worth_and_costs_the_same_behind_a_weak_feeder() -> None:
     np.testing.assert_allclose(values, [(3.0 - 1.0) * (0.2 / 10.0 + 0.2 / 2.0) / 2] * 4)
 
 
-def test_who_loses_on_the_way_may_ask_for_more() -> None:
+def test_agents_with_yield_losses_may_request_more_than_is_pending() -> None:
     env = VectorEnvironment(problem({"load": 0.1, "yield_low": 0.3}), 3, 0)
     env.reset()
     assert (env.state.draw.service_yield < 1.0).all()
     for _ in range(5):
         pending = env.state.pending
         info = env.step(np.full((3, 4), env.config.action_size - 1)).info
-        np.testing.assert_allclose(info["served"], pending)  # there is enough for everybody
+        np.testing.assert_allclose(info["served"], pending)  # capacity is sufficient
         assert (info["grants"] > pending).all()
 
 
@@ -223,7 +224,7 @@ def test_absent_agents_demand_nothing_get_nothing_and_are_not_rewarded(credit: s
     assert seen > 20
 
 
-def test_the_future_does_not_depend_on_what_absent_agents_do() -> None:
+def test_absent_agents_actions_do_not_affect_later_steps() -> None:
     def play(extreme: bool) -> list[np.ndarray]:
         env = VectorEnvironment(problem(EVENTFUL, action_type="continuous"), 2, seed=4)
         env.reset()
@@ -252,7 +253,7 @@ def test_rewards_may_be_changed_in_place() -> None:
     assert efficiency(0.0) == efficiency(1.0) != 0.0
 
 
-def test_what_happened_can_be_tried_again_later_and_in_many_copies() -> None:
+def test_past_steps_can_be_settled_again_in_stacked_batches() -> None:
     env = VectorEnvironment(problem(EVENTFUL), 2, seed=4)
     rng = np.random.default_rng(0)
     env.reset()
@@ -267,7 +268,7 @@ def test_what_happened_can_be_tried_again_later_and_in_many_copies() -> None:
         np.testing.assert_array_equal(outcome.lost, np.tile(info["lost"], (3, 1, 1)))
 
 
-def test_machines_are_granted_whole_and_agents_have_names() -> None:
+def test_whole_units_and_agent_names_are_applied_and_validated() -> None:
     env = VectorEnvironment(
         {
             "agent_names": ["search", "ads", "maps"],
@@ -285,7 +286,7 @@ def test_machines_are_granted_whole_and_agents_have_names() -> None:
         assert (grants[..., 1] == np.rint(grants[..., 1])).all()
         assert (grants.sum(axis=1) <= [100.0 + 1e-9, 8.0]).all()
         assert not (grants[..., 0] == np.rint(grants[..., 0])).all()
-        assert (env.state.pending >= 0.0).all()  # also of who got a whole unit for a part of one
+        assert (env.state.pending >= 0.0).all()  # even if a fraction was rounded up
     for wrong, message in (
         ({"agent_names": ["a", "b", "a"]}, "agent_names: must be different, got 'a' 2 times"),
         (
@@ -298,5 +299,5 @@ def test_machines_are_granted_whole_and_agents_have_names() -> None:
             VectorEnvironment(wrong)
 
 
-def test_batches_of_copies_can_meet_the_same_episodes() -> None:
+def test_batches_can_share_identical_episodes() -> None:
     play_alike(problem(EVENTFUL))

@@ -1,4 +1,4 @@
-"""Allocation mechanisms: rules that turn what agents ask for into what they get."""
+"""Allocation mechanisms: rules that turn requests into grants."""
 
 from camac_dra.environment.allocation.interface import (
     STRATEGIES,

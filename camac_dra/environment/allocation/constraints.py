@@ -1,6 +1,6 @@
-"""Resource constraints: which agents share which capacity, what one agent may use, and who may use what.
+"""Resource constraints: shared capacities, per-agent limits and access rights.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -19,16 +19,16 @@ from camac_dra.utils.schema.environment import EnvironmentConfig, GroupConfig
 class Constraints:
     """Capacity groups, per-agent limits and access."""
 
-    membership: np.ndarray  # (K, N) 0/1, who is in which group
+    membership: np.ndarray  # (K, N) 0/1, the members of each group
     capacity: np.ndarray  # (K, R) nominal, per step, in each resource's unit; infinite where it does not bind
-    agent_limit: np.ndarray  # (N, R) most that one agent can use per step; infinite where there is no limit
-    access: np.ndarray | None  # (N, R) 0/1, which agent may use which resource; None: everybody everything
+    agent_limit: np.ndarray  # (N, R) each agent's maximum use per step; infinite if unlimited
+    access: np.ndarray | None  # (N, R) 0/1, which agent may use which resource; None: unrestricted
     group_names: tuple[str, ...]  # length K
     groups: Groups  # index over ``membership`` and ``access``, for the mechanisms
-    # (N, R) the least, over an agent's groups, of nominal capacity / members; its limit where no group binds
+    # (N, R) minimum of nominal capacity / members over an agent's groups; its limit if no group binds
     fair_share: np.ndarray
     # (R,) the amount that weights and prices refer to: the largest fair share. It is the same for all agents,
-    # so that a core or a kWh is worth and costs the same whoever gets it.
+    # so that the value and cost of a core or a kWh do not depend on an agent's group.
     unit: np.ndarray
 
     @classmethod
@@ -40,28 +40,28 @@ class Constraints:
         access: np.ndarray | None = None,
         group_names: Sequence[str] = (),
     ) -> Constraints:
-        """Make constraints from arrays; members of a group without capacity have no access to the resource.
+        """Build constraints from arrays; members of a group with zero capacity lose access to that resource.
 
-        Whoever is in no group that binds needs an ``agent_limit``.
+        An agent that is in no binding group needs an ``agent_limit``.
         """
         cells = (membership.shape[1], capacity.shape[1])  # (N, R)
         if agent_limit is None:
             agent_limit = np.full(cells, np.inf)
-        shut_out = membership.T @ (capacity == 0.0) > 0.0  # (N, R) a group of the agent's has nothing of it
+        shut_out = membership.T @ (capacity == 0.0) > 0.0  # (N, R) the agent is in a zero-capacity group
         if shut_out.any():
             access = (np.ones(cells) if access is None else access) * ~shut_out
         groups = Groups.from_membership(membership, access)
         share = np.broadcast_to(groups.equal_share(capacity[None])[0], cells)  # (N, R)
         share = np.where(np.isfinite(share), share, agent_limit)
         unit = share.max(axis=0)
-        # Where nothing can be had nothing is demanded, and any unit will do.
+        # An unavailable resource has no demand, so any unit will do.
         unit = np.where(unit > 0.0, unit, 1.0)
         share = np.where(share > 0.0, share, unit)
         return cls(membership, capacity, agent_limit, access, tuple(group_names), groups, share, unit)
 
     @classmethod
     def from_config(cls, config: EnvironmentConfig) -> Constraints:
-        """Make the constraints of ``config``.
+        """Build the constraints that ``config`` describes.
 
         Raises:
             ConfigurationError: there are both racks and explicit groups.
@@ -87,7 +87,7 @@ class Constraints:
 
     @property
     def num_groups(self) -> int:
-        """K."""
+        """The number of capacity groups, K."""
         return len(self.membership)
 
 
@@ -122,9 +122,9 @@ def _explicit(
 
 
 def own_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
-    """Return the groups that lend (K'), and what part each has of the pool today (K', R).
+    """Return the K' groups that lend unused quota, and each group's share of the pool (K', R).
 
-    Who is in none is in one more that has nothing.
+    Agents outside these groups form one extra group with a share of zero.
     """
     membership, limits, _ = _explicit(config, config.lent_groups)
     membership = np.vstack([membership, 1.0 - membership.sum(axis=0)])
@@ -133,7 +133,7 @@ def own_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
 
 
 def _access(config: EnvironmentConfig) -> np.ndarray | None:
-    """Return the access matrix (N, R), or None where everybody may use everything."""
+    """Return the access matrix (N, R), or None if access is unrestricted."""
     listed = config.constraints.access
     if listed is None:
         return None

@@ -1,7 +1,6 @@
-"""Requests meet capacities: contention makes part of an overloaded capacity unusable, a mechanism shares the
-rest.
+"""Conflict resolution: contention wastes part of an overloaded capacity, and a mechanism shares the rest.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -20,26 +19,26 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(slots=True)
 class Resolution:
-    """How one step's requests were resolved."""
+    """The loads and grants that result from one step's requests."""
 
-    load: np.ndarray  # (B, K, R) sum of the requests over the capacity; 0 where nothing binds
+    load: np.ndarray  # (B, K, R) total requests / capacity; 0 if the group does not bind
     overload: np.ndarray  # (B, K, R) share by which the load exceeds the capacity
-    share: np.ndarray  # (B, K, R) what proportional sharing grants of each request under this load
+    share: np.ndarray  # (B, K, R) fraction of each request that proportional sharing grants at this load
     grants: np.ndarray  # (B, N, R)
 
 
 class Contest:
-    """Contention and mechanism, as they are set now.
+    """Resolves requests into grants, under the configured contention and allocation mechanism.
 
     Attributes:
-        mechanism: name of the rule that resolves conflicts, or a function of the user's own.
-        contention: loss of usable capacity per share of overload.
-        floor: share of a capacity that is always usable.
-        whole: resources that are granted in whole units.
+        mechanism: the name of the allocation mechanism, or a user-defined function.
+        contention: the share of capacity lost per unit of relative overload.
+        floor: the share of a capacity that always remains usable.
+        whole: indices of the resources that are granted in whole units.
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints) -> None:
-        """Prepare for ``config``."""
+        """Set up the mechanism of ``config``, and validate it if it is user-defined."""
         self.groups = constraints.groups
         self.floor = config.contention_floor
         self.whole = [config.resource_index(name) for name in config.whole_units]
@@ -48,14 +47,14 @@ class Contest:
         self.contention = config.contention
         self.mechanism = config.mechanism
         self._draws = not is_deterministic(self.mechanism)
-        # A lottery is drawn once per step, so that what would have been can be solved under the same one.
+        # The lottery is drawn once per step, so that counterfactual steps use the same order.
         self._allocate = get_mechanism("first_come" if self._draws else self.mechanism)
         if isinstance(self._allocate, OwnMechanism):
             asked = 2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
             self._allocate.prove(asked[None], self._nominal, self.groups)
-            asked[1:2] = 0.0  # a function may divide by what is asked for
+            asked[1:2] = 0.0  # catch functions that divide by a zero request
             self._allocate.prove(asked[None], self._nominal, self.groups)
-        # The mechanism would sum the loads again. A capacity of zero has no load relative to it.
+        # The fast path reuses the loads instead of summing them again. It needs non-zero capacities.
         self._shares = (
             self.mechanism == "proportional" and bool((self._nominal >= SMALLEST).all()) and not self.whole
         )
@@ -63,7 +62,7 @@ class Contest:
     def order(
         self, offered: np.ndarray | None, weights: np.ndarray, rng: np.random.Generator
     ) -> np.ndarray | None:
-        """Return who goes first (B, N): by lot where the mechanism draws one, else as ``offered``."""
+        """Return the service order (B, N): a lottery for a random mechanism, otherwise ``offered``."""
         return lottery(rng, weights.shape, weights) if self._draws else offered
 
     def resolve(
@@ -74,8 +73,9 @@ class Contest:
         order: np.ndarray | None,
         most: np.ndarray | None = None,
     ) -> Resolution:
-        """Return what requests (B, N, R) are granted of a capacity (B or 1, K, R), None: of the nominal one,
-        where agents may ask for ``most`` (B, N, R).
+        """Resolve requests (B, N, R) into grants.
+
+        ``capacity`` is (B or 1, K, R), or None for the nominal one. ``max_request`` is (B, N, R).
         """
         load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
         overload = np.maximum(load, 1.0) - 1.0
@@ -93,11 +93,11 @@ class Contest:
         return Resolution(load, overload, share, grants)
 
     def inverse(self, capacity: np.ndarray | None) -> np.ndarray:
-        """Return one over the capacity (B or 1, K, R): 0 where it is infinite, very large where it is 0."""
+        """Return 1 / capacity (B or 1, K, R): 0 for an infinite capacity, very large for a zero one."""
         return self._nominal_inverse if capacity is None else _inverse(capacity)
 
     def share_under(self, load: np.ndarray) -> np.ndarray:
-        """Return the share of each request that proportional sharing grants in a group under such a load."""
+        """Return the fraction of each request that proportional sharing grants at a group's ``load``."""
         filled = np.maximum(load, 1.0)
         share = filled - 1.0
         share *= -self.contention

@@ -1,10 +1,10 @@
-"""Work that can wait so long and no longer, and who is served first of what waits.
+"""Queues with deadlines, and the order in which their work is served.
 
-Each agent's queue is served oldest first. So it always holds what came last, and how much of it is how old
-follows from how much waits and from what came in the last steps: nothing is kept by age. What is too old is a
-limit of the queue, which changes from step to step and does not depend on what agents do.
+Each agent's queue is served oldest first, so it always holds the most recent arrivals. Its age distribution
+follows from its length and the recent arrivals, and need not be stored. A deadline therefore acts as a limit
+on the queue length, which varies by step and does not depend on the agents' actions.
 
-Axes: B copies, N agents, R resources, K capacity groups, P steps of patience, X loads, L places in an order.
+Axes: B environments, N agents, R resources, K capacity groups, P steps of patience, X load levels, L ranks.
 """
 
 from __future__ import annotations
@@ -19,21 +19,22 @@ from camac_dra.environment.allocation.groups import SMALLEST, Groups
 
 
 def with_new(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-    """Return what came in the last 0, 1, ... P steps (..., P + 1) after one more, with ``arrivals`` (...)."""
+    """Advance the cumulative arrivals of the last 0, 1, ... P steps (..., P + 1) by one step."""
     now = np.zeros_like(recent)
     np.add(recent[..., :-1], np.maximum(arrivals, 0.0)[..., None], out=now[..., 1:])
     return now
 
 
 def young(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
-    """Return what can wait for another step (B, N, R), of what came ``recent`` and of agents with so much
-    ``patience`` (N,).
+    """Return the largest backlog (B, N, R) that can wait another step without missing its deadline.
+
+    ``recent`` holds the cumulative recent arrivals, and ``patience`` (N,) each agent's deadline in steps.
     """
     return np.take_along_axis(recent, (patience - 1)[None, :, None, None], axis=3)[..., 0]
 
 
 def slacks(patience: np.ndarray | None) -> np.ndarray:
-    """Return steps to spare (C,), fewer the longer: agents see how much of their queue has no more."""
+    """Return the slack thresholds (C,) at which agents observe their queues; larger ones are sparser."""
     steps = [0, 1, 2, 3]
     while patience is not None and steps[-1] < patience.max():
         steps.append(2 * steps[-2])
@@ -43,7 +44,7 @@ def slacks(patience: np.ndarray | None) -> np.ndarray:
 def due_within(
     pending: np.ndarray, recent: np.ndarray, patience: np.ndarray, steps: np.ndarray
 ) -> np.ndarray:
-    """Return what of queues (B, N, R) can be spared no more than so many ``steps`` (C,), (B, N, C, R)."""
+    """Return the pending work (B, N, C, R) whose slack is at most each of ``steps`` (C,)."""
     younger = np.maximum(patience[:, None] - 1 - steps, 0)  # (N, C)
     rest = np.take_along_axis(recent, younger[None, :, None], axis=3)  # (B, N, R, C)
     return np.maximum(pending[..., None] - rest, 0.0).swapaxes(2, 3)
@@ -52,12 +53,12 @@ def due_within(
 def most_waiting(
     arrivals: Sequence[np.ndarray], patience: np.ndarray, leaving: Sequence[np.ndarray | None]
 ) -> np.ndarray:
-    """Return what can wait on after each of T steps (T, B, N, R), whatever was served.
+    """Return the backlog limits (T, B, N, R) that deadlines impose after each of T steps.
 
     Args:
-        arrivals: (B, N, R) in each step.
-        patience: (N,) steps.
-        leaving: (B, N) bool in each step, whose queues end with it; None: nobody's.
+        arrivals: (B, N, R) for each step.
+        patience: (N,) deadlines, in steps.
+        leaving: for each step, the agents (B, N) bool whose queues are dropped at its end, or None.
     """
     recent = np.zeros((*arrivals[0].shape, int(patience.max()) + 1))
     found = []
@@ -71,25 +72,25 @@ def most_waiting(
 
 @dataclass(frozen=True)
 class Order:
-    """Which work goes first, agent by agent and age by age; it may depend on how much waits.
+    """A priority order over work, by agent and age, that may depend on the load.
 
-    The first ``place`` places hold all of an agent's work but what came in its last
-    ``newest[load, place, agent]`` steps, the present one included.
+    The first ``rank`` ranks hold all of an agent's work except the arrivals of its last ``newest[load, rank,
+    agent]`` steps, including the current one.
     """
 
-    newest: np.ndarray  # (X, L + 1, N) steps; at place 0 as many as work can be old, at place L none
-    keys: np.ndarray  # (X, L + 1) by which places are ordered, the lowest first; 0 behind the last
-    loads: np.ndarray  # (X - 1,) waiting / capacity, rising
+    newest: np.ndarray  # (X, L + 1, N) in steps: the agent's patience at rank 0, and 0 at rank L
+    keys: np.ndarray  # (X, L + 1) sort key of each rank, ascending; padded with 0
+    loads: np.ndarray  # (X - 1,) ascending thresholds of backlog / capacity
 
     @classmethod
     def of(cls, patience: np.ndarray, keys: Sequence[np.ndarray], loads: Sequence[float] = ()) -> Order:
-        """Return the order in which work with the lowest key goes first.
+        """Build the order that serves the work with the lowest key first.
 
         Args:
-            patience: (N,) steps.
-            keys: for each load, the key of each agent's work that has 0, 1, ... steps to spare, (N, P). It
-                must not fall with them, since each agent's work is done oldest first.
-            loads: how much waits for a unit where one load passes into the next.
+            patience: (N,) deadlines, in steps.
+            keys: for each load level, the keys (N, P) of each agent's work with a slack of 0, 1, ... steps.
+                Keys must not decrease with slack, because each agent's work is served oldest first.
+            loads: the values of backlog / capacity at which one load level changes to the next.
         """
         newest = []
         places = []
@@ -98,7 +99,7 @@ class Order:
             places.append(np.unique(np.concatenate(known)))  # (L,)
             taken = np.stack([np.searchsorted(row, places[-1], "right") for row in known], axis=1)  # (L, N)
             newest.append(patience - np.pad(taken, ((1, 0), (0, 0))))
-        most = max(map(len, places))  # where there are fewer, the last ones are empty
+        most = max(map(len, places))  # shorter orders are padded with empty ranks
         return cls(
             np.stack([np.pad(one, ((0, most + 1 - len(one)), (0, 0))) for one in newest]),
             np.stack([np.pad(one, (0, most + 1 - len(one))) for one in places]),
@@ -106,46 +107,48 @@ class Order:
         )
 
 
-# Takes patience and worth of agents, (N,) each, and returns keys (N, P) as `Order.of` takes them.
+# Maps the agents' patience and value, (N,) each, to the keys (N, P) that `Order.of` takes.
 Keys = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
 def least_slack(patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-    """Work goes first that can wait least: keys are the steps to spare."""
+    """Return keys that serve the work with the least slack first."""
     return np.tile(np.arange(int(patience.max())), (len(patience), 1))
 
 
 def oldest_first(patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-    """Work goes first that came first."""
+    """Return keys that serve work in order of arrival."""
     return least_slack(patience, worth) - patience[:, None]
 
 
 def worth_first(patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-    """Work goes first that is worth most, and of that what can wait least."""
-    place = np.searchsorted(np.unique(-worth), -worth)  # (N,) 0: worth most
+    """Return keys that serve the most valuable work first, breaking ties by least slack."""
+    place = np.searchsorted(np.unique(-worth), -worth)  # (N,) 0 is the most valuable
     return least_slack(patience, worth) + place[:, None] * int(patience.max())
 
 
-# Takes places (B, N or 1), and returns what of each queue (B, N) is in so many first ones.
+# Maps a number of ranks (B, N or 1) to the part of each queue (B, N) that lies within those first ranks.
 First = Callable[[np.ndarray], np.ndarray]
 
 
 class Pools:
-    """Units that agents share, group by group, and that go to the first places in an order.
+    """Distributes each group's capacity over its members' work, in priority order.
 
-    Within a place all who share a group are cut by the same share.
+    Within a rank, all members of a group are scaled down by the same factor.
     """
 
     def __init__(self, groups: Groups) -> None:
-        """Prepare for K ``groups``, which may overlap."""
-        self._groups, self.members = groups, groups.members.T  # (N, K)
+        """Set up K ``groups``, which may overlap."""
+        self._groups = groups
+        self.members = groups.members.T  # (N, K)
         self.apart = groups.disjoint and groups.covered
-        # (N,), or (1,) where all are in one
+        # (N,) each agent's group, or (1,) if there is only one group
         self.group = np.zeros(1, int) if groups.num_groups == 1 else groups.members.argmax(axis=0)
 
     def served(self, first: First, places: int, units: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return what of each queue (B, N) is done with the groups' units (B, K), and the first place whose
-        work was not all done (B, K), which is not known where groups overlap.
+        """Return the work served (B, N) with the groups' ``units`` (B, K), and the cut-off rank (B, K).
+
+        The cut-off is the first rank that is not fully served. It is not computed if groups overlap.
         """
         if not self.apart:
             return self._one_by_one(first, places, units), np.zeros(units.shape, int)
@@ -166,7 +169,7 @@ class Pools:
         return whole + part * share[:, group], fits + (wanted <= left)
 
     def _one_by_one(self, first: First, places: int, units: np.ndarray) -> np.ndarray:
-        """Return what is done (B, N), one place after the other."""
+        """Return the work served (B, N), going through the ranks one at a time."""
         before = done = first(np.zeros((len(units), 1), int))
         for place in range(1, places + 1):
             now = first(np.full((len(units), 1), place))

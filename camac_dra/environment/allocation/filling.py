@@ -1,9 +1,9 @@
-"""Shares in closed form, and progressive filling: everybody's level rises, and stops at the request or
-when a group is full.
+"""Closed-form sharing rules, and progressive filling.
 
-Bertsekas and Gallager, Data Networks (1992), section 6.5.2; for bundles Ghodsi et al., Dominant
-Resource Fairness (NSDI 2011). Instead of one event after another, each round settles at once every
-agent whose end is certain.
+In progressive filling, every agent's level rises until its request is met or one of its groups is full. See
+Bertsekas and Gallager, Data Networks (1992), section 6.5.2, and for bundles Ghodsi et al., Dominant Resource
+Fairness (NSDI 2011). Instead of processing one event at a time, each round freezes every agent whose final
+level is already known.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ from numpy.typing import NDArray
 
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 
-# From this many agents on it pays to carry on with only those that still grow.
+# Above this many agents, it pays to drop the frozen ones from the arrays.
 _SHRINK_ABOVE = 256
 _MANY_CELLS = 512
 
 
 def proportional(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
-    """Scale every request by the least, over the agent's groups, of min(1, capacity / load)."""
+    """Scale each request by the smallest min(1, capacity / load) among the agent's groups."""
     load = groups.load(requests)  # (B, K, R)
     scale = groups.least_over_groups(np.minimum(capacity / np.maximum(load, SMALLEST), 1.0))  # (B, N or 1, R)
     if not groups.covered:
@@ -31,9 +31,9 @@ def proportional(requests: FloatArray, capacity: FloatArray, groups: Groups, **_
 
 
 def equal(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
-    """Give each agent up to its equal part of the capacity among members; what one leaves, nobody gets.
+    """Give each agent up to an equal share of its groups' capacity; unused shares are not redistributed.
 
-    Members without access to a resource have no part in it.
+    Members without access to a resource get no share of it.
     """
     return np.minimum(requests, groups.equal_share(capacity))
 
@@ -41,8 +41,8 @@ def equal(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) 
 def max_min(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
     """Max-min fairness per resource: no grant can grow without cutting one that is no larger.
 
-    Exact to rounding. One group: sorting, O(N log N). Several: rounds of O(P) for P pairs
-    of group and member.
+    Exact to rounding. A single group is solved by sorting, in O(N log N). Several groups take rounds of O(P)
+    each, for P (group, member) pairs.
     """
     if groups.single:
         return np.minimum(requests, _one_level(requests, capacity))
@@ -67,8 +67,8 @@ def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) ->
     """Dominant resource fairness: bundles are granted in one piece, and dominant shares are max-min fair.
 
     An agent's dominant share is its largest share of any capacity it draws on, over resources and its groups;
-    it stops growing when one of those is full. Agents weigh the same. An agent that needs some of a capacity
-    of zero gets nothing of anything.
+    it stops growing when one of those is full. All agents have equal weight. An agent that needs a resource
+    with zero capacity gets nothing at all.
     """
     least = groups.least_over_groups(capacity)  # (B, N or 1, R), the tightest capacity each agent draws on
     bounded = (requests > 0.0) & (least < np.inf)  # (B, N, R)
@@ -89,24 +89,24 @@ def _one_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
     That sum is the least, over j, of (the j smallest requests) + (N - j) * level, so the level is a maximum
     over j.
     """
-    ordered = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), along memory
+    ordered = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     ordered.sort(axis=2)
     return _highest(capacity, ordered, np.arange(requests.shape[1], 0.0, -1.0))
 
 
 def _one_weighted_level(requests: FloatArray, capacity: FloatArray, weights: FloatArray) -> FloatArray:
     """Return the level (B, 1, R) where min(request, weight * level) sum to the one group's capacity."""
-    asked = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), along memory
+    asked = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     heavy = np.broadcast_to(weights.transpose(0, 2, 1), asked.shape)  # (B, R, N)
     by_level = np.argsort(asked / heavy, axis=2)  # (B, R, N)
     heavier = np.take_along_axis(heavy, by_level, axis=2)  # (B, R, N)
-    # (B, R, N), weight of these and all later ones
+    # (B, R, N), total weight of each agent and all later ones
     remaining = np.cumsum(heavier[:, :, ::-1], axis=2)[:, :, ::-1]
     return _highest(capacity, np.take_along_axis(asked, by_level, axis=2), remaining)
 
 
 def _highest(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -> FloatArray:
-    """Return the largest (capacity - sum of the requests before) / remaining over `ordered` (B, R, N)."""
+    """Return the maximum of (capacity - sum of earlier requests) / remaining over `ordered` (B, R, N)."""
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])
     np.subtract(capacity.transpose(0, 2, 1), room, out=room)
@@ -115,7 +115,7 @@ def _highest(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -
 
 
 def over_resources(ufunc: np.ufunc, values: NDArray[Any]) -> NDArray[Any]:
-    """Return `ufunc` over the resources, (B, N, R) to (B, N, 1).
+    """Reduce the resource axis with `ufunc`, from (B, N, R) to (B, N, 1).
 
     NumPy reduces a short last axis ten times slower than it combines its columns.
     """
@@ -135,7 +135,7 @@ def _filled(
     groups: Groups,
     bundled: bool = False,
 ) -> FloatArray:
-    """Raise all levels together and return where each agent's stops, infinity where it reaches `top`.
+    """Run progressive filling; return each agent's final level, or infinity if it reaches `top`.
 
     Args:
         top: level at which the request is met, (B, N, R), or (B, N, 1) with `bundled`.
@@ -166,13 +166,13 @@ def _filled(
 
 @dataclass(frozen=True, eq=False, slots=True)
 class _Filling:
-    """The state of one progressive filling: whose levels still rise, and what the others have taken.
+    """The state of a progressive filling: the agents still growing, and the amounts of the frozen ones.
 
-    A group's level is where it would be full if all its growing members grew on. Settling somebody at or
-    below that never lowers it, so it bounds its members' ends from below, and two kinds of agents are certain
-    in each round: those whose top is within the least level of their groups, and the members of a group which
-    all of them meet before any other. The group of the lowest level always has one or the other: no round is
-    in vain.
+    A group's level is the level at which it would be full if all its growing members kept growing. Freezing
+    an agent at or below that level never lowers it, so it is a lower bound on its members' final levels. Each
+    round can therefore freeze two kinds of agents: those whose `top` is at most the lowest level of their
+    groups, and the members of a group that is the first bottleneck for all of them. The group with the lowest
+    level always has one or the other, so every round makes progress.
     """
 
     top: FloatArray  # (B, N, R), or (B, N, 1) where bundled
@@ -183,14 +183,14 @@ class _Filling:
     bundled: bool
     drawn: NDArray[np.bool_]  # (B, N, R)
     growing: NDArray[np.bool_]  # (B, N, R), or (B, N, 1) where bundled
-    used: FloatArray  # (B, N, R), what the settled ones have
+    used: FloatArray  # (B, N, R), the amounts of the frozen agents
 
     def advance(self) -> tuple[NDArray[np.bool_], FloatArray]:
-        """Settle in place all that is certain; return who a full group holds (B, N, R or 1), and where."""
+        """Run one round in place; return the agents stopped by a full group (B, N, R or 1) and the level."""
         groups = self.groups
         pull = groups.load(self.rate * self.growing)  # (B, K, R)
         room = np.maximum(self.capacity - groups.load(self.used), 0.0)  # (B, K, R)
-        with np.errstate(over="ignore"):  # what is full beyond all numbers is never full: infinity is right
+        with np.errstate(over="ignore"):  # overflow to infinity correctly means "never full"
             full_at = np.divide(room, pull, out=np.full(pull.shape, np.inf), where=pull > 0.0)  # (B, K, R)
         stop = groups.least_over_groups(full_at)  # (B, N or 1, R)
         if self.bundled:
@@ -209,7 +209,7 @@ class _Filling:
         return held, stop
 
     def among(self, kept: NDArray[np.intp]) -> _Filling:
-        """Return the same filling with these agents only; what the others have leaves the capacities."""
+        """Restrict the filling to the ``kept`` agents; the others' amounts reduce the capacities."""
         gone = self.used.copy()  # (B, N, R)
         gone[:, kept] = 0.0
         return _Filling(

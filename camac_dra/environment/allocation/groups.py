@@ -1,6 +1,6 @@
 """Capacity groups: sets of agents that share a limit per resource, indexed once and used every step.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ _DENSE_CELLS = 16_384
 
 @dataclass(frozen=True, eq=False, slots=True)
 class Groups:
-    """Which agents share which capacity: make one with `from_membership`, then use it every step.
+    """An index of which agents share which capacity. Build it once with `from_membership`, then reuse it.
 
-    Nothing is validated after construction and nothing is ever changed, so an instance may be shared between
-    threads and copies. Sums run through BLAS and are reproducible for a fixed number of BLAS threads.
+    Instances are immutable and are validated only at construction, so threads and environments may share one.
+    Sums run through BLAS and are reproducible for a fixed number of BLAS threads.
     """
 
     num_groups: int  # K
@@ -97,7 +97,7 @@ class Groups:
         )
 
     def among(self, agents: IndexArray) -> Groups:
-        """Return the same groups with only these agents, ascending and at least one, as members."""
+        """Restrict the groups to ``agents``, a non-empty, ascending array of indices."""
         place = np.full(self.num_agents, -1)  # (N,)
         place[agents] = np.arange(len(agents))
         kept = place[self.pair_agents] >= 0  # (P,)
@@ -117,15 +117,15 @@ class Groups:
     def sum_over_groups(self, values: FloatArray) -> FloatArray:
         """Return the sum over each agent's groups: (B, K, R) gives (B, N, R), zero for an agent in no group.
 
-        This is the transpose of `load`: what an agent pays per unit where its groups have prices.
+        This is the transpose of `load`: given a price per group, it returns each agent's price per unit.
         """
         return _product(self._matrix.T, values)
 
     def least_over_groups(self, values: FloatArray) -> FloatArray:
-        """Return each agent's least value over its groups: (B, K, R) gives (B, N, R).
+        """Return the minimum over each agent's groups: (B, K, R) gives (B, N, R).
 
-        An agent in no group gets infinity. With `single` the input itself comes back, as (B, 1, R), which
-        broadcasts against (B, N, R): copy before writing to it.
+        An agent in no group gets infinity. With `single`, the input itself is returned, as (B, 1, R), which
+        broadcasts against (B, N, R); copy it before writing to it.
         """
         if self.single:
             return values
@@ -133,13 +133,13 @@ class Groups:
             least = values.take(self._columns[0][1], axis=1)  # (B, N, R)
         else:
             least = np.full((values.shape[0], self.num_agents, values.shape[2]), np.inf)
-        # That is many times faster than to reduce each agent's few groups.
+        # Looping over columns is many times faster than reducing over each agent's few groups.
         for agents, group in self._columns[int(self.covered) :]:
             least[:, agents] = np.minimum(least[:, agents], values.take(group, axis=1))
         return least
 
     def least_or(self, values: FloatArray, alone: float) -> FloatArray:
-        """Return `least_over_groups` of finite ``values``, but ``alone`` for an agent in no group."""
+        """Return `least_over_groups` of finite ``values``, with ``default`` for an agent in no group."""
         least = self.least_over_groups(values)
         return least if self.covered else np.where(np.isfinite(least), least, alone)
 
@@ -148,7 +148,7 @@ class Groups:
         return values if self.single else -self.least_or(-values, 0.0)
 
     def least_over_members(self, values: FloatArray) -> FloatArray:
-        """Return each group's least value over its members: (B, N, R) to (B, K, R); infinity without any."""
+        """Return the minimum over each group's members, (B, N, R) to (B, K, R); infinity if it is empty."""
         if self.single:
             along_memory = np.ascontiguousarray(values.transpose(0, 2, 1))  # (B, R, N) reduces far faster
             return along_memory.min(axis=2)[:, None]
@@ -160,7 +160,7 @@ class Groups:
         return least
 
     def equal_share(self, capacity: FloatArray, present: FloatArray | None = None) -> FloatArray:
-        """Return each agent's fair share: the least, over its groups, of capacity divided by members.
+        """Return each agent's fair share: the minimum, over its groups, of capacity divided by members.
 
         Args:
             capacity: (B, K, R), infinite where a group does not bind.
@@ -177,7 +177,7 @@ class Groups:
 
 
 def _zero_one(name: str, given: ArrayLike, shape: str) -> FloatArray:
-    """Return `given` as a non-empty float matrix of zeros and ones, or say what is wrong with it."""
+    """Validate that `value` is a non-empty 0/1 matrix, and return a float copy."""
     matrix = check_array(name, given, AllocationError).copy()
     if matrix.ndim != 2 or 0 in matrix.shape:
         raise AllocationError(f"{name} must be a non-empty matrix {shape}, got shape {matrix.shape}")

@@ -1,4 +1,4 @@
-"""The ways in: `allocate` checks its arguments, `get_mechanism` is for the environment's every step."""
+"""Entry points: `allocate` validates its arguments, and `get_mechanism` returns the unchecked fast path."""
 
 from __future__ import annotations
 
@@ -29,21 +29,21 @@ WEIGHTS = (1e-100, 1e100)
 
 
 class Mechanism(Protocol):
-    """A rule from requests to grants, on arrays that are known to fit.
+    """A function from requests to grants, for arrays that are already validated.
 
     Every mechanism is pure (`weighted_random` draws from `rng`), leaves its arguments alone, and returns
     grants of the shape of `requests` which are within [0, request], or [0, most], and within every capacity
     to a relative 1e-9. It validates nothing: amounts must be 0 or from 1e-150 to 1e150 (capacity may be
-    infinite) and 0 where `groups.access` is 0, weights positive. Of the arguments after ``groups`` most
-    mechanisms read few.
+    infinite) and 0 where `groups.access` is 0, weights positive. Each mechanism ignores the keyword arguments
+    that it does not need.
 
     Args:
         requests: (B, N, R).
         capacity: (B, K, R) or (1, K, R).
         groups: K groups of N agents.
-        weights, order: (B, N); None means all alike, and by agent index.
+        weights, order: (B, N); by default, equal weights and the order of the agent indices.
         rng: for `weighted_random`.
-        most: (B, N, R) what agents may ask for, for `highest_bid`, which grants all of it.
+        most: (B, N, R) the maximum requests, which `highest_bid` grants in full to the winners.
     """
 
     def __call__(
@@ -82,9 +82,12 @@ STRATEGIES: tuple[str, ...] = tuple(_MECHANISMS)
 
 
 def get_mechanism(strategy: str | Callable[..., Any]) -> Mechanism:
-    """Return the mechanism of that name, which validates nothing; `AllocationError` for an unknown one.
+    """Return the named mechanism, which does not validate its arguments.
 
-    A function of the user's own, or its dotted path, becomes an `OwnMechanism`.
+    A user-defined function, or its dotted path, is wrapped in a `CustomMechanism`.
+
+    Raises:
+        AllocationError: the name is unknown.
     """
     if isinstance(strategy, str) and "." in strategy:
         strategy = import_callable(strategy, "environment.mechanism")
@@ -109,7 +112,7 @@ def allocate(
     order: ArrayLike | None = None,
     rng: np.random.Generator | None = None,
 ) -> FloatArray:
-    """Return what each agent gets of what it asks for.
+    """Allocate capacity to requests with the given strategy, and return the grants.
 
     The result is within [0, request], and within every group's capacity to a relative 1e-9; no argument is
     changed. Amounts below 1e-150 count as zero.
@@ -117,12 +120,12 @@ def allocate(
     Args:
         requests: (N, R) or (B, N, R), finite and not negative.
         capacity: (R,), (K, R) or (B, K, R), not negative; infinite where a group does not bind.
-        strategy: one of `STRATEGIES`; most read few of the rest.
+        strategy: one of `STRATEGIES`; each ignores the arguments that it does not need.
         weights: (N,) or (B, N), positive; all 1 by default.
-        membership: (K, N), 0 or 1; by default one group of all. An agent in no group is bound by no capacity.
-        access: (N, R), 0 or 1: without access an agent is granted nothing; by default everybody has access.
+        membership: (K, N), 0 or 1; by default, a single group. An agent in no group is unconstrained.
+        access: (N, R), 0 or 1: without access an agent is granted nothing; by default, all have access.
         order: (N,) or (B, N), arrival ranks, lowest first; equal ranks share. By default the agent's index.
-        rng: generator for `weighted_random`, which cannot do without.
+        rng: a random generator; required for `weighted_random`.
 
     Raises:
         AllocationError: an argument is out of range or does not fit the others, or the strategy is unknown.
@@ -158,11 +161,13 @@ def _checked(
     shapes: Sequence[tuple[int, ...]],
     infinite: bool = False,
 ) -> FloatArray:
-    """Return numbers from ``low`` to ``high``, or ``infinite`` ones, in one of the shapes that fit."""
+    """Validate an array's shape and its range from ``low`` to ``high``; ``infinite`` also allows inf."""
     values = check_array(name, given, AllocationError)
     if values.shape not in shapes:
         known = " or ".join(map(str, shapes))
-        raise AllocationError(f"{name} must have the shape {known}, as the others say, got {values.shape}")
+        raise AllocationError(
+            f"{name} must have the shape {known} to match the other arguments, got {values.shape}"
+        )
     fits = ((values >= low) & (values <= high)) | (infinite & (values == np.inf))
     rule = f"from {low:g} to {high:g}" + ", or infinite where a group does not bind" * infinite
     check_each(name, values, fits, rule, AllocationError)

@@ -1,11 +1,10 @@
-"""The market: agents say how much they would take at each of a few prices, and all pay the price that just
-fills the capacity.
+"""A uniform-price market: agents bid a quantity at each of a few prices, and all pay the clearing price.
 
-The sum of what the members of a group would take falls with the price; where it meets the capacity, everybody
-takes what it said. Between two prices all amounts are interpolated alike, so that what is taken adds up to
-the capacity exactly. An agent in several groups pays the sum of their prices.
+A group's total demand falls with the price. At the price where it equals the capacity, each member takes the
+quantity that it bid. All bids are interpolated in the same way between two prices, so the quantities add up
+to the capacity exactly. An agent in several groups pays the sum of their prices.
 
-Axes: ... any, B parallel copies, N agents, K capacity groups, P prices, R resources.
+Axes: ... any, B environments, N agents, K capacity groups, P prices, R resources.
 """
 
 from __future__ import annotations
@@ -18,25 +17,24 @@ import numpy as np
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 
 PRICES: FloatArray = np.array([0.0, *np.geomspace(0.025, 40.0, 22)])
-"""(P,) what a `Constraints.unit` may cost over its tariff, in mean weights of the agents. Nobody takes
-anything above the last one."""
+"""(P,) the grid of premiums per `Constraints.unit` above the tariff, relative to the agents' mean weight.
+Demand is zero above the last one."""
 
-_MOST_TURNS = 20  # in which groups that share agents find their prices
-_SETTLED = 1e-3  # mean weights by which prices may still change
+_MOST_TURNS = 20  # of coordinate descent on the prices of overlapping groups
+_SETTLED = 1e-3  # convergence tolerance on prices, in mean weights
 
 
 def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
-    """Return the price at which a capacity is just filled, as a place among the prices (..., R).
+    """Return the clearing price (..., R) as a fractional index into the price grid.
 
     Args:
-        total: (..., P, R) demand of all members at each price, falling.
+        total: (..., P, R) total demand at each price, non-increasing.
         capacity: (..., R), infinite where it does not bind.
 
     Returns:
-        from 0, where everybody gets everything, to P, where nobody gets anything; in between where demand
-        changes linearly from one price to the next.
+        A level from 0 (all demand is met) to P (none is met). Demand is interpolated linearly between prices.
     """
-    first = (total > capacity[..., None, :]).sum(axis=-2)  # (..., R) the first price at which all fits
+    first = (total > capacity[..., None, :]).sum(axis=-2)  # (..., R) the first price at which demand fits
     if not first.any():
         return np.zeros(first.shape)
     above = _at(total, np.maximum(first - 1, 0))
@@ -46,7 +44,7 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
 
 
 def taken_at(demand: FloatArray, level: FloatArray) -> FloatArray:
-    """Return what is taken (..., R) of a demand (..., P, R) at a level (..., R) from `clearing_level`."""
+    """Interpolate demand (..., P, R) at a level from `clearing_level`; the result is (..., R)."""
     if demand.shape[-2] == 1:
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
@@ -56,9 +54,7 @@ def taken_at(demand: FloatArray, level: FloatArray) -> FloatArray:
 
 
 def _at(demand: FloatArray, index: np.ndarray) -> FloatArray:
-    """Return the demand (..., R) at the price of that index (..., R); nobody wants anything beyond the
-    last.
-    """
+    """Return the demand (..., R) at a price index (..., R), or zero beyond the last price."""
     last = demand.shape[-2] - 1
     shape = np.broadcast_shapes(demand.shape[:-2], index.shape[:-1])
     demand = np.broadcast_to(demand, (*shape, *demand.shape[-2:]))
@@ -69,19 +65,20 @@ def _at(demand: FloatArray, index: np.ndarray) -> FloatArray:
 
 @dataclass(frozen=True, eq=False, slots=True)
 class Clearing:
-    """Finds the prices at which capacities are just filled.
+    """Finds the market-clearing prices of a set of capacity groups.
 
-    Agents that draw on the same capacities pay the same, the sum of their groups' prices. So the demand of
-    all of them together is what others have to know. Make one with `of`, then use it in every step.
+    Agents that belong to the same groups form a class and pay the same price, the sum of their groups'
+    prices. Only the total demand of each class needs to be communicated. Build an instance with `of`, then
+    reuse it.
     """
 
-    classes: Groups  # C of agents that draw on the same; who draws on nothing is in none
-    groups: Groups | None  # the K capacity groups of these classes; None where each has one class, in order
+    classes: Groups  # C classes of agents with the same groups; agents in no group are in no class
+    groups: Groups | None  # the K capacity groups over the classes; None if classes and groups coincide
 
     @classmethod
     @lru_cache(maxsize=16)
     def of(cls, groups: Groups) -> Clearing:
-        """Prepare for the agents of these capacity groups, once."""
+        """Build the clearing for these capacity groups; the result is cached."""
         if groups.disjoint:
             return cls(groups, None)
         members, which = np.unique(groups.members.T, axis=0, return_inverse=True)  # (C, K), (N,)
@@ -89,7 +86,7 @@ class Clearing:
         return cls(Groups.from_membership(inside, groups.access), Groups.from_membership(members.T))
 
     def among(self, agents: np.ndarray) -> Clearing:
-        """Return the same with only these agents in its classes."""
+        """Return a clearing whose classes are restricted to ``agents``."""
         return Clearing(self.classes.among(agents), self.groups)
 
     def total(self, demand: FloatArray) -> FloatArray:
@@ -101,14 +98,13 @@ class Clearing:
     def taken(
         self, demand: FloatArray, total: FloatArray, capacity: FloatArray, prices: FloatArray = PRICES
     ) -> tuple[FloatArray, FloatArray]:
-        """Return what each agent takes (B, N, R), which fits every capacity, and at which level (B, N or 1,
-        R).
+        """Return the cleared quantities (B, N, R), which fit every capacity, and the level (B, N or 1, R).
 
         Args:
-            demand: (B, N, P, R) what each would take at each price, falling.
-            total: (B, C, P, R) of each class; others than these agents may count into it.
+            demand: (B, N, P, R) each agent's demand at each price, non-increasing.
+            total: (B, C, P, R) each class's total demand, which may include other agents.
             capacity: (B or 1, K, R).
-            prices: (P,) from 0 up; of a single one, all give way in proportion.
+            prices: (P,) ascending from 0. With a single price, all requests are scaled down in proportion.
         """
         room = np.broadcast_to(capacity, (len(total), *capacity.shape[1:]))  # (B, K, R)
         if self.groups is None:
@@ -120,23 +116,21 @@ class Clearing:
         else:
             level = _level_of_sums(total, room, prices, self.groups)
         load = self.groups.load(taken_at(total, level))  # (B, K, R)
-        fits = np.minimum(room / np.maximum(load, SMALLEST), 1.0)  # what rounding leaves too much
+        fits = np.minimum(room / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
         level, fits = (self.classes.least_or(part, 1.0) for part in (level, self.groups.least_or(fits, 1.0)))
         return taken_at(demand, level) * fits, level
 
 
 def _level_of_sums(total: FloatArray, room: FloatArray, prices: FloatArray, groups: Groups) -> FloatArray:
-    """Return the level of each class (B, C, R) that pays the sum of its groups' prices.
+    """Return the price level (B, C, R) of each class, which pays the sum of its groups' prices.
 
-    Each group in turn finds the price that fills its capacity while the others' stay: coordinate descent on
-    the dual of sharing what there is.
+    Each group in turn finds its clearing price while the other prices stay fixed. This is coordinate descent
+    on the dual of the allocation problem.
     """
     members = groups.members  # (K, C)
     price = np.zeros(room.shape)  # (B, K, R)
-    places, scale = (
-        np.arange(len(prices) + 1.0),
-        np.append(prices, 2.0 * prices[-1]),
-    )  # nobody takes at the last
+    places = np.arange(len(prices) + 1.0)
+    scale = np.append(prices, 2.0 * prices[-1])  # demand is zero at the extra price
     for _ in range(_MOST_TURNS):
         before = price.copy()
         for group, inside in enumerate(members > 0.0):
@@ -150,10 +144,10 @@ def _level_of_sums(total: FloatArray, room: FloatArray, prices: FloatArray, grou
 
 
 def demand_of(shares: FloatArray, most: FloatArray, pending: FloatArray) -> FloatArray:
-    """Return demand (B, N, P, R) given in ``shares`` of what is ``pending`` (B, N, R), where no agent may ask
-    for more than ``most`` (B, N, R).
+    """Convert bids in ``shares`` of the ``pending`` demand (B, N, R) to demand curves (B, N, P, R).
 
-    Where serving a unit takes more than one of the capacity, so much more is its price.
+    Demand is clipped to ``max_request`` (B, N, R). If serving one unit takes several units of capacity, its
+    price is multiplied accordingly.
     """
     needed = per_served(most, pending)
     if shares.shape[2] > 1 and (needed > 1.0).any():
@@ -163,28 +157,29 @@ def demand_of(shares: FloatArray, most: FloatArray, pending: FloatArray) -> Floa
 
 
 def per_served(most: FloatArray, pending: FloatArray) -> FloatArray:
-    """Return how many units of the capacity (..., R) it takes to serve one, at least 1."""
+    """Return the units of capacity (..., R) needed to serve one unit of demand, at least 1."""
     return (
         np.maximum(most / np.maximum(pending, SMALLEST), 1.0) if most is not pending else np.ones(most.shape)
     )
 
 
 def falling(demand: FloatArray) -> FloatArray:
-    """Return demand (B, N, P, R) in which nobody takes more at a higher price than at a lower one."""
+    """Clip demand (B, N, P, R) so that it never increases with the price."""
     return np.minimum.accumulate(demand, axis=2)
 
 
 def cleared(
     demand: FloatArray, capacity: FloatArray, groups: Groups, prices: FloatArray = PRICES
 ) -> tuple[FloatArray, FloatArray]:
-    """Return what each agent takes (B, N, R), which fits every capacity, and what it pays for a unit over its
-    tariff (B, N or 1, R), in mean weights.
+    """Clear the market; return the quantities (B, N, R) and the premium per unit (B, N or 1, R).
+
+    The quantities fit every capacity. The premium is paid on top of the tariff, and is in mean weights.
 
     Args:
-        demand: (B, N, P, R) what each would take at each of ``prices``, falling.
+        demand: (B, N, P, R) each agent's demand at each of ``prices``, non-increasing.
         capacity: (B or 1, K, R).
-        groups: who shares what.
-        prices: (P,) from 0 up; of a single one, all give way in proportion.
+        groups: the capacity groups.
+        prices: (P,) ascending from 0. With a single price, all requests are scaled down in proportion.
     """
     clearing = Clearing.of(groups)
     taken, level = clearing.taken(demand, clearing.total(demand), capacity, prices)
@@ -192,13 +187,14 @@ def cleared(
 
 
 def price_at(level: FloatArray) -> FloatArray:
-    """Return the price over the tariff, in mean weights, at a level from `clearing_level`."""
+    """Return the premium above the tariff, in mean weights, at a level from `clearing_level`."""
     return np.interp(level, np.arange(len(PRICES)), PRICES)
 
 
 def at_length(values: FloatArray, length: FloatArray) -> FloatArray:
-    """Return what is known of queues of 0, 1, 2, ... units (..., L) at any lengths (..., M), linearly between
-    them; above the last one it stays.
+    """Interpolate values (..., L) for queue lengths 0, 1, 2, ... linearly at any ``length`` (..., M).
+
+    Lengths beyond the table get its last value.
     """
     low = np.clip(length.astype(np.intp), 0, values.shape[-1] - 2)
     part = np.minimum(length - low, 1.0)

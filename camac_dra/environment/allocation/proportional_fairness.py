@@ -1,9 +1,9 @@
 """Proportional fairness: the grants that maximise the sum of weight * log(grant), per resource.
 
-Kelly, Maulloo and Tan, Rate control for communication networks (1998). Where no two groups cross, as racks in
-a pool, this is weighted max-min fairness. Where they do, a primal-dual interior-point method for convex
-programmes (Boyd and Vandenberghe, Convex Optimization, 2004, section 11.7) finds out which limits bind, and
-Newton's method then solves for their prices, for many copies and resources at once.
+Kelly, Maulloo and Tan, Rate control for communication networks (1998). If the groups are nested or disjoint,
+such as racks in a pool, this is weighted max-min fairness. Otherwise a primal-dual interior-point method
+(Boyd and Vandenberghe, Convex Optimization, 2004, section 11.7) identifies the binding limits, and Newton's
+method then solves for their prices, for many environments and resources at once.
 """
 
 from __future__ import annotations
@@ -20,36 +20,38 @@ from camac_dra.environment.allocation.filling import proportional, weighted_max_
 from camac_dra.environment.allocation.groups import FloatArray, Groups
 
 _GAPS = (1e-6, 1e-9, 1e-12)
-"""Mean products of a slack and its price, in largest weights, at which to try the exact solution."""
-_EXACT = 1e-13  # largest error of the optimality conditions, in shares of a capacity and of all weights
-_LIGHTEST = 1e-6  # that an agent weighs beside the heaviest one, at least: with less it gets next to nothing
-_MAX_STEPS, _NEWTON_STEPS = 100, 8  # usually 10 and 2
+"""Mean complementarity gaps, relative to the largest weight, at which to try the exact solution."""
+_EXACT = 1e-13  # tolerance of the optimality conditions, relative to a capacity and the total weight
+_LIGHTEST = 1e-6  # floor on a weight relative to the largest; lighter agents get almost nothing anyway
+_MAX_STEPS = 100  # about 10 are usually needed
+_NEWTON_STEPS = 8  # about 2 are usually needed
 _TO_THE_BOUNDARY = 0.99  # share of the way to the nearest bound that a step may go
 _RIDGE = 1e-14  # relative; without it, groups of the same members make a system singular
 _TINY = 1e-290
 _DENSE_CELLS = 100_000  # up to which a dense product beats a sparse one
-_CELLS_AT_ONCE = 4_000_000  # of the arrays over problems, in memory together
+_CELLS_AT_ONCE = 4_000_000  # limits the memory of one batch of problems
 
 
 def proportional_fair(
     requests: FloatArray, capacity: FloatArray, groups: Groups, *, weights: FloatArray | None = None, **_: Any
 ) -> FloatArray:
-    """Maximise the sum of weight * log(grant) per resource; who draws on a capacity of zero gets nothing.
+    """Maximise the sum of weight * log(grant) per resource.
 
-    Exact to about 1e-12 of the requests. Where groups cross, each of about ten steps solves a dense K * K
-    system per copy and resource: keep K under a thousand.
+    Members of a group with zero capacity get nothing. The result is exact to about 1e-12 of the requests. If
+    groups partly overlap, each of about ten iterations solves a dense K * K system per environment and
+    resource, so keep K under a thousand.
     """
     overlaps = _overlaps(groups)
-    if overlaps is None:  # prices that prove it: 1 / level of a full group, less that of the one around it
+    if overlaps is None:  # dual prices: 1 / level of a full group, minus that of its enclosing group
         return weighted_max_min(requests, capacity, groups, weights=weights)
     copies, num_agents, num_resources = requests.shape
     each = np.ones((copies, num_agents)) if weights is None else weights  # (B, N)
     grants = np.minimum(requests, groups.least_over_groups(capacity))  # (B, N, R), no group could give more
     limits = np.broadcast_to(capacity, (copies, groups.num_groups, num_resources))  # (B, K, R)
-    # Other groups than these never bind, and who is in none of these gets what it asks for.
+    # Only these groups can bind. Agents outside them get their full request.
     binding = groups.load(grants) > limits  # (B, K, R)
     live = (groups.highest(binding.astype(np.float64)) > 0.0) & (grants > 0.0)  # (B, N, R)
-    problems = np.argwhere(live.any(axis=1))  # (P, 2), copy and resource
+    problems = np.argwhere(live.any(axis=1))  # (P, 2), environment and resource
     at_once = max(1, _CELLS_AT_ONCE // max(groups.num_groups**2, num_agents))
     for start in range(0, len(problems), at_once):
         copy, resource = problems[start : start + at_once].T  # (P,), (P,)
@@ -71,7 +73,7 @@ def proportional_fair(
 class _Programme:
     """P problems: maximise the sum of weights * log(share), subject to share <= 1 and load(share) <= 1.
 
-    Shares are of each agent's request, loads of each group's capacity.
+    Shares are relative to each agent's request, and loads to each group's capacity.
     """
 
     groups: Groups
@@ -82,15 +84,18 @@ class _Programme:
     live: NDArray[np.bool_]  # (P, N)
 
     def load(self, shares: FloatArray) -> FloatArray:
-        """Return how much of each group's capacity is taken: (P, N) gives (P, K)."""
+        """Return each group's relative load: (P, N) gives (P, K)."""
         return self.groups.load((self.requests * shares)[:, :, None])[:, :, 0] * self.per_capacity
 
     def cost(self, prices: FloatArray) -> FloatArray:
-        """Return what each agent's whole request costs: (P, K) gives (P, N)."""
+        """Return the cost of each agent's full request: (P, K) gives (P, N)."""
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
     def system(self, give: FloatArray) -> FloatArray:
-        """Return how loads fall with prices (P, K, K): shares fall by `give` (P, N) per unit of cost."""
+        """Return the negated Jacobian (P, K, K) of loads with respect to prices.
+
+        `sensitivity` (P, N) is the decrease in each share per unit of cost.
+        """
         shared = (self.overlaps @ (give * self.requests**2).T).T  # (P, K * K)
         per_capacity = self.per_capacity  # (P, K)
         matrix = shared.reshape(len(give), *[self.groups.num_groups] * 2)  # (P, K, K)
@@ -99,7 +104,8 @@ class _Programme:
     def solved(self) -> FloatArray:
         """Return the shares (P, N) that solve all problems; meaningless where an agent is not live."""
         point = self.start()
-        shares, exact = point.share, np.zeros(len(self.live), dtype=np.bool_)  # (P, N), (P,)
+        shares = point.share  # (P, N)
+        exact = np.zeros(len(self.live), dtype=np.bool_)  # (P,)
         for gap in _GAPS:
             self.approach(point, gap, exact)
             found, right = self.finished(point)
@@ -110,7 +116,7 @@ class _Programme:
         return shares
 
     def start(self) -> _Point:
-        """Begin at half of what proportional sharing would grant."""
+        """Return the starting point: half of the proportional allocation."""
         fit = 1.0 / np.maximum(self.load(np.ones_like(self.requests)), 1.0)  # (P, K)
         point = _Point(len(self.live), self.groups)
         point.share[:] = 0.5 * self.groups.least_or(fit[:, :, None], 1.0)[:, :, 0]
@@ -121,7 +127,7 @@ class _Programme:
         return point
 
     def approach(self, point: _Point, gap: float, done: NDArray[np.bool_]) -> None:
-        """Go Newton steps towards ever smaller products of slack and price, until their mean is `gap`."""
+        """Take Newton steps along the central path until the mean complementarity gap is at most `gap`."""
         share = point.share
         rest = point.rest
         premium = point.premium
@@ -130,7 +136,8 @@ class _Programme:
         move = _Point(len(self.live), self.groups)
         live = self.live
         for _ in range(_MAX_STEPS):
-            cost, lack = self.cost(price), 1.0 - self.load(share) - room  # (P, N), (P, K)
+            cost = self.cost(price)  # (P, N)
+            lack = 1.0 - self.load(share) - room  # (P, K)
             worth = self.weights / share  # (P, N)
             slope = np.where(live, cost + premium - worth, 0.0)
             products = np.where(live, premium * rest, 0.0).sum(axis=1) + (price * room).sum(axis=1)
@@ -153,7 +160,7 @@ class _Programme:
             point.all += length[:, None] * move.all
 
     def finished(self, point: _Point) -> tuple[FloatArray, NDArray[np.bool_]]:
-        """Solve for the prices of groups that seem to bind; return shares (P, N), and who is exact (P,)."""
+        """Solve for the prices of the active groups; return shares (P, N) and a convergence mask (P,)."""
         scale = self.weights.sum(axis=1, keepdims=True)  # (P, 1)
         price = np.where(point.price > point.room * scale, point.price, 0.0)  # (P, K)
         for _ in range(_NEWTON_STEPS):
@@ -179,7 +186,7 @@ class _Programme:
 
 
 class _Point:
-    """An interior point, or a move of one: shares and slacks with their multipliers, all in one array."""
+    """An interior point or a search direction: shares, slacks and their multipliers in one array."""
 
     def __init__(self, problems: int, groups: Groups) -> None:
         sizes = [groups.num_agents] * 3 + [groups.num_groups] * 2
@@ -191,13 +198,14 @@ class _Point:
 
 @lru_cache(maxsize=8)
 def _overlaps(groups: Groups) -> Any:
-    """Return a 0/1 matrix (K * K, N): in row k * K + l, who is both in group k and in group l.
+    """Return a 0/1 matrix (K * K, N) whose row k * K + l marks the agents in both group k and group l.
 
-    None where no two groups cross: they have nobody in common, or one holds the other.
+    Return None if every pair of groups is disjoint or nested.
     """
     pairs = np.ones(len(groups.pair_agents)), groups.pair_agents, groups.starts
     members = sparse.csr_array(pairs, shape=(groups.num_groups, groups.num_agents))
-    common, sizes = (members @ members.T).tocoo(), np.diff(groups.starts)  # (K, K), (K,)
+    common = (members @ members.T).tocoo()  # (K, K)
+    sizes = np.diff(groups.starts)  # (K,)
     if (common.data == np.minimum(sizes[common.row], sizes[common.col])).all():
         return None
     rows = sparse.vstack([members.multiply(members[[group]]) for group in range(groups.num_groups)])

@@ -1,6 +1,6 @@
-"""Mechanisms that serve agents one rank after another, each rank from what those before it left.
+"""Mechanisms that serve agents in rank order, each rank from the capacity that earlier ranks left.
 
-Agents of one rank share what is left for them in proportion to their requests.
+Agents of equal rank share the remaining capacity in proportion to their requests.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from camac_dra.environment.allocation.filling import over_resources
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.utils.errors import AllocationError
 
-# A group counts as full when less than this share of its capacity is left: sums over its members round.
+# A group counts as full when less than this share of its capacity is left, to allow for rounding.
 _FULL = 1e-12
 
 # Up to this many agents in one group, N * N comparisons are quicker than sorting.
@@ -40,25 +40,27 @@ def first_come(
 def whole(
     requests: FloatArray, capacity: FloatArray, groups: Groups, *, order: FloatArray | None = None, **_: Any
 ) -> FloatArray:
-    """Grant all that an agent asks for, of all resources, or nothing: for machines, docks, virtual machines.
+    """Grant each agent's entire request or nothing, for indivisible resources such as machines or docks.
 
-    The lowest arrival rank goes first, of equal ranks the lower index; without `order`, by agent index. Who
-    does not fit into what is left is passed over.
+    The lowest arrival rank goes first, and ties go to the lower index. Without `order`, agents are served by
+    index. An agent whose request does not fit the remaining capacity is skipped.
     """
     copies, num_agents, num_resources = requests.shape
     left = np.broadcast_to(capacity, (copies, groups.num_groups, num_resources)) * (1.0 + _FULL)  # (B, K, R)
-    grants, rows, members = np.zeros_like(requests), np.arange(copies), groups.members.T  # (N, K)
+    grants = np.zeros_like(requests)
+    rows = np.arange(copies)
+    members = groups.members.T  # (N, K)
     ranks = np.zeros((copies, num_agents)) if order is None else order  # (B, N)
     waiting = over_resources(np.maximum, requests)[..., 0] > 0.0  # (B, N)
     turns = 1
     while True:
-        # Who does not fit now never will. To look at everybody again and again would take longer than
-        # serving.
+        # A request that does not fit now never will. Filtering after every agent would cost more than
+        # serving, so the batch size doubles in each round.
         waiting &= over_resources(np.logical_and, requests <= groups.least_or(left, np.inf))[..., 0]
         if not waiting.any():
             return grants
         key = np.where(waiting, ranks, np.inf)  # (B, N)
-        # Often there is room for one, and to find the first is much quicker than to sort.
+        # Often only one request fits, and argmin is much faster than sorting.
         line = key.argmin(axis=1)[:, None] if turns == 1 else np.argsort(key, axis=1, kind="stable")
         for agent in line[:, :turns].T:  # (B,)
             taken = requests[rows, agent][:, None] * members[agent][..., None]  # (B, K, R)
@@ -78,15 +80,15 @@ def highest_bid(
     most: FloatArray | None = None,
     **_: Any,
 ) -> FloatArray:
-    """Grant all or nothing, and first to whoever asks for the largest part of what it may have: a request is
-    a bid, and who wins gets all that it may have.
+    """Run an all-or-nothing auction in which each request is a bid.
 
-    Equal bids go by `order`, as with `whole`. Without `most` (B, N, R) agents may have what they ask for, and
-    bid by its size.
+    The bid is the request as a share of the agent's maximum request `most` (B, N, R), and a winner is granted
+    that maximum. Ties are broken by `order`, as in `whole`. Without `most`, the bid is the size of the
+    request, and a winner is granted its request.
     """
     scale = requests.max(axis=1, keepdims=True) if most is None else most
     parts = np.divide(requests, scale, out=np.zeros_like(requests), where=scale > 0.0)
-    bids = np.round(over_resources(np.maximum, parts)[..., 0], 9)  # (B, N) levels of an action stay levels
+    bids = np.round(over_resources(np.maximum, parts)[..., 0], 9)  # (B, N) rounding keeps equal levels tied
     ranks = -bids
     if order is not None:
         line = np.lexsort((order, ranks), axis=1)
@@ -98,8 +100,10 @@ def highest_bid(
 def in_whole_units(
     grants: FloatArray, requests: FloatArray, capacity: FloatArray, groups: Groups
 ) -> FloatArray:
-    """Return grants (B, N, R) in whole units: rounded down, and what is left of the capacity (B or 1, K, R)
-    goes to those who lost most by it, a unit each. Nobody gets more than its request, rounded up.
+    """Round grants (B, N, R) to whole units by the largest remainder method.
+
+    Grants are rounded down, and the remaining capacity (B or 1, K, R) goes to the agents with the largest
+    remainders, one unit each. No agent gets more than its request, rounded up.
     """
     base: FloatArray = np.floor(grants + _FULL)
     more: FloatArray = np.where(np.ceil(requests - _FULL) > base, 1.0, 0.0)  # (B, N, R)
@@ -120,9 +124,9 @@ def weighted_random(
     rng: np.random.Generator | None = None,
     **_: Any,
 ) -> FloatArray:
-    """Serve in the order of a lottery: the next one is drawn among those waiting, with odds as their weights.
+    """Serve agents in a random order, drawing the next one with a probability proportional to its weight.
 
-    One draw for all resources of a copy; see `lottery`.
+    All resources of an environment use the same order; see `lottery`.
     """
     if not isinstance(rng, np.random.Generator):
         raise AllocationError(
@@ -133,7 +137,7 @@ def weighted_random(
 
 
 def lottery(rng: np.random.Generator, shape: tuple[int, ...], weights: FloatArray | None) -> FloatArray:
-    """Draw an order (B, N) in which everybody is as likely to be next as its weight says.
+    """Draw an order (B, N) by weighted sampling without replacement.
 
     It takes B * N exponential variates, divided by the weights and sorted (Efraimidis and Spirakis, Weighted
     random sampling with a reservoir, 2006).
@@ -143,11 +147,12 @@ def lottery(rng: np.random.Generator, shape: tuple[int, ...], weights: FloatArra
 
 
 def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> FloatArray:
-    """Serve ascending `ranks` (B, N).
+    """Serve agents by ascending `ranks` (B, N).
 
-    Where agents are in several groups, what those in front take depends on who is in front of them elsewhere.
-    Grants worked out from too much taken in front are too low, and from too little, too high: the two bounds
-    close in on each other, at least by one rank per turn, most often by all that hangs on one full group.
+    If groups overlap, the amount that an earlier agent takes depends on its position in its other groups.
+    Overestimating the earlier agents' amounts gives a lower bound on the grants, and underestimating them
+    gives an upper bound. Alternating between the two fixes at least one rank per iteration, and usually all
+    ranks that depend on one full group.
     """
     if groups.single and groups.num_agents <= _FEW:
         return _serve_few(requests, capacity, ranks)
@@ -163,8 +168,9 @@ def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: Fl
 
 
 def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) -> FloatArray:
-    """Serve one group by comparing everybody with everybody, which for few agents costs less than sorting."""
-    mine, others = ranks[:, :, None], ranks[:, None, :]  # (B, N, 1), (B, 1, N)
+    """Serve a single group by comparing all pairs of agents, which beats sorting for few agents."""
+    mine = ranks[:, :, None]  # (B, N, 1)
+    others = ranks[:, None, :]  # (B, 1, N)
     taken = (others < mine).astype(np.float64) @ requests  # (B, N, R)
     wanted = (others == mine).astype(np.float64) @ requests  # (B, N, R)
     left = np.where(taken >= capacity * (1.0 - _FULL), 0.0, capacity - taken)  # (B, N, R)
@@ -172,20 +178,20 @@ def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) ->
 
 
 class _Line:
-    """The P pairs (group, member) of all copies in a line: copy by copy, group by group, by ascending rank.
+    """The P (group, member) pairs of all environments, sorted by environment, group and rank.
 
     Attributes:
-        agent: (B * P,) row of each place's agent in amounts of shape (B * N, R).
-        ahead: (B * P,) place of the last one of the rank before in the same group; 0 where there is none.
-        leads: (B * P,) whether there is no rank before.
-        place: (B * P,) the places in the order of their agents.
-        served: rows of the agents that have a place, and where their places begin in `place`.
-        limits: (B * P, R) capacity of each place's group.
-        wanted: (B * P, R) what all of its rank ask for there.
+        agent: (B * P,) each entry's row in an array of amounts (B * N, R).
+        ahead: (B * P,) position of the last entry of the previous rank in the same group; 0 if there is none.
+        leads: (B * P,) whether the entry has the first rank in its group.
+        by_agent: (B * P,) the positions, sorted by agent.
+        served: the rows of the agents that have entries, and where their entries begin in `by_agent`.
+        limits: (B * P, R) the capacity of each entry's group.
+        requested: (B * P, R) the total request of each entry's rank within its group.
     """
 
     def __init__(self, requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: FloatArray) -> None:
-        """Line up who makes `requests` (B, N, R) by `ranks` (B, N)."""
+        """Sort the `requests` (B, N, R) by `ranks` (B, N)."""
         self.groups = groups
         self.requests = requests
         copies, num_agents, resources = requests.shape
@@ -199,8 +205,9 @@ class _Line:
         starts[:, groups.starts[:-1][np.diff(groups.starts) > 0]] = True
         new = starts.copy()  # (B, P), first of its rank
         new[:, 1:] |= keys[:, 1:] != keys[:, :-1]
-        begins, rank = np.flatnonzero(new), np.cumsum(new.ravel()) - 1  # of each rank, (B * P,) its number
-        first = begins[rank]  # (B * P,), place where the rank begins
+        begins = np.flatnonzero(new)  # where each rank begins
+        rank = np.cumsum(new.ravel()) - 1  # (B * P,)
+        first = begins[rank]  # (B * P,), position at which the entry's rank begins
         self.leads = starts.ravel()[first]
         self.ahead = np.maximum(first - 1, 0)
         self.agent = (groups.pair_agents[order] + np.arange(copies)[:, None] * num_agents).ravel()
@@ -215,7 +222,7 @@ class _Line:
         self.wanted = np.maximum(of_rank.take(rank, axis=0), SMALLEST)
 
     def grants(self, amounts: FloatArray) -> FloatArray:
-        """Return the grants (B, N, R) where everybody in front takes `amounts` (B, N, R)."""
+        """Return the grants (B, N, R), assuming that earlier agents take `amounts` (B, N, R)."""
         copies, num_agents, resources = amounts.shape
         # (B, P, R)
         line = amounts.reshape(-1, resources).take(self.agent, axis=0).reshape(copies, -1, resources)

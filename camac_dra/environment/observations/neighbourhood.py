@@ -1,6 +1,6 @@
-"""What agents hear from their neighbours in the topology: delayed by distance, sometimes lost.
+"""Message exchange between neighbours in the topology, with distance-based delays and random loss.
 
-Axes, always in this order: B parallel copies, N agents, M neighbours, R resources, F features.
+Axes, always in this order: B environments, N agents, M neighbours, R resources, F features.
 """
 
 from __future__ import annotations
@@ -11,27 +11,28 @@ from scipy import sparse
 from camac_dra.environment.topology import Topology
 
 NEVER = 10**9  # steps
-_LISTED_AGENTS = 32  # up to so many that all hear each other a product is faster than sums by class
-_FEW = 200  # agents of all copies
+_LISTED_AGENTS = 32  # for complete graphs up to this size, a product beats summing by weight class
+_FEW = 200  # total agents over all environments, up to which a dense matrix is used
 
 
 def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
-    """Return how many steps messages take along edges of these weights, ``delay`` per unit, rounded up.
+    """Return each edge's message delay in steps: its weight times ``delay``, rounded up.
 
-    An edge longer than 1 takes one step at least, also without a ``delay``.
+    An edge longer than 1 takes at least one step, even if ``delay`` is 0.
     """
     return np.clip(np.ceil(weight * delay - 1e-9), weight > 1.0, NEVER).astype(np.int64)
 
 
 class Mailbox:
-    """The last row heard from each neighbour, ``delay`` steps old, kept where the newer one was lost.
+    """Holds the last row that each agent received from each neighbour.
 
-    Rows not yet heard in this episode are zero.
+    Rows arrive with a delay, and a lost row leaves the previous one in place. A neighbour's row is zero until
+    the first one of the episode arrives.
 
     Attributes:
-        index: (N, M) numbers of the neighbours, 0 where there is none.
-        known: (N, M) bool, which of them there are.
-        heard: (B, N, M) bool, from whom anything was heard in this episode.
+        index: (N, M) the neighbours' indices, padded with 0.
+        known: (N, M) bool, False for padding.
+        heard: (B, N, M) bool, whether any row from this neighbour has arrived in this episode.
     """
 
     def __init__(
@@ -44,9 +45,9 @@ class Mailbox:
         max_neighbors: int | None = None,
         episode_length: int = NEVER,
     ) -> None:
-        """Listen for rows of ``width`` numbers; ``delay`` is in steps per unit of edge weight, rounded up.
+        """Set up rows of ``width`` numbers; ``delay`` is in steps per unit of edge weight, rounded up.
 
-        What takes longer than an episode is not kept.
+        Rows that would take longer than an episode to arrive are not stored.
         """
         self.loss = loss
         self._topology = topology
@@ -63,24 +64,27 @@ class Mailbox:
         return len(self._sent) == 1 and self.loss == 0.0
 
     def begin(self) -> None:
-        """Forget everything, for new episodes."""
+        """Clear all rows at the start of new episodes."""
         self._clock = 0
         self._first = 0  # time of the oldest row that is kept
-        self._sent = np.zeros((self._depth, *self._rows_sent))  # (D, B, N, F) ring of what was sent
+        self._sent = np.zeros((self._depth, *self._rows_sent))  # (D, B, N, F) ring buffer of sent rows
         self._rows, self.heard = self._nothing()
 
     def connect(self) -> None:
-        """Hear those who are neighbours now.
+        """Update the neighbours after a change in the topology.
 
-        What was heard from those who still are stays. A row is heard once it is as old as the way is long,
-        also if the edge is newer; those that are too old to be kept are not.
+        Rows from the remaining neighbours are kept. A row arrives once its age equals the edge's delay, even
+        if it was sent before the edge was added, unless it has already left the buffer.
         """
-        rows, heard, (pairs, cells) = self._rows, self.heard, self._pairs()
+        rows = self._rows
+        heard = self.heard
+        pairs, cells = self._pairs()
         self._listen()
         self._rows, self.heard = self._nothing()
         pairs_now, cells_now = self._pairs()
         _, old, new = np.intersect1d(pairs, pairs_now, assume_unique=True, return_indices=True)
-        (agent, before), (_, now) = cells[:, old], cells_now[:, new]
+        agent, before = cells[:, old]
+        _, now = cells_now[:, new]
         self._rows[:, agent, now] = rows[:, agent, before]
         self.heard[:, agent, now] = heard[:, agent, before]
         kept = self._sent
@@ -92,7 +96,7 @@ class Mailbox:
             self._sent[times % depth] = kept[times % len(kept)]
 
     def exchange(self, rows: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-        """Send each agent's row (B, N, F) to its neighbours; return what each last heard (B, N, M, F)."""
+        """Send each agent's row (B, N, F) to its neighbours; return the latest received rows (B, N, M, F)."""
         time = self._clock
         self._clock = self._clock + 1
         if self.immediate:
@@ -114,7 +118,7 @@ class Mailbox:
         return self._rows
 
     def _listen(self) -> None:
-        """Take from the topology who hears whom, and how late."""
+        """Read the neighbours and their delays from the topology."""
         index, weight = self._topology.neighbor_arrays(self._most)  # (N, M), (N, M)
         self.index = np.maximum(index, 0)
         self.known = index >= 0
@@ -122,21 +126,21 @@ class Mailbox:
         self._depth = min(int(self._delay.max(initial=0)), self._episode_length) + 1
 
     def _nothing(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return rows (B, N, M, F) and whether they were heard (B, N, M), where nothing was."""
+        """Return zero rows (B, N, M, F) and an all-False mask of received rows (B, N, M)."""
         copies, _, width = self._rows_sent
         return np.zeros((copies, *self.index.shape, width)), np.zeros((copies, *self.index.shape), bool)
 
     def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
-        """Return a number (2 E,) for each agent with one of its neighbours, and the cell (2, 2 E) of both."""
+        """Return a unique key (2 E,) and an (agent, slot) index (2, 2 E) for each directed edge."""
         agent, place = np.nonzero(self.known)
         return agent * len(self.known) + self.index[agent, place], np.stack([agent, place])
 
 
 class NeighbourDemand:
-    """Sums of the neighbours' pending demand by its worth to them: above, at and below one's own weight.
+    """Sums the pending demand of the neighbours with a higher, equal and lower weight than the agent.
 
-    Without delay and loss nothing is stored per neighbour: a product sums it, and large complete graphs,
-    whose edges nobody lists, are summed by class of weight.
+    Without delay and loss, nothing is stored per neighbour and a matrix product computes the sums. Large
+    complete graphs, whose edges are implicit, are summed by weight class.
     """
 
     def __init__(
@@ -160,31 +164,32 @@ class NeighbourDemand:
 
     def begin(self, weights: np.ndarray) -> None:
         """Prepare the sums for the weights (B, N) of new episodes."""
-        self._weights, self._before = weights, np.zeros(self._shape)
+        self._weights = weights
+        self._before = np.zeros(self._shape)
         if self._mailbox is not None:
             self._mailbox.begin()
         self._sort()
 
     def connect(self) -> None:
-        """Sum over those who are neighbours now."""
+        """Update the neighbours after a change in the topology."""
         if self._mailbox is not None:
             self._mailbox.connect()
         self._list_pairs()
         self._sort()
 
     def _list_pairs(self) -> None:
-        """List who hears whom, where no mailbox does and it takes a list."""
+        """List the (receiver, sender) pairs, unless a mailbox or the sums by weight class are used."""
         topology = self._topology
         self._pairs = None
         many = len(topology.agents) > _LISTED_AGENTS
         if self._mailbox is not None or (many and topology.is_complete and topology.largest_weight <= 1.0):
             return
         edges = topology.edges
-        self._pairs = np.concatenate([edges, edges[:, ::-1]]).T  # (2, 2 E) who hears, and whom
-        self._late = np.tile(edge_delays(topology.weights, 0.0), 2)  # (2 E,) by a step, or 0
+        self._pairs = np.concatenate([edges, edges[:, ::-1]]).T  # (2, 2 E) receiver, sender
+        self._late = np.tile(edge_delays(topology.weights, 0.0), 2)  # (2 E,) delay of 0 or 1 steps
 
     def _sort(self) -> None:
-        """Sort neighbours by whether their weight is above, at or below one's own."""
+        """Classify each agent's neighbours as having a higher, equal or lower weight."""
         weights = self._weights
         copies, agents, _ = self._shape
         if self._mailbox is not None:
@@ -195,13 +200,14 @@ class NeighbourDemand:
             self._masks = np.stack(masks, axis=2).astype(float)  # (B, N, 3, M)
         elif self._pairs is not None:
             receiver, sender = self._pairs
-            own, theirs = weights[:, receiver], weights[:, sender]  # (B, 2 E)
+            own = weights[:, receiver]  # (B, 2 E)
+            theirs = weights[:, sender]  # (B, 2 E)
             row = receiver * 3 + np.where(theirs > own, 0, np.where(theirs == own, 1, 2))  # (B, 2 E)
             copy = np.arange(copies)[:, None]
-            # Where some are heard late, what all said a step ago stands behind what they say now.
+            # If any edge is delayed, the previous step's demand is appended after the current one.
             said = agents * (1 + self._late.max(initial=0))
             place = sender + agents * self._late
-            if copies * agents <= _FEW:  # for few a dense product takes less overhead
+            if copies * agents <= _FEW:  # a dense product has less overhead on small problems
                 self._heard = np.zeros((copies, agents * 3, said))
                 self._heard[copy, row, place] = 1.0
                 return
@@ -215,7 +221,7 @@ class NeighbourDemand:
             self._class = group + np.arange(copies)[:, None] * len(values)  # (B, N)
 
     def sums(self, pending: np.ndarray, rng: np.random.Generator) -> np.ndarray:
-        """Return (B, N, 3 R): the neighbours' pending demand above, at and below one's own weight."""
+        """Return the pending demand (B, N, 3 R) of the neighbours with a higher, equal and lower weight."""
         copies, agents, resources = self._shape
         if self._mailbox is not None:
             sums = self._masks @ self._mailbox.exchange(pending, rng)
@@ -229,11 +235,11 @@ class NeighbourDemand:
         return sums.reshape(copies, agents, -1)
 
     def _over_everybody_else(self, pending: np.ndarray) -> np.ndarray:
-        """Return the sums (B, N, 3, R) where everybody hears everybody, by class of weight."""
+        """Return the sums (B, N, 3, R) for a complete graph, computed by weight class."""
         by_class = self._one_hot @ pending  # (B, V, R) ascending in weight
         below = np.cumsum(by_class, axis=1)  # (B, V, R) up to and including the class
         table = np.stack([below[:, -1:] - below, by_class, below - by_class], axis=2)  # (B, V, 3, R)
         sums = table.reshape(-1, *table.shape[2:]).take(self._class, axis=0)
-        # Rounding may leave a hair below zero where an agent is alone in its class.
+        # Rounding may give a tiny negative value if an agent is alone in its class.
         sums[:, :, 1] = np.maximum(sums[:, :, 1] - pending, 0.0)
         return sums

@@ -1,18 +1,26 @@
-"""What agents see: their own row, their neighbours', or everybody's.
+"""Observers: they build each agent's observation from its own features and those of other agents.
 
-Axes, always in this order: B parallel copies, N agents, M neighbours, R resources, K groups, F features.
+Axes, always in this order: B environments, N agents, M neighbours, R resources, K groups, F features.
 
-An agent's own row has, for every resource: new demand, backlog, last request and last grant in nominal fair
-shares; the highest last load and last overload of its groups (up to 100); what it costs to serve a unit, with
-what gets lost on the way; its part of the capacity in units of value, 1 for whoever has the largest. Where
-agents bid, what serving a unit would have cost over its tariff at the last price stands for the last request.
-With ``partial`` the neighbours' pending demand follows, in the agent's fair shares over the number of
-neighbours, and summed by what it is worth to them: all resources of the neighbours above the agent's own
-weight, then of those at it, then of those below. Then sine and cosine of the time of day, the share of the
-episode that is over (or of its last ``horizon`` steps), its own weight over the mean one, whether it is
-present, whatever the dynamics add, and, where ``objective_weights`` are sampled, how much each objective
-counts, in the order of `OBJECTIVES`. Where patience ends, all of these are followed by how much of the queue
-has at most 0, 1, 2, ... steps to spare (see `slacks`), resource by resource.
+An agent's own row starts with these features, each for every resource:
+
+- New demand, backlog, last request and last grant, in nominal fair shares. If agents bid, the last premium
+  per served unit replaces the last request.
+- The highest last load and last overload among its groups, capped at 100.
+- The price of serving one unit, including yield losses.
+- Its share of the capacity in units of value, which is 1 for the agent with the largest share.
+- With ``partial`` only: the pending demand of the neighbours with a higher weight, then an equal weight, then
+  a lower weight, in the agent's fair shares and divided by the number of neighbours.
+
+The row continues with:
+
+- The sine and cosine of the time of day.
+- The elapsed share of the episode, or of its last ``horizon`` steps.
+- The agent's weight relative to the mean weight, and whether the agent is present.
+- The scenario's extra features.
+- If ``objective_weights`` are sampled: the weights, in the order of `OBJECTIVES`.
+- If work has deadlines: the pending work with a slack of at most 0, 1, 2, ... steps (see `slacks`), for every
+  resource.
 """
 
 from __future__ import annotations
@@ -35,22 +43,23 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 logger = logging.getLogger(__name__)
 
-# What belongs to each resource, in order; with `partial` the neighbours' demand follows.
+# Indices of the per-resource features. The last three, the neighbours' demand, exist only with `partial`.
 NEW, WAITING, LAST_REQUEST, LAST_GRANT, LOAD, OVERLOAD, PRICE, CAPACITY, ABOVE, ALIKE, BELOW = range(11)
 _PER_RESOURCE = ABOVE
 PARTIAL_PER_RESOURCE = BELOW + 1
-# What follows, in order.
+# Indices of the scalar features that follow.
 SINE, COSINE, OVER, WEIGHT, PRESENT = range(5)
 _SCALARS = PRESENT + 1
-# The load of a group without capacity is as good as infinite: no number for a network.
+# A group with zero capacity has a practically infinite load, which a network cannot handle.
 _MOST_LOAD = 100.0
 # Smaller built-in features are rounding errors of float64, which scaling would blow up in a column of zeros.
 _MIN_FEATURE = 1e-12
 
 
 def show_paid(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
-    """Return observations (n, F) of agents that bid, with what serving a unit would have cost each over its
-    tariff (n or 1, R): who finds prices by messages knows them, and the environment does not.
+    """Return a copy of bidders' observations (n, F) with the premium per served unit (n or 1, R) filled in.
+
+    Agents that clear the market by exchanging messages know this price, but the environment does not.
     """
     shown = observations.copy()
     resources = paid.shape[-1]
@@ -59,14 +68,12 @@ def show_paid(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
 
 
 class Observer(Protocol):
-    """Makes observations of one kind."""
+    """Builds observations of one type."""
 
     shape: tuple[int, ...]  # of one agent's observation
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Prepare for new episodes of agents with these weights (B, N), who are shown how much each objective
-        counts (B, O); None: they are not.
-        """
+        """Start new episodes with the agents' weights (B, N) and any observed objective weights (B, O)."""
         ...
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
@@ -75,10 +82,10 @@ class Observer(Protocol):
 
 
 class OwnRow:
-    """Writes the part of an observation that concerns the agent itself and its groups.
+    """Writes the part of an observation that describes the agent itself and its groups.
 
-    Everything is written into one array first, in its own unit, and all of it is scaled by one product: many
-    small products would cost most of a step of a small problem.
+    All features are written unscaled into one array and then scaled in a single product, because many small
+    products would dominate the step time of a small problem.
     """
 
     def __init__(
@@ -91,9 +98,11 @@ class OwnRow:
         bids: bool = False,
         horizon: int | None = None,
     ) -> None:
-        """Prepare the scales; weights are shown relative to ``mean_weight``, and so many objectives' as they
-        are. Who ``bids`` sees the price that was paid last in the place of the last request. The episode's
-        end is seen ``horizon`` steps ahead.
+        """Precompute the scale factors.
+
+        Agent weights are shown relative to ``mean_weight``, and ``num_preferences`` objective weights
+        unscaled. With ``bids``, the last premium replaces the last request. The end of the episode becomes
+        visible ``horizon`` steps ahead.
         """
         self._horizon = horizon
         self._bids = bids
@@ -109,16 +118,16 @@ class OwnRow:
         self._slacks = slacks(self._patience)  # (C,)
         self.size = _PER_RESOURCE * self._resources + _SCALARS + self._num_features + num_preferences
         self.size += len(self._slacks) * self._resources
-        self._raw: np.ndarray  # (B, N, F) what is shown, before it is scaled
+        self._raw: np.ndarray  # (B, N, F) the features before scaling
         self._factor: np.ndarray  # (1, N, F)
-        # Views of `_raw`: what belongs to each resource (B, N, R), the scalars (B, N), and the rest.
+        # Views of `_raw`: the per-resource features (B, N, R), the scalars (B, N), and the rest.
         self._columns: list[np.ndarray]
         self._scalars: list[np.ndarray]
         self._features: np.ndarray  # (B, N, X)
         self._more: np.ndarray  # (B, N, Y)
         self._due: np.ndarray  # (B, N, C * R)
         self._floor: np.ndarray  # (width,) smaller values become 0
-        self._reduced: bool  # whether the capacity shown is another than the nominal one
+        self._reduced: bool  # whether the capacity shown differs from the nominal one
 
     def begin(
         self,
@@ -127,15 +136,15 @@ class OwnRow:
         more: np.ndarray | None = None,
         preferences: np.ndarray | None = None,
     ) -> None:
-        """Prepare rows of ``width`` columns for agents with these weights (B, N).
+        """Allocate rows of ``width`` columns for agents with these weights (B, N).
 
-        ``more`` (N, Y) scales columns after the own row that `rows` will be given; ``preferences`` (B, O) are
-        shown as they are.
+        ``extra`` (N, Y) scales the extra columns that `rows` will be given. ``preferences`` (B, O) are shown
+        unscaled.
         """
         r = self._resources
         size = self.size
         own = _PER_RESOURCE * r
-        first = own + (0 if more is None else more.shape[1])  # of the scalars
+        first = own + (0 if more is None else more.shape[1])  # index of the first scalar
         size += first - own
         self._raw = raw = np.zeros((*weights.shape, width), np.float32)
         self._columns = [raw[:, :, index * r : (index + 1) * r] for index in range(_PER_RESOURCE)]
@@ -163,12 +172,14 @@ class OwnRow:
             self.scale_more(more)
 
     def scale_more(self, more: np.ndarray) -> None:
-        """Scale the columns after the own row by ``more`` (N, Y) from now on."""
+        """Set the scale factors (N, Y) of the extra columns."""
         own = _PER_RESOURCE * self._resources
         self._factor[:, :, own : own + more.shape[1]] = more
 
     def rows(self, state: EnvironmentState, more: np.ndarray | None = None) -> np.ndarray:
-        """Return a new array (B, N, width) float32: everybody's row, then ``more`` (B, N, Y), then zeros."""
+        """Return a new float32 array (B, N, width) of every agent's row, with ``extra`` (B, N, Y),
+        zero-padded.
+        """
         offer = state.offer
         groups = self._constraints.groups
         arrivals, backlog, request, grant, load, overload, price, capacity = self._columns
@@ -189,7 +200,7 @@ class OwnRow:
             self._reduced = False
         sine, cosine, over, _, present = self._scalars
         for column, part in zip((sine, cosine), self._dynamics.clock(state.time), strict=True):
-            # Where batches of copies meet the same episodes, the clock is that of one batch.
+            # If several batches see identical episodes, the clock covers only one batch.
             column[...] = part if np.size(part) in (1, len(column)) else np.resize(part, (len(column), 1))
         if self._horizon is None:
             over.fill(state.time / self._episode_length)
@@ -210,14 +221,14 @@ class OwnRow:
 
 
 class PartialObserver:
-    """Own row, then the neighbours' pending demand by its worth; padded with zeros."""
+    """Observes the agent's own row and its neighbours' pending demand by weight, padded with zeros."""
 
     def __init__(
         self, own: OwnRow, demand: NeighbourDemand, fair_share: np.ndarray, topology: Topology, least: int
     ) -> None:
         """Show agents the mean demand of their neighbours in ``topology``, in nominal fair shares (N, R).
 
-        Pad to at ``least`` so many features.
+        Observations are padded to at least ``min_size`` features.
         """
         self._own = own
         self._demand = demand
@@ -236,23 +247,24 @@ class PartialObserver:
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, F) float32."""
         if self._topology.version != self._version:
-            self._version, self._inverse = self._topology.version, self._over_neighbours()
+            self._version = self._topology.version
+            self._inverse = self._over_neighbours()
             self._own.scale_more(self._inverse)
             self._demand.connect()
         return self._own.rows(state, self._demand.sums(state.pending, rng))
 
     def _over_neighbours(self) -> np.ndarray:
-        """Return one over the fair shares and the number of neighbours, for each of the sums (N, 3 R)."""
+        """Return the scale factors (N, 3 R) of the sums: 1 / (fair share * number of neighbours)."""
         neighbours = np.maximum(self._topology.degrees, 1)[:, None]
         return np.tile(1.0 / (self._fair_share * neighbours), (1, 3))
 
 
 class GraphObserver:
-    """Own row and a row for each neighbour, padded; the last column says which rows are real.
+    """Observes the agent's own row and one row per neighbour; the last column marks the valid rows.
 
-    The shape is (1 + M, F + 1): row 0 is the agent's own, row m + 1 that of its m-th neighbour as last heard,
-    which is real once anything was heard in this episode. The shape stays where agents get more neighbours:
-    they see the M nearest ones.
+    The shape is (1 + M, F + 1). Row 0 is the agent's own, and row m + 1 is the latest from its m-th
+    neighbour, which is valid once any row has arrived in this episode. The shape is fixed: an agent that
+    gains neighbours sees only the M nearest.
     """
 
     def __init__(self, own: OwnRow, mailbox: Mailbox, topology: Topology) -> None:
@@ -265,7 +277,7 @@ class GraphObserver:
         self.shape: tuple[int, ...] = (1 + mailbox.index.shape[1], own.size + 1)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Forget what was heard."""
+        """Reset the rows and clear the mailbox."""
         self._own.begin(weights, self._own.size, preferences=preferences)
         self._mailbox.begin()
 
@@ -285,15 +297,15 @@ class GraphObserver:
         return out
 
     def _mention_missing_rows(self) -> None:
-        """Say once that an agent has more neighbours than it has rows for."""
+        """Warn once when an agent has more neighbours than its observation has rows."""
         rows = self.shape[0] - 1
         before = self._degree
         degrees = self._topology.degrees
         self._degree = int(degrees.max())
         if before <= rows < self._degree:
             logger.warning(
-                "%s has %d neighbours now, and sees the nearest %d: environment.max_neighbors makes room for "
-                "more",
+                "%s now has %d neighbours but observes only the nearest %d. Raise environment.max_neighbors "
+                "to observe more",
                 self._topology.agents[int(degrees.argmax())],
                 self._degree,
                 rows,
@@ -301,16 +313,16 @@ class GraphObserver:
 
 
 class FullObserver:
-    """Own row, then everybody's rows in order; padded with zeros."""
+    """Observes the agent's own row, followed by all agents' rows in order, padded with zeros."""
 
     def __init__(self, own: OwnRow, num_agents: int, least_size: int) -> None:
-        """Pad to ``least_size`` features where fewer are needed."""
+        """Pad observations to at least ``min_size`` features."""
         self._own = own
         self.used = own.size * (1 + num_agents)
         self.shape: tuple[int, ...] = (max(self.used, least_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Prepare the rows; nothing is on its way."""
+        """Reset the rows; this observer has no messages in flight."""
         self._own.begin(weights, self._own.size, preferences=preferences)
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
@@ -324,21 +336,21 @@ class FullObserver:
 
 
 class FieldObserver:
-    """What the field shows and nothing else: (X,), or a row for each action (L, X)."""
+    """Observes only the scenario's features: (X,), or one row per action (L, X)."""
 
     def __init__(self, dynamics: Dynamics) -> None:
-        """Raise `ConfigurationError` where the field shows nothing."""
+        """Raise `ConfigurationError` if the scenario has no features."""
         if not dynamics.num_features:
             raise ConfigurationError(
-                "environment.observation_type: 'field' needs a field that shows something, and dynamics.kind "
-                f"{dynamics.problem.dynamics.kind!r} shows nothing of its own: take partial"
+                "environment.observation_type: 'field' needs a scenario with its own features, but "
+                f"dynamics.kind {dynamics.problem.dynamics.kind!r} has none. Use 'partial'"
             )
         choices = () if dynamics.num_choices is None else (dynamics.num_choices,)
         self.shape: tuple[int, ...] = (*choices, dynamics.num_features)
         self._dynamics = dynamics
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
-        """Nothing is kept."""
+        """Do nothing, because this observer is stateless."""
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, *shape) float32."""
@@ -356,12 +368,12 @@ def make_observer(
     num_envs: int,
     num_preferences: int = 0,
 ) -> Observer:
-    """Return the observer that ``config.observation_type`` asks for.
+    """Create the observer for ``config.observation_type``.
 
-    It shows the weights of ``num_preferences`` objectives.
+    Its observations include ``num_preferences`` objective weights.
 
     Raises:
-        ConfigurationError: the field cannot be seen like that.
+        ConfigurationError: the scenario does not support this observation type.
     """
     if config.observation_type == "slack":
         return SlackObserver(constraints, dynamics)
@@ -370,7 +382,7 @@ def make_observer(
     if dynamics.num_choices is not None:
         raise ConfigurationError(
             f"environment.observation_type: must be 'field' with dynamics.kind {config.dynamics.kind!r}, "
-            f"which shows a row for each action, got {config.observation_type!r}"
+            f"which has one observation row per action, got {config.observation_type!r}"
         )
     own = OwnRow(
         constraints,

@@ -42,8 +42,8 @@ class Column(IntEnum):
     DAILY_TARIFF = 5  # averaged over a day
     USUAL_TARIFF = 6  # at this time of the last few days
     LOWEST_AHEAD = 7  # five rows: the lowest usual tariff within each of `_LOOKAHEADS`
-    LATE_COST = 12  # of a unit that misses its deadline
-    HOLDING_COST = 13  # of a unit that waits for a step
+    LATE_COST = 12  # cost of a unit that misses its deadline
+    HOLDING_COST = 13  # cost of a unit that waits for a step
     CLOCK = 14  # four rows: sine and cosine of the time of day, and of twice that
     # The rest is about the agent's fullest pool, relative to its capacity and centred on zero.
     POOL_BACKLOG = 18  # four rows: the work that is due within each of `_HORIZONS`
@@ -66,14 +66,14 @@ def pool_load(columns: Any) -> Any:
 
 
 def hide_price(observations: np.ndarray, num_resources: int) -> np.ndarray:
-    """Return observations (n, F) that say that the current price is unknown."""
+    """Return a copy of the observations (n, F) with the current price marked as unknown."""
     hidden = observations.copy()
     hidden[:, Column.PRICE_KNOWN * num_resources : (Column.PRICE_KNOWN + 1) * num_resources] = 0.0
     return hidden
 
 
 class SlackObserver:
-    """Builds the observations that the module describes, and keeps the running averages in them."""
+    """Builds slack observations (see the module docstring), and maintains their running averages."""
 
     def __init__(self, constraints: Constraints, dynamics: Dynamics) -> None:
         """Raise `ConfigurationError` if the problem has no deadlines."""

@@ -1,10 +1,10 @@
-"""Marginal credit: what an agent's request was worth to everybody.
+"""Marginal credit: the effect of an agent's request on the value of all agents.
 
-``D_i = v_i - sum over j != i of (v_j with request_i = 0, minus v_j)``, a difference reward (Wolpert and Tumer
-2001) with the same draws, contention and allocation computed anew, where the agent's own holding and loss
-terms are kept.
+``D_i = v_i - sum over j != i of (v_j with request_i = 0, minus v_j)`` is a difference reward (Wolpert and
+Tumer 2001). Contention and allocation are recomputed under the same draws, and the agent keeps its own
+holding and loss terms.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from camac_dra.environment.step import Step
 
 # Up to this many agents in one group every pair is computed; above, kinks are sorted.
 _DENSE_AGENTS = 32
-# Copies of the problem played at once, in cells of (B, N, R).
+# Size of one chunk of counterfactual steps, in cells of (B, N, R).
 _CHUNK_CELLS = 1 << 20
-# Other agents, about, whose rewards are asked for to know what one agent's request changed.
+# Approximate number of other agents whose rewards are sampled to estimate the effect of one request.
 _ASKED = 4
-_SAME = 1e-9  # of a grant: amounts that differ by less are the same
+_SAME = 1e-9  # relative tolerance within which two grants count as equal
 
-# Takes agents (Q,) and what each is granted (Q, R), and returns their rewards (Q,).
+# Maps agent indices (Q,) and their grants (Q, R) to their rewards (Q,).
 Ask = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
 def others_gain(step: Step, played: Played, objective: Objective, values: np.ndarray) -> np.ndarray:
-    """Return what the others would gain (B, N) if one agent at a time asked for nothing.
+    """Return, for each agent (B, N), the total gain of the other agents if it requested nothing.
 
-    ``values`` (B, N) are what was ``played`` is worth by the ``objective``. Of values by resource (B, N, R),
-    what they would gain is by resource.
+    ``values`` (B, N) are the step's actual values under ``objective``. If they are per resource (B, N, R), so
+    is the result.
     """
     requests = played.intended
     contest = step.contest
@@ -59,29 +59,29 @@ def others_gain(step: Step, played: Played, objective: Objective, values: np.nda
 
 
 def others_gain_by_asking(step: Step, played: Played, rewards: np.ndarray, ask: Ask) -> np.ndarray:
-    """Return what the others would gain (B, N) if one agent at a time asked for nothing, by rewards that are
-    known for single agents only.
+    """Estimate `others_gain` (B, N) for a reward function that evaluates one agent at a time.
 
-    Who would be granted the same is not asked. Asking takes long, and the others are affected much alike: of
-    more than `_ASKED` every second, third, ... is asked and counts for those between. Which ones, changes
-    from step to step, so that the mean over steps is right.
+    Agents whose grants would not change are skipped. Calls are slow and the other agents are affected
+    similarly, so if more than `_NUM_SAMPLED` are affected, only every k-th is evaluated, with weight k. The
+    sample rotates from step to step, so the mean over steps is unbiased.
 
     Args:
-        step: what decides besides requests.
-        played: what became of them.
-        rewards: (B, N) for that.
-        ask: returns the rewards of other grants.
+        step: the step's inputs other than the requests.
+        step_outcome: the outcome of the actual requests.
+        rewards: (B, N) the rewards for that outcome.
+        query: returns the rewards for other grants.
     """
     grants = played.resolution.grants
     out = np.zeros_like(rewards)
-    if np.array_equal(grants, played.intended):  # nobody was in anybody's way
+    if np.array_equal(grants, played.intended):  # all requests were granted in full
         return out
     copy = np.arange(len(grants))[:, None]  # (B, 1)
     for without, trial in _absences(played.intended):
         others = step.play(trial, len(without)).resolution.grants.reshape(-1, *grants.shape)  # (C, B, N, R)
         differ = (np.abs(others - grants) > _SAME * grants).any(axis=3)  # (C, B, N)
         differ[np.arange(len(without)), :, without] = False
-        stride = np.maximum(-(-differ.sum(axis=2, keepdims=True) // _ASKED), 1)  # (C, B, 1)
+        num_affected = differ.sum(axis=2, keepdims=True)  # (C, B, 1)
+        stride = np.maximum((num_affected + _ASKED - 1) // _ASKED, 1)  # rounded up
         turn = differ.cumsum(axis=2) + step.state.time + copy + without[:, None, None]
         missing, copies, agents = np.nonzero(differ & (turn % stride == 0))  # (Q,) each
         gain = ask(agents, others[missing, copies, agents]) - rewards[copies, agents]
@@ -90,7 +90,7 @@ def others_gain_by_asking(step: Step, played: Played, rewards: np.ndarray, ask: 
 
 
 def _absences(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yield agents (C,), and requests (C * B, N, R) in which one of them after the other asks for nothing."""
+    """Yield chunks of agents (C,), and requests (C * B, N, R) with each one's request zeroed in turn."""
     agents = requests.shape[1]
     chunk = max(1, _CHUNK_CELLS // requests.size)
     for first in range(0, agents, chunk):
@@ -103,11 +103,12 @@ def _absences(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
 def _closed_form(
     step: Step, played: Played, useful: np.ndarray, objective: Objective, by_resource: bool
 ) -> np.ndarray:
-    """Return `others_gain` for proportional sharing over disjoint groups, of linear dynamics.
+    """Return `others_gain` in closed form, for proportional sharing, disjoint groups and linear dynamics.
 
-    Without agent i every other member of its group is granted a larger share of its request, and values are
-    linear in that share up to where nothing is lost any more (of who leaves, that is a share of 1 and never
-    reached). Costs O(N log N) per copy and resource. ``useful`` (B, N, R) is from `Dynamics.useful`.
+    Without agent i, every other member of its group is granted a larger share of its request. Values are
+    linear in that share up to the kink at which no more demand is lost. For a departing agent, the kink is at
+    a share of 1 and is never passed. The cost is O(N log N) per environment and resource. ``useful`` (B, N,
+    R) comes from `Dynamics.useful`.
     """
     now = played.resolution
     lost = played.outcome.lost
@@ -115,7 +116,7 @@ def _closed_form(
     groups = step.contest.groups
     price = step.state.price
     if not np.count_nonzero(now.overload):
-        return np.zeros(requests.shape if by_resource else requests.shape[:2])  # all are granted already
+        return np.zeros(requests.shape if by_resource else requests.shape[:2])  # no overload
     more = _more_without(step, requests, now)  # (B, N, R)
     # Value per unit of share (B, N, R)
     slope = objective.served_over_waiting * useful
@@ -125,7 +126,7 @@ def _closed_form(
     if not (objective.losing_matters and np.count_nonzero(lost)):
         return gain if by_resource else objective.total(gain)
     saved = objective.lost_over_waiting * useful  # (B, N, R) value per unit of share while something is lost
-    kink = lost / np.maximum(useful, SMALLEST)  # (B, N, R) growth of the share from which nothing is
+    kink = lost / np.maximum(useful, SMALLEST)  # (B, N, R) increase in share at which losses stop
     gain -= saved * np.minimum(more, kink)
     if groups.single and requests.shape[1] <= _DENSE_AGENTS and not by_resource:
         return objective.total(gain) + _saved_by_pairs(saved, kink, more)
@@ -134,7 +135,7 @@ def _closed_form(
 
 
 def _more_without(step: Step, requests: np.ndarray, now: Resolution) -> np.ndarray:
-    """Return by how much the share granted to its group grows (B, N, R) without an agent's request."""
+    """Return the increase (B, N, R) in the share granted to each agent's group without its request."""
     contest = step.contest
     groups = step.contest.groups
     without = requests * groups.least_or(contest.inverse(step.state.offer.capacity), 0.0)  # (B, N, R)
@@ -168,8 +169,7 @@ def _saved_by_sorting(saved: np.ndarray, kink: np.ndarray, more: np.ndarray, gro
     group[groups.pair_agents] = groups.pair_groups
     loses = kink > 0.0 if groups.covered else (kink > 0.0) & (group >= 0)[:, None]  # (B, N, R)
     copy, agent, resource = np.nonzero(loses)  # (J,) each
-    # Every row begins with a mark that saves nothing, so that whoever grows by nothing finds it.
-    # (count + J,)
+    # Every row starts with a zero-rate sentinel, which an increase of zero will find. Shapes: (count + J,).
     row = np.concatenate([np.arange(count), (copy * groups.num_groups + group[agent]) * resources + resource])
     rate = np.concatenate([np.zeros(count), saved[loses]])
     until = np.concatenate([np.full(count, -0.5), np.minimum(kink[loses], 1.0)])  # shares grow by 1 at most

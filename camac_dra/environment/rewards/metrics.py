@@ -1,6 +1,6 @@
-"""How well an episode went: the same measures for every policy, trained or not.
+"""Episode metrics, computed in the same way for trained policies and heuristics.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.state import EnvironmentState, Played
 
-SERVED = 0.9  # of what an agent asked for in an episode, for it to count as served
+SERVED = 0.9  # share of its demand in an episode that an agent must get to count as served
 CONFLICT_TOLERANCE = 1e-9
-# What was served in parts may add up to a little less than what was demanded.
+# Partial services may add up to slightly less than the demand.
 _ROUNDING = 1e-9
 
 
@@ -30,9 +30,9 @@ def service_ratios(
 
 
 def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return Jain's index (B,) of the counted ``ratios`` (B, N): 1 when all are equal, 1/n when one has all.
+    """Return Jain's index (B,) of the counted ``ratios`` (B, N): 1 if all are equal, 1/n if one has all.
 
-    Jain, Chiu and Hawe 1984. Nobody counted, or all ratios zero: 1, since all have the same.
+    The index is also 1 if no agent is counted or all ratios are zero. See Jain, Chiu and Hawe (1984).
     """
     kept = ratios * counted
     number = counted.sum(axis=1)
@@ -41,23 +41,23 @@ def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
 
 
 def jain_without_one(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
-    """Return `jain_index` (B, N) of the counted ``ratios`` (B, N) without one agent at a time."""
+    """Return the leave-one-out `jain_index` (B, N) of the counted ``ratios`` (B, N)."""
     kept = ratios * counted
     total = kept.sum(axis=1, keepdims=True) - kept
     number = counted.sum(axis=1, keepdims=True) - counted
-    # Not the sum of all squares less one: of what is nearly nothing, rounding would make anything.
+    # Subtracting one square from the total would suffer from cancellation when the rest is nearly zero.
     others = ~np.eye(ratios.shape[1], dtype=bool)  # (N, N)
     squares = (kept * kept) @ others
     return np.divide(total**2, number * squares, out=np.ones_like(kept), where=squares > 0.0)
 
 
 def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return what was served, times Jain's index of the service ratios (B,), and the same without one agent
-    at a time (B, N).
+    """Return total service times Jain's index of the service ratios (B,), and its leave-one-out values (B,
+    N).
 
-    What was served is in units of value, the mean over resources, summed over agents; arguments are as in
-    `service_ratios`. It is 0 where nobody got anything and all that was demanded where everybody got
-    everything. Half for each of two agents is worth twice as much as all for one and nothing for the other.
+    Service is in units of value, averaged over resources and summed over agents. The arguments are as in
+    `service_ratios`. The result is 0 if nothing is served, and the total demand if everything is. Serving
+    half of each of two agents scores twice as much as serving only one of them in full.
     """
     ratios, had = service_ratios(served, demanded, unit)
     service = (served / unit).mean(axis=2)  # (B, N)
@@ -69,17 +69,17 @@ class Totals:
     """Running sums over an episode, by agent (B, N, R) and by group (B, K, R)."""
 
     def __init__(self, cells: tuple[int, int, int], num_groups: int) -> None:
-        """Begin with nothing for ``cells`` (B, N, R)."""
+        """Start all sums at zero; ``cells`` is the shape (B, N, R)."""
         copies, agents, resources = cells
         self.demanded, self.served, self.lost, self.granted, self.paid, self.waiting = np.zeros((6, *cells))
-        self.asked = np.zeros(cells)  # before any agreement; of bids, what they come to
+        self.asked = np.zeros(cells)  # requests before any agreement; for bids, the cleared quantities
         self.capacity, self.conflicts = np.zeros((2, copies, num_groups, resources))
         self.efficiency = np.zeros((copies, agents))
-        self.reward = np.zeros(copies)  # sum over agents of what they were rewarded
-        self.earned = np.zeros(copies)  # the same by a reward function of the user's own, before any credit
+        self.reward = np.zeros(copies)  # rewards, summed over agents
+        self.earned = np.zeros(copies)  # the sum of a custom reward function, before credit assignment
 
     def add(self, state: EnvironmentState, played: Played, values: np.ndarray) -> None:
-        """Add a step that was worth ``values`` (B, N)."""
+        """Add one step and its ``values`` (B, N) to the sums."""
         outcome = played.outcome
         now = played.resolution
         self.demanded += outcome.demanded
@@ -94,25 +94,29 @@ class Totals:
         self.efficiency += values
 
     def gave_way(self, unit: np.ndarray) -> np.ndarray:
-        """Return the share (B, N) of what each agent asked for that it was not granted, in ``unit`` (R,)."""
-        asked, granted = (self.asked / unit).sum(axis=2), (self.granted / unit).sum(axis=2)  # (B, N)
+        """Return the share (B, N) of each agent's requests that was not granted, in ``unit`` (R,)."""
+        asked = (self.asked / unit).sum(axis=2)  # (B, N)
+        granted = (self.granted / unit).sum(axis=2)  # (B, N)
         return 1.0 - np.divide(granted, asked, out=np.ones_like(asked), where=asked > 0.0)
 
 
 def episode_measures(totals: Totals, constraints: Constraints, steps: int) -> list[dict[str, float]]:
-    """Return the measures of each copy's finished episode of ``steps`` steps.
+    """Return the metrics of each environment's episode after ``steps`` steps.
 
-    ``reward`` and ``efficiency`` are sums over steps and agents (efficiency is the undiscounted team
-    objective in units of value, mean over resources); ``success_rate`` is the share of agents with demand
-    whose served / demanded reached `SERVED`, 1 without any; ``utilisation`` is granted over capacity
-    and ``conflict_rate`` the share of group-steps over capacity, both of groups that bind; ``demanded``,
-    ``served``, ``granted`` and ``lost`` are in units of value (`Constraints.unit`); ``served_share``,
-    ``lost_share`` and ``waiting_share``, what is neither when the episode ends, are of the demand and add up
-    to 1; ``waited`` is the mean number of steps that a unit of demand waits, by Little's law; ``cost`` is
-    price times granted units.
-    ``objective_service``, ``objective_cost`` and ``objective_fairness`` are sums over steps and agents of
-    the objectives of `reward`, whatever is rewarded: the first two add up to ``efficiency``, and
-    the last is `fair_service`.
+    - ``reward``, ``efficiency``: sums over steps and agents. Efficiency is the undiscounted team objective in
+      units of value, averaged over resources.
+    - ``success_rate``: the share of agents with demand whose served / demanded reached `SERVED`; 1 if there
+      was no demand.
+    - ``utilisation``, ``conflict_rate``: granted / capacity, and the share of group-steps over capacity. Both
+      count only the groups that bind.
+    - ``demanded``, ``served``, ``granted``, ``lost``: totals in units of value (`Constraints.unit`).
+    - ``served_share``, ``lost_share``, ``waiting_share``: shares of the demand that add up to 1. The last is
+      the demand still waiting at the end.
+    - ``waited``: the mean number of steps that a unit of demand waits, by Little's law.
+    - ``cost``: price times granted units.
+    - ``objective_service``, ``objective_cost``, ``objective_fairness``: the objectives of `reward`, summed
+      over steps and agents, regardless of the reward function. The first two add up to ``efficiency``, and
+      the last is `fair_service`.
     """
     resources = len(constraints.unit)
     ratios, had = service_ratios(totals.served, totals.demanded, constraints.unit)
@@ -122,8 +126,9 @@ def episode_measures(totals: Totals, constraints: Constraints, steps: int) -> li
     }
     cost = sums.pop("paid")
     waiting = sums.pop("waiting")
-    demand = np.where(sums["demanded"] > 0.0, sums["demanded"], np.inf)  # (B,) shares of nothing are 0
-    reached, asked = (had & (ratios >= SERVED - _ROUNDING)).sum(axis=1), had.sum(axis=1)  # (B,)
+    demand = np.where(sums["demanded"] > 0.0, sums["demanded"], np.inf)  # (B,) no demand gives shares of 0
+    reached = (had & (ratios >= SERVED - _ROUNDING)).sum(axis=1)  # (B,)
+    asked = had.sum(axis=1)  # (B,)
     binds = np.isfinite(totals.capacity)  # (B, K, R)
     binding = binds.sum(axis=(1, 2))  # (B,)
     used = constraints.groups.load(totals.granted) / np.maximum(totals.capacity, 1e-12)  # (B, K, R)

@@ -1,6 +1,6 @@
-"""What a step is worth to each agent: what is served, less its price, less what waits and what is lost.
+"""Each agent's value of a step: the value of served demand, minus its price and the holding and loss costs.
 
-Axes, always in this order: B parallel copies, N agents, R resources.
+Axes, always in this order: B environments, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -22,38 +22,36 @@ class Objective:
     served: np.ndarray  # (B, N, R) value of a unit served
     waiting: np.ndarray  # (B, N, R) cost of a unit that waits for a step
     lost: np.ndarray  # (B, N, R) cost of a unit lost
-    price: np.ndarray  # (1, N, R) of a granted unit, times the price of a `Constraints.unit`
-    defers: bool = False  # whether what waits counts as served already, see `deferring`
+    price: np.ndarray  # (1, N, R) cost of a granted unit, per unit of price
+    defers: bool = False  # whether waiting demand counts as already served, see `deferring`
 
     @classmethod
     def of(cls, weights: np.ndarray, constraints: Constraints, config: EnvironmentConfig) -> Objective:
-        """Prepare for agents with these ``weights`` (B, N), averaged over resources."""
+        """Build the objective for agents with these ``weights`` (B, N), averaged over resources."""
         per_unit = 1.0 / (constraints.unit * len(constraints.unit))  # (R,)
-        scale = np.tile(per_unit, (1, weights.shape[1], 1))  # (1, N, R), multiplied faster than (R,)
+        scale = np.tile(per_unit, (1, weights.shape[1], 1))  # (1, N, R) multiplies faster than (R,)
         worth = weights[..., None] * scale  # (B, N, R)
         return cls(worth, worth * config.holding_cost, worth * config.loss_cost, scale)
 
     def deferring(self, weights: np.ndarray, price: float) -> Objective:
-        """Return the objective in which what waits counts as served already, later, at ``price`` per fair
-        share.
+        """Return a shaped objective that assumes waiting demand is served later, at ``price`` per fair share.
 
-        A unit that is served now then earns what it saves over that price, and one that is lost costs what it
-        would have earned besides. Without discounting, the difference is a potential of the queues (Ng,
-        Harada and Russell 1999): which requests are best stays the same, up to what still waits at the end,
-        but what they are worth shows at once. With a discount factor gamma below 1, waiting units earn
-        interest besides: 1 - gamma of their worth over the price in every step. That makes agents more
-        patient than gamma alone would. Agents whose units are worth less than the price gain nothing by
-        serving them later.
+        Serving a unit now then earns only the saving relative to that price, and losing a unit also forfeits
+        its deferred value. Without discounting, this is potential-based shaping on the queues (Ng, Harada and
+        Russell 1999): the optimal requests are unchanged, apart from the final backlog, but their value is
+        visible immediately. With a discount factor gamma below 1, waiting units also earn interest of 1 -
+        gamma times their value above the price in every step, which makes agents more patient than gamma
+        alone would. Agents whose units are worth less than the price gain nothing by deferring them.
         """
         due = np.maximum(weights - price, 0.0)[..., None] * self.price  # (B, N, R)
         return replace(self, served=self.served - due, lost=self.lost + due, defers=bool(due.any()))
 
     def service(self) -> Objective:
-        """Return the objective of those who do not pay."""
+        """Return the service part of the objective, without the price of grants."""
         return replace(self, price=np.zeros_like(self.price))
 
     def cost(self) -> Objective:
-        """Return the objective in which nothing counts but the price of what is granted."""
+        """Return the cost part of the objective: only the price of grants."""
         nothing = np.zeros_like(self.served)
         return replace(self, served=nothing, waiting=nothing, lost=nothing)
 
@@ -62,8 +60,8 @@ class Objective:
         return self.total(self.by_resource(price, grants, outcome))
 
     def by_resource(self, price: np.ndarray, grants: np.ndarray, outcome: Outcome) -> np.ndarray:
-        """Return what each resource contributes (B, N, R) to `values`."""
-        if outcome.served is grants:  # nothing is lost on the way
+        """Return each resource's contribution (B, N, R) to `values`."""
+        if outcome.served is grants:  # no yield loss
             value = (self.served - price * self.price) * grants
         else:
             value = self.served * outcome.served
@@ -80,32 +78,32 @@ class Objective:
 
     @cached_property
     def served_over_waiting(self) -> np.ndarray:
-        """(B, N, R) what a unit gains that is served instead of waiting."""
+        """(B, N, R) the gain from serving a unit instead of keeping it waiting."""
         return self.served + self.waiting
 
     @cached_property
     def lost_over_waiting(self) -> np.ndarray:
-        """(B, N, R) what a unit costs that is lost instead of waiting, negative where that is cheaper."""
+        """(B, N, R) the extra cost of losing a unit instead of keeping it waiting; may be negative."""
         return self.lost - self.waiting
 
     @cached_property
     def losing_matters(self) -> bool:
-        """Whether it makes a difference if units are lost or wait."""
+        """Whether losing a unit and keeping it waiting differ in cost."""
         return bool(self.lost_over_waiting.any())
 
     @cached_property
     def _costs(self) -> tuple[bool, bool]:
-        """Whether waiting costs anything, and whether losing does; with many resources that saves time."""
+        """Whether the holding and loss costs are non-zero; skipping them saves time with many resources."""
         return bool(self.waiting.any()), bool(self.lost.any())
 
     @cached_property
     def _ones(self) -> np.ndarray:
-        """(R,) whose product with an array is its sum over resources, faster."""
+        """A vector of ones (R,); multiplying by it is faster than summing over resources."""
         return np.ones(self.price.shape[2])
 
 
 def drawn_weights(config: EnvironmentConfig, rng: np.random.Generator, copies: int) -> np.ndarray:
-    """Return the agents' weights (B, N) of one episode in each of B ``copies``."""
+    """Return the agents' weights (B, N) for new episodes, either configured or sampled."""
     if config.weights is not None:
         return np.tile(np.asarray(config.weights, float), (copies, 1))
     size = (copies, config.num_agents)

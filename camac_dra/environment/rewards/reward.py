@@ -1,17 +1,18 @@
-"""What agents are rewarded for, and to whom it is credited.
+"""Reward functions and credit assignment.
 
-Several objectives may be weighed against each other. All are counted in units of value and averaged over
-resources, so that they are of about the same size:
+Several objectives may be weighed against each other. All are measured in units of value and averaged over
+resources, so they have a similar scale:
 
 - **service**: ``weight * served - holding * weight * waiting - loss * weight * lost``
 - **cost**: ``-price * granted``
-- **fairness**: how much `fair_service` grew, which is all that was served so far times Jain's index of the
-  agents' service ratios; in equal parts to all who are present. By resource, it belongs to what was served.
+- **fairness**: the increase in `fair_service`, which is the total service so far times Jain's index of the
+  agents' service ratios. It is split equally among the present agents, and across resources in proportion to
+  the service.
 
 Their weighted sum is ``reward_function`` `efficiency` with the weights (1, 1, 0), `fairness` with (0, 0, 1),
 and `hybrid` with (0.7, 0.7, 0.3).
 
-Axes, always in this order: B parallel copies, N agents, R resources, O objectives.
+Axes, always in this order: B environments, N agents, R resources, O objectives.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ RewardFn = Callable[[str, np.ndarray, np.ndarray], Any]
 
 
 def load_reward_fn(reward_fn: str | RewardFn | None) -> RewardFn | None:
-    """Return the user's reward function, imported where it is given as a dotted path.
+    """Return the user's reward function, importing it if it is given as a dotted path.
 
     Raises:
         ConfigurationError: the path does not lead to a callable.
@@ -59,7 +60,7 @@ def user_rewards(
 ) -> np.ndarray:
     """Return the user's reward (B, N) for grants (B, N, R) out of the pool's nominal capacities (R,).
 
-    The function is called once per agent and copy, see `rewards_of`.
+    The function is called once per agent and environment, see `rewards_of`.
     """
     agents = np.tile(np.arange(len(agent_ids)), len(grants))  # (B * N,)
     rows = grants.reshape(len(agents), -1)
@@ -69,28 +70,29 @@ def user_rewards(
 def rewards_of(
     reward_fn: RewardFn, agent_ids: list[str], capacity: np.ndarray, agents: np.ndarray, grants: np.ndarray
 ) -> np.ndarray:
-    """Return the user's reward (Q,) for each of some ``agents`` (Q,), given by place, with ``grants`` (Q, R).
+    """Return the user's rewards (Q,) for the agent indices ``agents`` (Q,) and their ``grants`` (Q, R).
 
-    The function is called as ``reward_fn(agent_id, allocation, resources)``. ``allocation`` (R,) is what the
-    agent was granted, and ``resources`` (R,) its fair part, a capacity over the number of agents. Both are in
-    shares of that part: ``resources`` is 1 of each. An array that the function returns is averaged.
+    The function is called as ``reward_fn(agent_id, allocation, resources)``. ``allocation`` (R,) is the
+    agent's grant, and ``resources`` (R,) its equal share, the capacity divided by the number of agents. Both
+    are relative to that share, so ``resources`` is all ones. If the function returns an array, its mean is
+    used.
 
     Raises:
-        ConfigurationError: it raised, or returned something that is not a finite number or an array of them.
+        ConfigurationError: the function raised, or returned anything but a finite number or an array of them.
     """
     rewards = np.empty(len(agents))  # (Q,)
     fair_part = np.ones_like(capacity)  # (R,)
     shares = grants * len(agent_ids) / capacity  # (Q, R)
     for row, (agent, allocation) in enumerate(zip(agents.tolist(), shares, strict=True)):
         agent_id = agent_ids[agent]
-        # Copies, so that whatever the function does to its arguments stays with it.
+        # Pass copies, because the function may modify its arguments.
         try:
             returned = reward_fn(agent_id, allocation.copy(), fair_part.copy())
-        except Exception as error:  # whatever somebody else's code raises
+        except Exception as error:  # user code may raise anything
             name = getattr(reward_fn, "__qualname__", type(reward_fn).__qualname__)
             raise ConfigurationError(
                 f"environment.reward_fn: {name}(agent_id, allocation, resources) must return a number,"
-                f" but raised {type(error).__name__}: {error}; it was asked for {agent_id!r} with the"
+                f" but raised {type(error).__name__}: {error}; it was called for {agent_id!r} with the"
                 f" allocation {allocation.tolist()}"
             ) from error
         rewards[row] = _mean(returned)
@@ -103,22 +105,22 @@ def rewards_of(
 
 
 def _mean(returned: Any) -> float:
-    """Return the mean of a number or an array; NaN for what is neither or empty."""
+    """Return the mean of a number or an array, or NaN if it is empty or not numeric."""
     try:
         numbers = np.asarray(returned, np.float64)
-    except (TypeError, ValueError, RuntimeError):  # the last of a tensor with a gradient
+    except (TypeError, ValueError, RuntimeError):  # RuntimeError: a tensor that requires gradients
         return math.nan
     return float(numbers.mean()) if numbers.size else math.nan
 
 
 def _shares(served: np.ndarray) -> np.ndarray:
-    """Return what part each resource has (B, N, R) of what an agent was ``served``, equal ones of nothing."""
+    """Return each resource's share (B, N, R) of an agent's service; equal shares if nothing was served."""
     total = served.sum(axis=2, keepdims=True)
     return np.divide(served, total, out=np.full_like(served, 1.0 / served.shape[2]), where=total > 0.0)
 
 
 def share_among_team(rewards: np.ndarray, present: np.ndarray | None) -> np.ndarray:
-    """Return the mean over the present agents, the same for everybody, of ``rewards`` (B, N) or (B, N, R)."""
+    """Give every agent the mean of the present agents' ``rewards`` (B, N) or (B, N, R)."""
     if present is None:
         mean = rewards.mean(axis=1, keepdims=True)  # (B, 1) or (B, 1, R)
     else:
@@ -129,21 +131,21 @@ def share_among_team(rewards: np.ndarray, present: np.ndarray | None) -> np.ndar
 
 
 class Preferences:
-    """The weights of the objectives in B copies: fixed by the configuration, or drawn per episode.
+    """The objective weights of B environments, either fixed by the configuration or sampled per episode.
 
-    A policy that sees the drawn weights learns to act for all of them at once (Abels et al. 2019; Yang, Sun
-    and Narasimhan 2019), and then does what it is told by whatever weights it is shown.
+    A policy that observes sampled weights learns to act for all of them at once (Abels et al. 2019; Yang, Sun
+    and Narasimhan 2019), and can later be steered by the weights that it is shown.
 
     Attributes:
-        now: (B, O) the weights of the running episodes, None where the efficiency alone is rewarded. Drawn
-            weights add up to 1; those of the configuration are as they were given.
-        shown: whether agents see the weights: where they differ from episode to episode.
+        now: (B, O) the weights of the running episodes, or None if only efficiency is rewarded. Sampled
+            weights add up to 1; configured weights are not normalised.
+        shown: whether agents observe the weights, which they do if the weights are sampled.
     """
 
     def __init__(self, config: EnvironmentConfig, num_envs: int) -> None:
-        """Prepare for ``num_envs`` copies."""
+        """Set up the weights for ``num_envs`` environments."""
         self._num_envs = num_envs
-        self.fixed: np.ndarray | None = None  # (O,) what every copy gets instead of drawn weights
+        self.fixed: np.ndarray | None = None  # (O,) overrides sampling in all environments
         self._concentration = config.objective_concentration
         self.shown = config.objective_weights == SAMPLED
         weights = _configured(config)
@@ -151,15 +153,15 @@ class Preferences:
 
     @property
     def num_features(self) -> int:
-        """How many features of an observation they take."""
+        """The number of observation features that the weights occupy."""
         return len(OBJECTIVES) if self.shown else 0
 
     def fix(self, weights: Mapping[str, float] | Sequence[float] | None) -> None:
         """See `VectorEnvironment.set_preference`."""
         if not self.shown:
             raise ConfigurationError(
-                "preference: acts only with environment.objective_weights 'sampled', where agents see it: "
-                "train with that, or set environment.objective_weights"
+                "preference: requires environment.objective_weights 'sampled', so that agents observe it. "
+                "Train with that setting, or put fixed weights in environment.objective_weights"
             )
         if weights is None:
             self.fixed = None
@@ -168,7 +170,7 @@ class Preferences:
         self.fixed = values / values.sum()
 
     def begin(self, rng: np.random.Generator) -> None:
-        """Draw the weights of new episodes where they are drawn."""
+        """Choose the weights of new episodes, if the weights are sampled."""
         if not self.shown:
             return
         if self.fixed is not None:
@@ -178,7 +180,7 @@ class Preferences:
 
 
 def _configured(config: EnvironmentConfig) -> np.ndarray | None:
-    """Return the weights (O,) that a configuration fixes, None where it fixes none."""
+    """Return the fixed weights (O,) of a configuration, or None if it has none."""
     if isinstance(config.objective_weights, ObjectiveWeights):
         return np.array([getattr(config.objective_weights, name) for name in OBJECTIVES])
     fairness = {"fairness": 1.0, "hybrid": 0.3}.get(config.reward_function)
@@ -186,7 +188,7 @@ def _configured(config: EnvironmentConfig) -> np.ndarray | None:
 
 
 def checked_weights(weights: Mapping[str, float] | Sequence[float], name: str = "weights") -> list[float]:
-    """Return weights, by name or in the order of `OBJECTIVES`, as a list in that order; left out is 0.
+    """Validate objective weights and return them in the order of `OBJECTIVES`; missing names get 0.
 
     Raises:
         ConfigurationError: an objective is unknown, a weight is negative or not finite, or all are zero.
@@ -200,20 +202,19 @@ def checked_weights(weights: Mapping[str, float] | Sequence[float], name: str = 
 
 
 class Rewarder:
-    """Makes rewards of what agents earned: each for itself, shared by the team, or by what each changed for
-    all.
+    """Turns the agents' values into rewards, with individual, team or marginal credit.
+
+    With several objectives, each is credited separately. Fairness is a property of the whole episode, so
+    dropping one request for one step says little about it: falling behind and catching up would be rewarded
+    repeatedly. Its difference reward (Wolpert and Tumer 2001) leaves the agent out entirely instead, and is
+    the increase in `fair_service` minus the increase for the other agents alone.
 
     Attributes:
-        credit: which of these; at first as configured, which is marginal where nothing is said.
-
-    With several objectives each is credited by itself. Fairness is a property of the whole episode, and one
-    step without a request says little of it: to lag behind and catch up would be rewarded again and again.
-    Its difference reward (Wolpert and Tumer 2001) leaves the agent out instead: by how much more
-    `fair_service` grew than that of the others alone.
+        credit: the credit assignment; initially the configured one, which defaults to marginal.
     """
 
     def __init__(self, config: EnvironmentConfig, constraints: Constraints, preferences: Preferences) -> None:
-        """Reward as ``config`` says, several objectives by the weights in force in ``preferences``.
+        """Set up the rewards of ``config``; ``preferences`` supplies the current objective weights.
 
         Raises:
             ConfigurationError: the path of the user's reward function does not lead to a callable.
@@ -228,11 +229,10 @@ class Rewarder:
     def rewards(
         self, step: Step, played: Played, objective: Objective, earned: np.ndarray, totals: Totals
     ) -> tuple[np.ndarray, np.ndarray | None, dict[str, np.ndarray]]:
-        """Return rewards (B, N), zero for absent agents, the same by resource (B, N, R), and arrays for the
-        step's ``info``.
+        """Return the rewards (B, N), the per-resource rewards (B, N, R) or None, and extra ``info`` arrays.
 
-        ``earned`` (B, N) is what the step is worth by ``objective``, or (B, N, R) by resource: only then are
-        there rewards by resource. ``totals`` hold the step already.
+        Absent agents get zero. ``earned`` is the step's value under ``objective``, either (B, N) or (B, N,
+        R); only the latter gives per-resource rewards. ``totals`` must already include the step.
         """
         present = step.state.offer.present
         info: dict[str, np.ndarray] = {}
@@ -249,7 +249,7 @@ class Rewarder:
         return (credited, None, info) if credited.ndim == 2 else (credited.sum(axis=2), credited, info)
 
     def _credited(self, step: Step, played: Played, objective: Objective, earned: np.ndarray) -> np.ndarray:
-        """Return what was ``earned`` by one objective (B, N) or (B, N, R) as it is credited."""
+        """Apply credit assignment to the values ``earned`` under one objective, (B, N) or (B, N, R)."""
         if self.credit == "marginal" and self._reward_fn is not None:
             ask = partial(rewards_of, self._reward_fn, self._agent_ids, self._pool)
             return earned - others_gain_by_asking(step, played, earned, ask)
@@ -257,15 +257,13 @@ class Rewarder:
             return earned - others_gain(step, played, objective, earned)
         if self.credit == "team":
             return share_among_team(earned, step.state.offer.present)
-        # The totals keep what was earned, and whoever gets the rewards may scale them in place.
+        # Copy, because the totals keep ``earned`` and callers may scale the rewards in place.
         return earned.copy()
 
     def _weighted(
         self, step: Step, played: Played, objective: Objective, totals: Totals, by_resource: bool
     ) -> tuple[np.ndarray, dict[str, np.ndarray]]:
-        """Return rewards (B, N) or (B, N, R), and the arrays by objective that `VectorEnvironment.step`
-        describes.
-        """
+        """Return the weighted rewards (B, N) or (B, N, R), and the per-objective ``info`` arrays."""
         seen = (step.state.price, played.resolution.grants, played.outcome)
         parts = (objective.service(), objective.cost())
         earned = [part.by_resource(*seen) if by_resource else part.values(*seen) for part in parts]
@@ -282,7 +280,7 @@ class Rewarder:
             fairness = fairness[..., None] * shares
             due = due[..., None] * shares
         objectives = np.stack([*earned, fairness], axis=2)  # (B, N, O) or (B, N, O, R)
-        rewards = np.stack([*credited, due], axis=2)  # as these
+        rewards = np.stack([*credited, due], axis=2)  # same shape
         now = self._preferences.now
         assert now is not None
         weighted = np.einsum("bno...,bo->bn...", rewards, now)
@@ -293,9 +291,9 @@ class Rewarder:
         return weighted, {"objectives": objectives, "objective_rewards": rewards, "preferences": now}
 
     def _growth(self, outcome: Outcome, totals: Totals, defers: bool) -> tuple[np.ndarray, np.ndarray]:
-        """Return by how much this step raised `fair_service` (B,), and without one agent at a time (B, N).
+        """Return this step's increase in `fair_service` (B,), and its leave-one-out values (B, N).
 
-        Where what waits counts as served already, the step only lowers it, by what it lost.
+        If waiting demand counts as already served, only the step's losses change it.
         """
         served = totals.served
         demanded = totals.demanded
