@@ -13,16 +13,14 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
-from importlib.util import find_spec
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from camac_dra.utils.file_handler import output_errors
+from camac_dra.utils.schema import Config
+from camac_dra.utils.shipped_data import DATA, shipped_name
+from camac_dra.utils.shipped_data import local_copy as local_copy
 
-if TYPE_CHECKING:
-    from camac_dra.utils.schema import Config
-
-DATA = "_camac_dra_data"  # the folder of data files, which nodes find on their import path
 MOST_BYTES = 90 * 2**20  # of data files; they pass through the memory of Ray's head
 
 logger = logging.getLogger(__name__)
@@ -42,21 +40,8 @@ def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
                 continue
             with output_errors(data):
                 data.mkdir(exist_ok=True)
-                shutil.copyfile(file, data / _packed_name(file))
+                shutil.copyfile(file, data / shipped_name(file))
         yield [*code_here(), *([str(data)] if data.exists() else [])]
-
-
-def local_copy(path: str) -> str:
-    """Return where this node has a data file: in the copy that came with the run, or else at ``path``."""
-    spec = find_spec(DATA)
-    for folder in (spec and spec.submodule_search_locations) or ():
-        if (copy := Path(folder) / _packed_name(path)).is_file():
-            return str(copy)
-    return path
-
-
-def _packed_name(path: str) -> str:
-    return hashlib.sha256(os.fsencode(path)).hexdigest()[:16] + Path(path).suffix
 
 
 def data_files(config: Config) -> list[str]:

@@ -24,7 +24,7 @@ from pydantic.fields import FieldInfo
 from pydantic_core import CoreSchema
 
 from camac_dra.utils.schema.conditions import If
-from camac_dra.utils.shipping import local_copy
+from camac_dra.utils.shipped_data import local_copy
 
 logger = logging.getLogger(__name__)
 

@@ -15,8 +15,8 @@ from pydantic import BaseModel
 from pydantic.json_schema import GenerateJsonSchema, NoDefault
 from pydantic_core.core_schema import WithDefaultSchema
 
-from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.schema import NEEDED, About, Config, Section
+from camac_dra.utils.schema.yaml_format import inline_yaml
 
 Node = dict[str, Any]  # of a JSON schema
 

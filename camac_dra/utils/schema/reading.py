@@ -9,11 +9,11 @@ from typing import Any
 
 import yaml
 
-from camac_dra.utils.config.config_file import TEXT, parse_yaml, plain_tag
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, alternatives, step_into, tree_of
 from camac_dra.utils.schema.traces import KINDS, DynamicsConfig
+from camac_dra.utils.schema.yaml_format import TEXT, parse_yaml, plain_tag
 
 # What a JSON schema calls the types that YAML sees in plain text.
 _KINDS = {

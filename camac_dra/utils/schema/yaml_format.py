@@ -1,0 +1,161 @@
+"""Parse and write YAML by the rules of version 1.2, rejecting duplicate keys.
+
+PyYAML follows YAML 1.1, in which ``1e-3`` is a string, ``no`` is false, ``010`` is eight and ``2019-05-01``
+is a date. Here ``1e-3`` is a number, ``010`` is ten, and the other two are strings.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import yaml
+
+from camac_dra.utils.errors import ConfigurationError
+from camac_dra.utils.schema.base import shown
+
+MOST_DIGITS = 100  # of a whole number that is looked at
+MOST_NODES = 200_000  # with aliases expanded: a small file can stand for billions
+DEEPEST = 50
+
+TEXT = "tag:yaml.org,2002:str"
+_RESOLVERS = (
+    ("tag:yaml.org,2002:null", r"~|null|Null|NULL|", ["~", "n", "N", ""]),
+    ("tag:yaml.org,2002:bool", r"true|True|TRUE|false|False|FALSE", list("tTfF")),
+    ("tag:yaml.org,2002:int", r"[-+]?[0-9][0-9_]*|0o[0-7]+|0x[0-9a-fA-F]+", list("-+0123456789")),
+    (
+        "tag:yaml.org,2002:float",
+        r"[-+]?(\.[0-9]+|[0-9][0-9_]*(\.[0-9_]*)?)([eE][-+]?[0-9]+)?|[-+]?\.(inf|Inf|INF)|\.(nan|NaN|NAN)",
+        list("-+0123456789."),
+    ),
+    ("tag:yaml.org,2002:merge", r"<<", ["<"]),
+)
+
+
+class _Loader(yaml.SafeLoader):
+    """YAML 1.2's plain scalars; mappings with a key given twice are refused."""
+
+    yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
+
+    def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
+        """Say what is wrong with a value that is not of the kind that its tag says."""
+        try:
+            return super().construct_object(node, deep)
+        except (ArithmeticError, AttributeError, LookupError, ValueError) as error:
+            given, kind = shown(node.value), node.tag.removeprefix("tag:yaml.org,2002:")
+            reason = str(error) if isinstance(error, ConfigurationError) else f"{given} is no !!{kind}"
+            raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
+
+    def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+        """Refuse a key that is there already, instead of letting the last one win."""
+        first: dict[str, int] = {}
+        for key, _ in node.value:
+            if key.tag != "tag:yaml.org,2002:merge" and key.value in first:
+                problem = f"{key.value!r} is given twice, first in line {first[key.value]}"
+                raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
+            first[key.value] = key.start_mark.line + 1
+        return super().construct_mapping(node, deep)
+
+    def construct_whole(self, node: yaml.ScalarNode) -> int:
+        """Leading zeros are no octal notation, as YAML 1.2 has it; underscores may group digits."""
+        text = str(self.construct_scalar(node)).replace("_", "")
+        return parse_int(text, 0 if re.match("0[xo]", text) else 10)
+
+
+class _Dumper(yaml.SafeDumper):
+    """Quotes what either version of YAML would take for something else than a string."""
+
+    def ignore_aliases(self, data: Any) -> bool:
+        """Write equal objects out in full."""
+        return True
+
+    def represent_text(self, text: str) -> yaml.ScalarNode:
+        """Escape what cannot be printed, line breaks of all kinds among it."""
+        style = None if text.isprintable() else '"'
+        return self.represent_scalar(TEXT, text, style=style)
+
+
+for _tag, _pattern, _first in _RESOLVERS:
+    _Loader.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
+    _Dumper.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
+_Dumper.add_representer(str, _Dumper.represent_text)
+_Loader.add_constructor("tag:yaml.org,2002:int", _Loader.construct_whole)
+
+
+def parse_int(text: str, base: int = 10) -> int:
+    """Parse an integer; raise `ConfigurationError` unless its magnitude is below 2^63."""
+    if len(text) <= MOST_DIGITS and abs(number := int(text, base)) < 2**63:
+        return number
+    raise ConfigurationError(f"a whole number must be below 2^63, got one of {len(text)} digits")
+
+
+def parse_yaml(
+    text: str,
+    name: str,
+    places: dict[str, str] | None = None,
+    retype: Callable[[yaml.Node], None] | None = None,
+) -> Any:
+    """Return what a YAML text stands for; ``places`` gets the line of each setting by its dotted path.
+
+    ``retype`` may change what a scalar is taken for, by its tag, before it is read.
+
+    Raises:
+        ConfigurationError: malformed, a key given twice, or nested or repeated beyond all reason.
+    """
+    try:
+        loader = _Loader(text)
+        node = loader.get_single_node()
+        if node is None:
+            return None
+        for count, (path, line) in enumerate(_walk(node, "", 0)):
+            if count > MOST_NODES:
+                raise ConfigurationError(f"{name}: must have at most {MOST_NODES} entries, aliases included")
+            if places is not None:
+                places.setdefault(path, f"line {line}")
+        if retype is not None:
+            retype(node)
+        return loader.construct_document(node)
+    except yaml.MarkedYAMLError as error:
+        mark = error.problem_mark or error.context_mark
+        where = f", line {mark.line + 1}, column {mark.column + 1}" if mark else ""
+        raise ConfigurationError(f"{name}{where}: not valid YAML: {error.problem or error.context}") from None
+    except yaml.YAMLError as error:
+        raise ConfigurationError(f"{name}: not valid YAML: {error}") from None
+    except RecursionError:
+        raise ConfigurationError(f"{name}: must be nested at most {DEEPEST} levels deep") from None
+
+
+def plain_tag(text: str) -> str:
+    """Return what YAML takes a whole text without quotes for: the tag of a number, of null, `TEXT`, ..."""
+    return str(_Loader("").resolve(yaml.ScalarNode, text, (True, False)))
+
+
+def dump_yaml(data: Any) -> str:
+    """Return plain data as YAML that ``parse_yaml`` reads back to the same data; keys keep their order."""
+    return yaml.dump(data, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=100)
+
+
+def inline_yaml(value: Any) -> str:
+    """Return one value as YAML on one line."""
+    text = yaml.dump(
+        value, Dumper=_Dumper, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**6
+    )
+    return text.removesuffix("\n").removesuffix("\n...")
+
+
+def _walk(node: yaml.Node, path: str, depth: int) -> Iterator[tuple[str, int]]:
+    if depth > DEEPEST:
+        raise RecursionError
+    if isinstance(node, yaml.MappingNode):
+        for key, value in node.value:
+            if not isinstance(key, yaml.ScalarNode):
+                problem = f"a key must be a name, got a {'list' if key.id == 'sequence' else key.id}"
+                raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
+            below = f"{path}.{key.value}" if path else str(key.value)
+            yield below, key.start_mark.line + 1
+            yield from _walk(value, below, depth + 1)
+    elif isinstance(node, yaml.SequenceNode):
+        for i, value in enumerate(node.value):
+            yield f"{path}.{i}", value.start_mark.line + 1
+            yield from _walk(value, f"{path}.{i}", depth + 1)
