@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import re
 from functools import cache
-from importlib import import_module
 from typing import Any
 
 import yaml
 
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import Config
+from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.catalog import Node, alternatives, step_into, tree_of
 from camac_dra.utils.schema.traces import KINDS, DynamicsConfig
 from camac_dra.utils.schema.yaml_format import TEXT, parse_yaml, plain_tag
@@ -70,10 +69,12 @@ def _node_at(path: str) -> Node | None:
 @cache
 def _options_of_fields() -> Node:
     """Return what ``environment.dynamics.options`` may say in any of our fields."""
+    from camac_dra.environment.dynamics import dynamics_class  # a higher layer, which imports this one
+
     found: dict[str, Node] = {}
     for kind in KINDS.keys() - DynamicsConfig.model_fields.keys():
-        module, _, name = KINDS[kind].rpartition(".")
-        tree = tree_of(getattr(import_module(module), name).Settings)
+        scenario = dynamics_class(EnvironmentConfig(dynamics=DynamicsConfig(kind=kind)))
+        tree = tree_of(scenario.Settings)
         for option, node in tree["properties"].items():
             found.setdefault(option, {"anyOf": []})["anyOf"] += alternatives(node)
     return {"type": "object", "properties": {**found, "evaluation": {"type": "object", "properties": found}}}
