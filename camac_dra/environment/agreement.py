@@ -16,7 +16,7 @@ from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
 from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.state import repeated
 
-_LEAST_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive value
+_MIN_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive value
 
 
 def in_fair_shares(amounts: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
@@ -101,14 +101,14 @@ class PriceAgreement:
             weights: (..., N) value of a served unit.
             queues: (..., N, R) maximum requests, in nominal fair shares.
         """
-        whole = requests[..., None, :]
+        full_request = requests[..., None, :]
         if len(self.prices) == 1:
-            return whole
-        worth = weights[..., None, None]  # (..., N, 1, 1 or R)
+            return full_request
+        value = weights[..., None, None]  # (..., N, 1, 1 or R)
         if self.by_queue:
-            worth = worth * np.maximum(queues, _LEAST_QUEUE)[..., None, :]
+            value = value * np.maximum(queues, _MIN_QUEUE)[..., None, :]
         prices = np.array(self.prices)[:, None]  # (L, 1)
-        return whole * np.minimum(1.0, worth / np.maximum(prices, SMALLEST))
+        return full_request * np.minimum(1.0, value / np.maximum(prices, SMALLEST))
 
     def __call__(self, requests: FloatArray, context: AgreementContext) -> FloatArray:
         """Return the quantities (B, N, R) that clear the market for the requests (B, N, R)."""
@@ -126,9 +126,11 @@ AGREEMENTS = {
 """The rules for reducing requests that exceed a capacity, keyed by `environment.agreement`."""
 
 
-def agreed(agreement: Agreement, context: AgreementContext, requests: np.ndarray, copies: int) -> np.ndarray:
+def apply_agreement(
+    agreement: Agreement, context: AgreementContext, requests: np.ndarray, repeats: int
+) -> np.ndarray:
     """Apply an agreement to stacked batches of requests (repeats * B, N, R); it can only lower them."""
     arrays = (context.capacity, context.weights, context.queues)
-    capacity, weights, queues = (repeated(array, copies, len(context.weights)) for array in arrays)
-    many = AgreementContext(capacity, context.groups, weights, queues)
-    return np.minimum(agreement(requests, many), requests)
+    capacity, weights, queues = (repeated(array, repeats, len(context.weights)) for array in arrays)
+    stacked = AgreementContext(capacity, context.groups, weights, queues)
+    return np.minimum(agreement(requests, stacked), requests)

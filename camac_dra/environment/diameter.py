@@ -21,33 +21,33 @@ def diameter(edges: np.ndarray, size: int) -> int:
         return 0
     both = np.concatenate([edges, edges[:, ::-1]]).T  # (2, 2 E)
     graph = sparse.csr_array((np.ones(both.shape[1]), tuple(both)), shape=(size, size))
-    least = np.zeros(size, np.intp)  # (N,) lower bound on each node's eccentricity
-    most = np.full(size, size)  # (N,) upper bound
+    lower = np.zeros(size, np.intp)  # (N,) lower bound on each node's eccentricity
+    upper = np.full(size, size)  # (N,) upper bound
     for sweep in range(_SWEEPS):
-        node = int(most.argmax() if sweep % 2 else least.argmin())
+        node = int(upper.argmax() if sweep % 2 else lower.argmin())
         distance = csgraph.dijkstra(graph, indices=node, unweighted=True).astype(np.intp)  # (N,)
         farthest = distance.max()
-        least = np.maximum(least, np.maximum(distance, farthest - distance))
-        most = np.minimum(most, farthest + distance)
-    found = int(least.max())
-    if found == size // 2 and nx.is_biconnected(nx.Graph(edges.tolist())):
-        return found  # any two nodes lie on a cycle, so no distance exceeds half the size
-    while (open_nodes := np.flatnonzero(most > found)).size:
+        lower = np.maximum(lower, np.maximum(distance, farthest - distance))
+        upper = np.minimum(upper, farthest + distance)
+    best = int(lower.max())
+    if best == size // 2 and nx.is_biconnected(nx.Graph(edges.tolist())):
+        return best  # any two nodes lie on a cycle, so no distance exceeds half the size
+    while (open_nodes := np.flatnonzero(upper > best)).size:
         words = max(1, _WORKING_BYTES // (8 * graph.nnz))
-        some = open_nodes[: 64 * words]
-        found = max(found, _farthest(graph, some))
-        most[some] = 0
-    return found
+        sources = open_nodes[: 64 * words]
+        best = max(best, _max_eccentricity(graph, sources))
+        upper[sources] = 0
+    return best
 
 
-def _farthest(graph: sparse.csr_array, nodes: np.ndarray) -> int:
+def _max_eccentricity(graph: sparse.csr_array, nodes: np.ndarray) -> int:
     """Return the largest eccentricity among ``nodes`` (n,)."""
-    numbers = np.arange(len(nodes))
+    positions = np.arange(len(nodes))
     reached = np.zeros((graph.shape[0], (len(nodes) + 63) // 64), np.uint64)  # (N, W) one bit per source
-    reached[nodes, numbers // 64] = np.uint64(1) << (numbers % 64).astype(np.uint64)
-    everything = np.bitwise_or.reduce(reached)  # (W,)
+    reached[nodes, positions // 64] = np.uint64(1) << (positions % 64).astype(np.uint64)
+    all_sources = np.bitwise_or.reduce(reached)  # (W,)
     hops = 0
-    while (reached != everything).any():
+    while (reached != all_sources).any():
         reached |= np.bitwise_or.reduceat(reached[graph.indices], graph.indptr[:-1])
         hops += 1
     return hops

@@ -71,9 +71,9 @@ class Dynamics(ABC):
         self.problem = problem
         self.constraints = constraints
         self.num_envs = num_envs
-        own = getattr(problem.dynamics, problem.dynamics.kind, None)  # built-in scenarios only
+        builtin = getattr(problem.dynamics, problem.dynamics.kind, None)  # built-in scenarios only
         options = problem.dynamics.training_options
-        self.settings: Any = own or checked(self.Settings, options, "environment.dynamics.options")
+        self.settings: Any = builtin or checked(self.Settings, options, "environment.dynamics.options")
         self.episode_length = problem.max_episode_length
         self.num_agents, self.num_resources = constraints.fair_share.shape
         self.cells = (num_envs, self.num_agents, self.num_resources)
@@ -143,13 +143,13 @@ def dynamics_class(problem: EnvironmentConfig) -> type[Dynamics]:
         ConfigurationError: the path does not lead to a `Dynamics`.
     """
     kind = problem.dynamics.kind
-    found = import_callable(KINDS.get(kind, kind), "environment.dynamics.kind")
-    if not (isinstance(found, type) and issubclass(found, Dynamics)):
+    cls = import_callable(KINDS.get(kind, kind), "environment.dynamics.kind")
+    if not (isinstance(cls, type) and issubclass(cls, Dynamics)):
         raise ConfigurationError(
             f"environment.dynamics.kind: must be one of {', '.join(KINDS)}, or the path of a Dynamics, "
-            f"got {kind!r}, which is {found!r}"
+            f"got {kind!r}, which is {cls!r}"
         )
-    return found
+    return cls
 
 
 def make_dynamics(problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> Dynamics:

@@ -37,13 +37,13 @@ class EpisodeLog:
         self._version = topology.version
         self._steps: list[tuple[str, np.ndarray]] = []
 
-    def note(self, name: str, value: np.ndarray) -> None:
+    def record(self, name: str, value: np.ndarray) -> None:
         """Record a call of the method ``name``, with a copy of its argument."""
-        given = np.asarray(value)
-        self._note_changes()
-        self._steps.append((name, np.array(given, np.int32 if given.dtype.kind in "iu" else None)))
+        array = np.asarray(value)
+        self._record_changes()
+        self._steps.append((name, np.array(array, np.int32 if array.dtype.kind in "iu" else None)))
 
-    def _note_changes(self) -> None:
+    def _record_changes(self) -> None:
         """Record the topology if it has changed since the last call."""
         if self._topology.version != self._version:
             self._version = self._topology.version
@@ -51,12 +51,12 @@ class EpisodeLog:
                 self._steps.pop()
             self._steps.append((CONNECT, self._topology.changes))
 
-    def saved(self) -> dict[str, Any]:
+    def to_dict(self) -> dict[str, Any]:
         """Return a copy of the log as plain data."""
-        self._note_changes()
+        self._record_changes()
         calls = {}
-        for number, (name, group) in enumerate(groupby(self._steps, itemgetter(0))):
-            calls[f"{number:06d} {name}"] = np.stack([value for _, value in group])
+        for index, (name, group) in enumerate(groupby(self._steps, itemgetter(0))):
+            calls[f"{index:06d} {name}"] = np.stack([value for _, value in group])
         return {
             "rngs": {name: json.dumps(state) for name, state in self._rngs.items()},
             "episode": self._episode,

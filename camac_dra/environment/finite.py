@@ -25,7 +25,7 @@ def all_finite(values: np.ndarray) -> bool:
 
 
 def check_finite(
-    what: str,
+    kind: str,
     values: np.ndarray,
     agent_ids: Sequence[str],
     state: EnvironmentState,
@@ -41,13 +41,13 @@ def check_finite(
     """
     if all_finite(values):
         return
-    suspects = [*_from_dynamics(state, outcome), (f"the {what}", values)]
+    suspects = [*_from_dynamics(state, outcome), (f"the {kind}", values)]
     name, array = next((name, array) for name, array in suspects if not all_finite(array))
-    place = tuple(np.argwhere(~(np.abs(array) <= FLOAT32_MAX))[0])
-    agent = repr(agent_ids[place[1]]) if array.ndim > 1 and array.shape[1] == len(agent_ids) else "all agents"
+    index = tuple(np.argwhere(~(np.abs(array) <= FLOAT32_MAX))[0])
+    agent = repr(agent_ids[index[1]]) if array.ndim > 1 and array.shape[1] == len(agent_ids) else "all agents"
     raise ConfigurationError(
-        f"environment.dynamics: {what}s must be finite in float32, but {name} of {agent} is {array[place]}, "
-        f"at step {state.time} of the episode in environment {place[0]}"
+        f"environment.dynamics: {kind}s must be finite in float32, but {name} of {agent} is {array[index]}, "
+        f"at step {state.time} of the episode in environment {index[0]}"
     )
 
 

@@ -63,12 +63,12 @@ class Heuristic(RequestPolicy):
         Raises:
             ConfigurationError: the scenario does not list this heuristic, or does not meet its requirements.
         """
-        own = env.dynamics.heuristics
+        supported = env.dynamics.heuristics
         kind = env.config.dynamics.kind
-        if type(self) not in own:
+        if type(self) not in supported:
             raise ConfigurationError(f"{self.name}: does not support environment.dynamics.kind {kind!r}")
-        if (lack := self.lacks(env.config)) is not None:
-            raise ConfigurationError(f"{self.name}: {lack}")
+        if (missing := self.lacks(env.config)) is not None:
+            raise ConfigurationError(f"{self.name}: {missing}")
         return env.dynamics
 
     def begin(self, env: VectorEnvironment) -> None:

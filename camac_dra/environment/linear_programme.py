@@ -13,11 +13,11 @@ from camac_dra.utils.time_limit import refuse_late, seconds_left
 
 def best_within(
     gain: np.ndarray,
-    uses: Any,
+    matrix: Any,
     limits: np.ndarray,
-    most: ArrayLike = np.inf,
+    upper: ArrayLike = np.inf,
     presolve: bool = True,
-    **more: Any,
+    **kwargs: Any,
 ) -> Any:
     """Maximise ``gain @ x`` subject to ``matrix @ x <= limits`` and ``0 <= x <= upper``.
 
@@ -30,10 +30,10 @@ def best_within(
     """
     from scipy.optimize import linprog  # slow to load
 
-    bounds = np.stack(np.broadcast_arrays(0.0, most, gain)[:2], axis=1)
+    bounds = np.stack(np.broadcast_arrays(0.0, upper, gain)[:2], axis=1)
     options = {"presolve": presolve, "time_limit": min(max(seconds_left(), 0.0), 1e9)}
-    found = linprog(-gain, uses, limits, bounds=bounds, options=options, **more)
+    result = linprog(-gain, matrix, limits, bounds=bounds, options=options, **kwargs)
     refuse_late()
-    if found.x is None:
-        raise OracleError(f"the linear programme must have a solution, got: {found.message}")
-    return found
+    if result.x is None:
+        raise OracleError(f"the linear programme must have a solution, got: {result.message}")
+    return result

@@ -65,12 +65,12 @@ def record_episodes(config: EnvironmentConfig | Mapping[str, Any], num_envs: int
     env.reset(seed)
     first = env.state
     draws = []
-    nothing = np.zeros_like(env.state.pending)
-    demanded = np.zeros_like(nothing)
+    zeros = np.zeros_like(env.state.pending)
+    demanded = np.zeros_like(zeros)
     for _ in range(env.episode_length):
         draws.append(env.state.draw)
-        demanded += env.dynamics.settle(env.state.world, env.state.draw, nothing)[1].demanded
-        env.step_requests(nothing)
+        demanded += env.dynamics.settle(env.state.world, env.state.draw, zeros)[1].demanded
+        env.step_requests(zeros)
     return Episodes(env.dynamics, first.weights, first.world, draws, demanded)
 
 

@@ -11,7 +11,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import PRICES, demand_of, falling
+from camac_dra.environment.allocation.market import PRICES, demand_of, non_increasing
 from camac_dra.environment.state import EnvironmentState, Offer
 from camac_dra.utils.errors import ActionError, check_array, check_each
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -62,7 +62,7 @@ class RequestReader:
         self,
         actions: np.ndarray,
         agents: np.ndarray,
-        most: np.ndarray,
+        max_request: np.ndarray,
         fair_share: np.ndarray,
         menu: np.ndarray | None = None,
         pending: np.ndarray | None = None,
@@ -80,11 +80,11 @@ class RequestReader:
         Raises:
             ActionError: an action is out of range, of the wrong type or not finite, or the shape is wrong.
         """
-        offer = Offer(most[None], menu=None if menu is None else menu[None])
-        waiting = offer.most if pending is None else pending[None]
+        offer = Offer(max_request[None], menu=None if menu is None else menu[None])
+        demand = offer.most if pending is None else pending[None]
         shape = (1, len(agents), *self._shape[2:])
         limit = self._limit[agents]
-        return self._read(np.asarray(actions)[None], shape, offer, waiting, fair_share[None], limit)[0]
+        return self._read(np.asarray(actions)[None], shape, offer, demand, fair_share[None], limit)[0]
 
     def _read(
         self,
@@ -97,12 +97,12 @@ class RequestReader:
     ) -> np.ndarray:
         """Convert actions of the expected ``shape`` to requests (B, n, R) or bids (B, n, P, R)."""
         if len(shape) == 4:
-            part = self._checked("actions", actions, shape, offer.present, 1.0)
+            part = self._check_numbers("actions", actions, shape, offer.present, 1.0)
             return demand_of(part, offer.most, pending)
         if offer.menu is not None:
-            return _picked(offer.menu, self._checked_levels(actions, shape, offer.present), offer.most)
+            return _look_up_menu(offer.menu, self._check_levels(actions, shape, offer.present), offer.most)
         unit = fair_share if self._in_shares else np.where(np.isfinite(limit), limit, offer.most)
-        return np.minimum(offer.most, self._parts(actions, shape, offer.present) * unit)
+        return np.minimum(offer.most, self._to_multiples(actions, shape, offer.present) * unit)
 
     def from_amounts(self, amounts: np.ndarray, state: EnvironmentState) -> np.ndarray:
         """Validate requests (B, N, R) in resource units, and clip them to the maximum request.
@@ -112,19 +112,21 @@ class RequestReader:
         """
         bids = np.ndim(amounts) == 4
         shape = (*self._cells[:2], len(PRICES), self._cells[2]) if bids else self._cells
-        checked = self._checked("requests", amounts, shape, state.offer.present, np.inf)
+        checked = self._check_numbers("requests", amounts, shape, state.offer.present, np.inf)
         if bids:
-            return falling(np.minimum(checked, state.offer.most[:, :, None]))
+            return non_increasing(np.minimum(checked, state.offer.most[:, :, None]))
         return np.minimum(checked, state.offer.most)
 
-    def _parts(self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None) -> np.ndarray:
+    def _to_multiples(
+        self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
+    ) -> np.ndarray:
         """Convert actions to multiples of the request unit, (B, n, 1) or (B, n, R)."""
         if isinstance(self.space, spaces.Box):
-            return self._checked("actions", actions, shape, present, 1.0) * self._largest
-        multiples = self._levels.take(self._checked_levels(actions, shape, present))
+            return self._check_numbers("actions", actions, shape, present, 1.0) * self._largest
+        multiples = self._levels.take(self._check_levels(actions, shape, present))
         return multiples[..., None] if multiples.ndim == 2 else multiples
 
-    def _checked_levels(
+    def _check_levels(
         self, actions: np.ndarray, shape: tuple[int, ...], present: np.ndarray | None
     ) -> np.ndarray:
         """Validate discrete action levels and return them, with 0 for absent agents."""
@@ -134,41 +136,41 @@ class RequestReader:
         if levels.shape != shape:
             raise ActionError(f"actions must have the shape {shape}, got {levels.shape}")
         if present is not None:
-            levels = np.where(_over_cells(present, levels), levels, 0)
+            levels = np.where(_broadcast_mask(present, levels), levels, 0)
         last = len(self._levels) - 1
         unsigned = levels.view(np.uint64) if levels.dtype == np.int64 else levels.astype(np.uint64)
         fits = unsigned <= last  # negative levels wrap around to very large values
         check_each("actions", levels, fits, f"levels from 0 to {last}", ActionError)
         return levels
 
-    def _checked(
+    def _check_numbers(
         self,
         name: str,
-        given: np.ndarray,
+        values: np.ndarray,
         shape: tuple[int, ...],
         present: np.ndarray | None,
         largest: float,
     ) -> np.ndarray:
         """Validate numbers between 0 and ``largest`` and return them, with 0 for absent agents."""
-        numbers = check_array(name, given, ActionError, shape)
+        numbers = check_array(name, values, ActionError, shape)
         if present is not None:
-            numbers = np.where(_over_cells(present, numbers), numbers, 0.0)
+            numbers = np.where(_broadcast_mask(present, numbers), numbers, 0.0)
         fits = (numbers >= 0.0) & (numbers <= largest)  # NaN fails both
         rule = "non-negative numbers" if largest == np.inf else f"numbers from 0 to {largest:g}"
         check_each(name, numbers, fits, rule, ActionError)
         return numbers
 
 
-def _over_cells(present: np.ndarray, values: np.ndarray) -> np.ndarray:
+def _broadcast_mask(present: np.ndarray, values: np.ndarray) -> np.ndarray:
     """Return ``present`` (B, N) in a shape that broadcasts against ``values`` (B, N) or (B, N, R)."""
     return present.reshape(present.shape + (1,) * (values.ndim - 2))
 
 
-def _picked(menu: np.ndarray, levels: np.ndarray, most: np.ndarray) -> np.ndarray:
+def _look_up_menu(menu: np.ndarray, levels: np.ndarray, max_request: np.ndarray) -> np.ndarray:
     """Look up levels (B, n) in an `Offer.menu`; return requests (B, n, R) clipped to ``max_request``."""
     if menu.ndim == 4:
-        return np.minimum(most, np.take_along_axis(menu, levels[:, :, None, None], axis=2)[:, :, 0])
+        return np.minimum(max_request, np.take_along_axis(menu, levels[:, :, None, None], axis=2)[:, :, 0])
     resource = np.take_along_axis(menu, levels[..., None], axis=2)  # (B, n, 1)
-    requests = np.zeros_like(most)
-    np.put_along_axis(requests, resource, np.take_along_axis(most, resource, axis=2), axis=2)
+    requests = np.zeros_like(max_request)
+    np.put_along_axis(requests, resource, np.take_along_axis(max_request, resource, axis=2), axis=2)
     return requests

@@ -51,16 +51,16 @@ def stakes(config: EnvironmentConfig) -> str | None:
     if trace is None:
         return None
     price = f"prices come from {trace.price}" if trace.price else f"a unit costs {trace.price_base:g}"
-    counts = "all agents count the same"
+    weighting = "all agents count the same"
     if config.weights is not None:
-        counts = f"agents are weighted by environment.weights ({shown(config.weights)})"
-    again = ""
+        weighting = f"agents are weighted by environment.weights ({shown(config.weights)})"
+    note = ""
     if trace.evaluation is None:
-        again = (
+        note = (
             " Evaluation uses the same trace as training: set "
             f"environment.dynamics.{config.dynamics.kind}.evaluation to hold out part of it."
         )
-    return f"In this trace {price}, and {counts}.{again}"
+    return f"In this trace {price}, and {weighting}.{note}"
 
 
 def generators(seed: int) -> dict[str, np.random.Generator]:

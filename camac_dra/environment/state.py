@@ -99,15 +99,15 @@ class Played:
     outcome: Outcome
     paid: np.ndarray  # (B, N or 1, R) premium per unit above the tariff, if agents bid
 
-    def arrays(self, before: EnvironmentState) -> dict[str, np.ndarray]:
+    def arrays(self, state: EnvironmentState) -> dict[str, np.ndarray]:
         """Return the ``info`` arrays documented in `VectorEnvironment.step`."""
         outcome = self.outcome
         resolution = self.resolution
         return {
             "requests": self.requests,
-            "pending": before.pending,
-            "capacity": before.capacity,
-            "price": before.price,
+            "pending": state.pending,
+            "capacity": state.capacity,
+            "price": state.price,
             "load": resolution.load,
             "overload": resolution.overload,
             "grants": resolution.grants,
@@ -126,8 +126,8 @@ def repeated(tree: Any, copies: int, num_envs: int) -> Any:
     if copies == 1:
         return tree
     if isinstance(tree, np.ndarray):
-        alike = tree.ndim == 0 or len(tree) < num_envs
-        return tree if alike else np.tile(tree, (copies, *(1,) * (tree.ndim - 1)))
+        broadcasts = tree.ndim == 0 or len(tree) < num_envs
+        return tree if broadcasts else np.tile(tree, (copies, *(1,) * (tree.ndim - 1)))
     if isinstance(tree, dict):
         return {name: repeated(value, copies, num_envs) for name, value in tree.items()}
     if is_dataclass(tree) and not isinstance(tree, type):

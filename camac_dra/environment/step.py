@@ -14,24 +14,36 @@ from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import EnvironmentState, Offer, Played, World, repeated
 
-FREE = np.zeros((1, 1, 1))  # a zero price that broadcasts to (B, N, R)
+ZERO_PRICE = np.zeros((1, 1, 1))  # a zero price that broadcasts to (B, N, R)
 
 
-def look(
-    dynamics: Dynamics, draw: Any, time: int, weights: np.ndarray, world: World, before: Played | None = None
+def build_state(
+    dynamics: Dynamics,
+    draw: Any,
+    time: int,
+    weights: np.ndarray,
+    world: World,
+    previous: Played | None = None,
 ) -> EnvironmentState:
     """Build the state of step ``time`` from the ``previous`` step's outcome (None in the first step)."""
     offer = dynamics.offer(world, draw)
     constraints = dynamics.constraints
     pending = offer.most if offer.pending is None else offer.pending
-    if before is None:
-        nothing, calm = (
-            np.zeros((len(weights), *each.shape)) for each in (constraints.fair_share, constraints.capacity)
+    if previous is None:
+        per_agent, per_group = (
+            np.zeros((len(weights), *array.shape)) for array in (constraints.fair_share, constraints.capacity)
         )
-        last = (nothing, nothing, nothing, calm, calm, FREE)
+        last = (per_agent, per_agent, per_agent, per_group, per_group, ZERO_PRICE)
     else:
-        now = before.resolution
-        last = (before.outcome.waiting, before.requests, now.grants, now.load, now.overload, before.paid)
+        resolution = previous.resolution
+        last = (
+            previous.outcome.waiting,
+            previous.requests,
+            resolution.grants,
+            resolution.load,
+            resolution.overload,
+            previous.paid,
+        )
     return EnvironmentState(
         time=time,
         weights=weights,
@@ -41,7 +53,7 @@ def look(
         pending=pending,
         backlog=last[0],
         capacity=constraints.capacity[None] if offer.capacity is None else offer.capacity,
-        price=FREE if offer.price is None else offer.price,
+        price=ZERO_PRICE if offer.price is None else offer.price,
         fair_share=_fair_share(offer, constraints),
         last_request=last[1],
         last_grant=last[2],
@@ -71,12 +83,12 @@ class Step:
     """All inputs that determine the outcome of a step, except for the requests."""
 
     dynamics: Dynamics
-    contest: Contest
+    contention_model: Contest
     state: EnvironmentState  # before the step
     order: np.ndarray | None  # (B, N) service order, lowest first
     agree: Agree | None  # the agreement, None without one
 
-    def play(self, requests: np.ndarray, copies: int = 1) -> Played:
+    def simulate(self, requests: np.ndarray, repeats: int = 1) -> Played:
         """Simulate the step for stacked batches of requests (repeats * B, N, R), without side effects.
 
         Bids (repeats * B, N, P, R) are cleared by the market. The result fits the capacities, so the
@@ -88,18 +100,18 @@ class Step:
         capacity = state.offer.capacity
         weights = state.weights
         order = self.order
-        most = state.offer.most
-        if copies > 1:
-            everything = (world, draw, capacity, weights, order, most)
-            world, draw, capacity, weights, order, most = (
-                repeated(tree, copies, len(state.weights)) for tree in everything
+        max_request = state.offer.most
+        if repeats > 1:
+            inputs = (world, draw, capacity, weights, order, max_request)
+            world, draw, capacity, weights, order, max_request = (
+                repeated(tree, repeats, len(state.weights)) for tree in inputs
             )
-        paid = FREE
+        paid = ZERO_PRICE
         if requests.ndim == 4:
-            room = self.dynamics.constraints.capacity[None] if capacity is None else capacity
-            agreed, paid = cleared(requests, room, self.contest.groups)
+            available = self.dynamics.constraints.capacity[None] if capacity is None else capacity
+            agreed, paid = cleared(requests, available, self.contention_model.groups)
         else:
-            agreed = requests if self.agree is None else self.agree(requests, copies)
-        resolution = self.contest.resolve(agreed, capacity, weights, order, most)
+            agreed = requests if self.agree is None else self.agree(requests, repeats)
+        resolution = self.contention_model.resolve(agreed, capacity, weights, order, max_request)
         settled = self.dynamics.settle(world, draw, resolution.grants)
         return Played(requests, agreed, resolution, *settled, paid)

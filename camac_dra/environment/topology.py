@@ -19,8 +19,8 @@ from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
 from camac_dra.utils.shipping import local_copy
 
 _KINDS: tuple[str, ...] = get_args(TopologyKind)
-_MOST_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake
-_MOST_CELLS = 20_000_000  # entries in the neighbour arrays, 16 bytes each
+_MAX_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake
+_MAX_CELLS = 20_000_000  # entries in the neighbour arrays, 16 bytes each
 
 
 class Topology:
@@ -44,13 +44,13 @@ class Topology:
                 different weight.
         """
         self.agents = list(agents)
-        self._index = {name: number for number, name in enumerate(self.agents)}
+        self._index = {name: index for index, name in enumerate(self.agents)}
         if len(self._index) < max(len(self.agents), 1):
-            twice = [f"{name!r} twice" for name, count in Counter(self.agents).items() if count > 1]
-            raise TopologyError(f"agents must be one or more unique names, got {(twice or ['none'])[0]}")
+            duplicates = [f"{name!r} twice" for name, count in Counter(self.agents).items() if count > 1]
+            raise TopologyError(f"agents must be one or more unique names, got {(duplicates or ['none'])[0]}")
         self.version = 0
         # The original weights of changed edges; None for an edge that was added.
-        self._before: dict[tuple[int, int], float | None] = {}
+        self._original_weights: dict[tuple[int, int], float | None] = {}
         # Nodes are agent indices. None stands for a complete graph of unit weights whose edges are implicit.
         self._graph: nx.Graph | None = nx.empty_graph(len(self.agents))
         for connection in connections:
@@ -58,12 +58,12 @@ class Topology:
                 raise TopologyError(
                     f"a connection must be a tuple (a, b) or (a, b, weight), got {connection!r}"
                 )
-            a, b, weight = self._edge(*connection)
-            known = self._graph.get_edge_data(a, b, {"weight": weight})["weight"]
-            if known != weight:
+            a, b, weight = self._check_edge(*connection)
+            existing = self._graph.get_edge_data(a, b, {"weight": weight})["weight"]
+            if existing != weight:
                 raise TopologyError(
                     f"the edge between {connection[0]!r} and {connection[1]!r} must have one weight,"
-                    f" got {known:g} and {weight:g}"
+                    f" got {existing:g} and {weight:g}"
                 )
             self._graph.add_edge(a, b, weight=weight)
 
@@ -96,7 +96,9 @@ class Topology:
             topology = cls(agents, _read_graphml(options.file, list(agents)))
         else:
             topology = cls(agents)
-            topology._graph = None if kind == "fully_connected" else _generated(kind, len(agents), options)
+            topology._graph = (
+                None if kind == "fully_connected" else _generate_graph(kind, len(agents), options)
+            )
         named: dict[int | str, str] = dict(enumerate(agents))
         for edge in options.edges:
             a, b = (named.get(agent, str(agent)) for agent in edge.agents)
@@ -112,7 +114,7 @@ class Topology:
             TopologyError: an unknown agent, the same agent twice, or a weight that is negative or not finite;
                 or the edges of a complete graph would be too many to store.
         """
-        self._put(*self._edge(agent1, agent2, weight))
+        self._set_edge(*self._check_edge(agent1, agent2, weight))
 
     def get_neighbors(self, agent_id: str) -> list[str]:
         """Return the names of the agent's neighbours, in the order of `agents`.
@@ -154,13 +156,13 @@ class Topology:
     @property
     def edges(self) -> np.ndarray:
         """(E, 2) the agent indices of each edge; raises `TopologyError` if there are too many to store."""
-        return np.fromiter(chain.from_iterable(self._written_out().edges), np.int64).reshape(-1, 2)
+        return np.fromiter(chain.from_iterable(self._explicit_graph().edges), np.int64).reshape(-1, 2)
 
     @property
     def weights(self) -> np.ndarray:
         """(E,) the weight of each of the `edges`."""
         return np.array(
-            [weight for *_, weight in self._written_out().edges(data="weight", default=1.0)], float
+            [weight for *_, weight in self._explicit_graph().edges(data="weight", default=1.0)], float
         )
 
     @property
@@ -198,22 +200,23 @@ class Topology:
         width = max_neighbors
         if width is None:
             width = size - 1 if graph is None else max(degree for _, degree in graph.degree)
-        if size * width > _MOST_CELLS:
+        if size * width > _MAX_CELLS:
             raise TopologyError(
-                f"neighbor_arrays must have at most {_MOST_CELLS:,} cells, got {size} agents with up to"
+                f"neighbor_arrays must have at most {_MAX_CELLS:,} cells, got {size} agents with up to"
                 f" {width} neighbours: lower max_neighbors, or use another topology (grid, random, ...)"
             )
         if graph is None:
-            agent, next_ones = np.indices((size, min(width, size - 1))).reshape(2, -1)  # (2E,)
-            neighbor = (agent + next_ones + 1) % size
+            agent, offset = np.indices((size, min(width, size - 1))).reshape(2, -1)  # (2E,)
+            neighbor = (agent + offset + 1) % size
             length = np.ones(len(agent))
         else:
             rows = nx.to_scipy_sparse_array(graph, format="coo", dtype=float)
-            (agent, neighbor), length = rows.coords, rows.data  # (2E,)
+            agent, neighbor = rows.coords  # (2E,)
+            length = rows.data
         order = np.lexsort(((neighbor - agent) % size, length, agent))
-        order = order[_place_in_row(agent[order]) < width]
+        order = order[_position_in_row(agent[order]) < width]
         order = order[np.lexsort((neighbor[order], agent[order]))]
-        cells = agent[order], _place_in_row(agent[order])
+        cells = agent[order], _position_in_row(agent[order])
         index = np.full((size, width), -1)
         weight = np.zeros((size, width))
         index[cells] = neighbor[order]
@@ -223,30 +226,30 @@ class Topology:
     @property
     def changes(self) -> np.ndarray:
         """(C, 3) the edges added or changed by `add_edge`: both agent indices and the current weight."""
-        changed = [(a, b, self._written_out().edges[a, b]["weight"]) for a, b in self._before]
+        changed = [(a, b, self._explicit_graph().edges[a, b]["weight"]) for a, b in self._original_weights]
         return np.array(changed, float).reshape(-1, 3)
 
     @changes.setter
     def changes(self, edges: np.ndarray) -> None:
-        for (a, b), weight in self._before.items():
+        for (a, b), weight in self._original_weights.items():
             if weight is None:
-                self._written_out().remove_edge(a, b)
+                self._explicit_graph().remove_edge(a, b)
             else:
-                self._written_out().add_edge(a, b, weight=weight)
-        self.version += len(self._before)
-        self._before.clear()
+                self._explicit_graph().add_edge(a, b, weight=weight)
+        self.version += len(self._original_weights)
+        self._original_weights.clear()
         for a, b, weight in edges.tolist():
-            self._put(int(a), int(b), weight)
+            self._set_edge(int(a), int(b), weight)
 
-    def _put(self, a: int, b: int, weight: float) -> None:
+    def _set_edge(self, a: int, b: int, weight: float) -> None:
         """Add or update an edge, and remember its original weight."""
-        graph = self._written_out()
-        known = graph.edges[a, b].get("weight", 1.0) if graph.has_edge(a, b) else None
-        self._before.setdefault((min(a, b), max(a, b)), known)
+        graph = self._explicit_graph()
+        previous = graph.edges[a, b].get("weight", 1.0) if graph.has_edge(a, b) else None
+        self._original_weights.setdefault((min(a, b), max(a, b)), previous)
         graph.add_edge(a, b, weight=weight)
         self.version += 1
 
-    def _edge(self, agent1: str, agent2: str, weight: float = 1.0) -> tuple[int, int, float]:
+    def _check_edge(self, agent1: str, agent2: str, weight: float = 1.0) -> tuple[int, int, float]:
         """Validate an edge, and return its two agent indices and its length."""
         a = self._index_of(agent1)
         b = self._index_of(agent2)
@@ -268,20 +271,20 @@ class Topology:
             check_one_of("agent", agent_id, self.agents, TopologyError)
         return self._index[agent_id]
 
-    def _written_out(self) -> nx.Graph:
+    def _explicit_graph(self) -> nx.Graph:
         """Return the graph, first materialising the edges of an implicit complete graph."""
         if self._graph is None:
-            _refuse_too_many(self.num_edges)
+            _check_num_edges(self.num_edges)
             self._graph = nx.complete_graph(len(self.agents))
         return self._graph
 
 
-def _place_in_row(row: np.ndarray) -> np.ndarray:
+def _position_in_row(row: np.ndarray) -> np.ndarray:
     """Return each entry's position within its row, given the entries' sorted row indices."""
     return np.arange(len(row)) - np.searchsorted(row, row)
 
 
-def _generated(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
+def _generate_graph(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
     """Return a graph over 0 to ``size`` - 1; see `Topology.generate`."""
     if kind == "star":
         return nx.star_graph(size - 1)
@@ -293,21 +296,21 @@ def _generated(kind: str, size: int, options: TopologyOptions) -> nx.Graph:
         return rectangle.subgraph(range(size)).copy()
     if kind == "geometric":
         radius = options.radius
-        _refuse_too_many(math.comb(size, 2) * min(math.pi * radius**2, 1.0) / 2)
+        _check_num_edges(math.comb(size, 2) * min(math.pi * radius**2, 1.0) / 2)
         while not nx.is_connected(graph := nx.random_geometric_graph(size, radius, seed=options.seed)):
             radius *= 1.1
         return graph
     graph = nx.cycle_graph(size) if size > 1 else nx.empty_graph(1)
     if kind == "random":
-        _refuse_too_many(math.comb(size, 2) * options.edge_probability)
+        _check_num_edges(math.comb(size, 2) * options.edge_probability)
         graph.add_edges_from(nx.fast_gnp_random_graph(size, options.edge_probability, options.seed).edges)
     return graph
 
 
-def _refuse_too_many(edges: float) -> None:
-    if edges > _MOST_EDGES:
+def _check_num_edges(edges: float) -> None:
+    if edges > _MAX_EDGES:
         raise TopologyError(
-            f"a topology must have at most {_MOST_EDGES:,} edges, got about {int(edges):,}: lower"
+            f"a topology must have at most {_MAX_EDGES:,} edges, got about {int(edges):,}: lower"
             " edge_probability or radius, or use fully_connected, which stores no edges"
         )
 
@@ -326,17 +329,17 @@ def _read_graphml(file: str | None, agents: list[str]) -> Iterator[tuple[str, st
         raise TopologyError(
             f"topology_options.file must be a readable GraphML file, got {file!r}: {error}"
         ) from error
-    numbered = {str(number): name for number, name in enumerate(agents)}
+    numbered = {str(index): name for index, name in enumerate(agents)}
     names = {}
-    for node, known in graph.nodes(data=True):
-        name = str(known.get("label", known.get("name", node)))
+    for node, attributes in graph.nodes(data=True):
+        name = str(attributes.get("label", attributes.get("name", node)))
         names[node] = numbered.get(name.removeprefix("n"), name)
     if sorted(names.values()) != sorted(agents):
-        stranger = next((name for name in names.values() if name not in agents), "")
+        unknown = next((name for name in names.values() if name not in agents), "")
         raise TopologyError(
             f"topology_options.file {file!r} must have a node for each of {len(agents)} agents, named after"
             f" the agents ({agents[0]!r}, ...) or numbered 0 to {len(agents) - 1},"
-            f" got {stranger or len(names)!r}." + did_you_mean(stranger, agents)
+            f" got {unknown or len(names)!r}." + did_you_mean(unknown, agents)
         )
-    for a, b, known in graph.edges(data=True):
-        yield names[a], names[b], known.get("weight", 1.0)
+    for a, b, attributes in graph.edges(data=True):
+        yield names[a], names[b], attributes.get("weight", 1.0)

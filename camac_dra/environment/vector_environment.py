@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 from gymnasium import spaces
 
-from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, agreed
+from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, apply_agreement
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import Contest
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
@@ -27,12 +27,12 @@ from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
 from camac_dra.environment.observations.observer import make_observer
 from camac_dra.environment.request_reader import RequestReader
-from camac_dra.environment.rewards.metrics import Totals, episode_measures
+from camac_dra.environment.rewards.metrics import Totals, compute_episode_metrics
 from camac_dra.environment.rewards.objective import Objective, drawn_weights
 from camac_dra.environment.rewards.reward import Preferences, Rewarder
 from camac_dra.environment.settings import environment_section, generators
 from camac_dra.environment.state import EnvironmentState, repeated
-from camac_dra.environment.step import Step, look
+from camac_dra.environment.step import Step, build_state
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_whole
@@ -99,7 +99,7 @@ class VectorEnvironment:
         if num_envs % alike:
             raise ConfigurationError(f"num_envs must be a multiple of alike ({alike}), got {num_envs}")
         self.num_envs = num_envs
-        self._for_all = partial(repeated, copies=alike, num_envs=num_envs // alike)
+        self._tile = partial(repeated, copies=alike, num_envs=num_envs // alike)
         self.num_agents = self.config.num_agents
         self.num_resources = self.config.num_resources
         self.agent_ids = self.config.agent_ids
@@ -116,20 +116,26 @@ class VectorEnvironment:
         self.dynamics = dynamics(self.config, self.constraints, num_envs // alike)
         self._preferences = Preferences(self.config, num_envs)
         extra = self._preferences.num_features
-        shown = self.config
+        observer_config = self.config
         if endless:  # mid-episode is furthest from both the empty start and the final rush
-            shown = shown.model_copy(update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS})
-        self._observer = make_observer(shown, self.constraints, self.topology, self.dynamics, num_envs, extra)
+            observer_config = observer_config.model_copy(
+                update={"max_episode_length": _ENDLESS, "horizon": 2 * _ENDLESS}
+            )
+        self._observer = make_observer(
+            observer_config, self.constraints, self.topology, self.dynamics, num_envs, extra
+        )
         self._reader = RequestReader(self.config, self.constraints, num_envs)
-        self._contest = Contest(self.config, self.constraints)
+        self._contention_model = Contest(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
-        self._everybody = np.ones((num_envs, self.num_agents), bool)
+        self._all_present = np.ones((num_envs, self.num_agents), bool)
         self._seed_generators(seed)
         self.state: EnvironmentState
         self._totals: Totals
         self._objective: Objective
         self._deferral_price: float | None = None
-        self._rewarded: Objective  # the objective used for rewards; differs only with a deferral price
+        self._reward_objective: (
+            Objective  # the objective used for rewards; differs only with a deferral price
+        )
         self._by_resource = False
         self._over = True
         self._log: EpisodeLog
@@ -151,7 +157,7 @@ class VectorEnvironment:
     def present(self) -> np.ndarray:
         """(B, N) bool: which agents take part in the next decision."""
         present = self.state.offer.present
-        return self._everybody if present is None else present
+        return self._all_present if present is None else present
 
     def requests_from_actions(self, actions: np.ndarray) -> np.ndarray:
         """Convert ``actions`` to requests (B, N, R) in the current state, ignoring absent agents.
@@ -171,14 +177,14 @@ class VectorEnvironment:
         Raises:
             ActionError: a request is negative or NaN, or the shape does not fit.
         """
-        asked = self._reader.from_amounts(requests, self.state)
-        step = self._this_step(copy.deepcopy(self._rngs["mechanism"]))
-        return replace(step, agree=None).play(asked).resolution.grants
+        clipped = self._reader.from_amounts(requests, self.state)
+        step = self._current_step(copy.deepcopy(self._rngs["mechanism"]))
+        return replace(step, agree=None).simulate(clipped).resolution.grants
 
     def agreed(self, requests: np.ndarray) -> np.ndarray:
         """Return requests (B, N, R) after the agreement, or cleared bids (B, N, P, R), without stepping."""
-        asked = self._reader.from_amounts(requests, self.state)
-        return self._this_step(copy.deepcopy(self._rngs["mechanism"])).play(asked).requests
+        clipped = self._reader.from_amounts(requests, self.state)
+        return self._current_step(copy.deepcopy(self._rngs["mechanism"])).simulate(clipped).requests
 
     def worth(self, grants: np.ndarray) -> np.ndarray:
         """Return each agent's value (B, N) of the grants (B, N, R) in this step, without stepping."""
@@ -218,10 +224,10 @@ class VectorEnvironment:
             ActionError: the actions are invalid, or the episode is over and ``autoreset`` is off.
             ConfigurationError: the dynamics produce a reward or an observation that is not finite.
         """
-        self._refuse_if_over()
+        self._check_running()
         requests = self.requests_from_actions(actions)
         if not self.endless:
-            self._log.note("step", actions)
+            self._log.record("step", actions)
         return self._advance(requests)
 
     def step_requests(self, requests: np.ndarray) -> StepResult:
@@ -230,11 +236,11 @@ class VectorEnvironment:
         Raises:
             ActionError: a request is negative or NaN, the shape does not fit, or the episode is over.
         """
-        self._refuse_if_over()
-        asked = self._reader.from_amounts(requests, self.state)
+        self._check_running()
+        clipped = self._reader.from_amounts(requests, self.state)
         if not self.endless:
-            self._log.note("step_requests", asked)
-        return self._advance(asked)
+            self._log.record("step_requests", clipped)
+        return self._advance(clipped)
 
     def measures(self) -> list[dict[str, float]]:
         """Return the metrics of each environment's episode so far.
@@ -242,15 +248,15 @@ class VectorEnvironment:
         They comprise `compute_episode_metrics`, `Dynamics.figures` and ``earned``, the total reward before
         credit assignment and deferral.
         """
-        rows = episode_measures(self._totals, self.constraints, self.state.time)
-        for number, row in enumerate(rows):
+        rows = compute_episode_metrics(self._totals, self.constraints, self.state.time)
+        for env_index, row in enumerate(rows):
             if self.config.reward_fn is not None:
-                row["earned"] = float(self._totals.earned[number])
+                row["earned"] = float(self._totals.earned[env_index])
             elif self.preferences is None:
                 row["earned"] = row["efficiency"]
             else:
                 parts = [row[f"objective_{name}"] for name in OBJECTIVES]
-                row["earned"] = float(self.preferences[number] @ parts)
+                row["earned"] = float(self.preferences[env_index] @ parts)
         for name, column in self.dynamics.figures(self.state.world).items():
             for row, value in zip(rows, column, strict=True):
                 row[name] = float(value)
@@ -259,7 +265,7 @@ class VectorEnvironment:
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
         """Switch to another allocation mechanism, given by name or as a function; call between episodes."""
         config = self.config.with_value("mechanism", mechanism)
-        self._contest = Contest(config, self.constraints)
+        self._contention_model = Contest(config, self.constraints)
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
@@ -308,7 +314,7 @@ class VectorEnvironment:
             )
         if not hasattr(self, "state"):
             raise ActionError("get_state: no episode has started; call reset() first")
-        return {"size": np.array(self._size), **self._log.saved()}
+        return {"size": np.array(self._size), **self._log.to_dict()}
 
     def set_state(self, state: dict[str, Any]) -> None:
         """Restore a state that ``get_state`` returned under the same configuration and size.
@@ -331,11 +337,11 @@ class VectorEnvironment:
         self._observe()
         autoreset = self.autoreset
         self.autoreset = False
-        for name, given in logged_calls(state):
+        for name, argument in logged_calls(state):
             if name == CONNECT:
-                self.topology.changes = given
+                self.topology.changes = argument
             else:
-                getattr(self, name)(given)
+                getattr(self, name)(argument)
         self.autoreset = autoreset
 
     def close(self) -> None:
@@ -348,29 +354,35 @@ class VectorEnvironment:
         """Run one step with requests (B, N, R) that are already validated and clipped."""
         state = self.state
         active = self.present
-        step = self._this_step(self._rngs["mechanism"])
-        played = step.play(requests)
-        seen = (state.price, played.resolution.grants, played.outcome)
-        objective = self._rewarded
-        values = earned = self._objective.values(*seen)
-        self._totals.add(state, played, values)
+        step = self._current_step(self._rngs["mechanism"])
+        step_outcome = step.simulate(requests)
+        inputs = (state.price, step_outcome.resolution.grants, step_outcome.outcome)
+        objective = self._reward_objective
+        values = earned = self._objective.values(*inputs)
+        self._totals.add(state, step_outcome, values)
         if self._by_resource:
-            earned = objective.by_resource(*seen)
+            earned = objective.by_resource(*inputs)
         elif objective is not self._objective:
-            earned = objective.values(*seen)
-        rewards, by_resource, extra = self.rewarder.rewards(step, played, objective, earned, self._totals)
-        check_finite("reward", rewards, self.agent_ids, state, played.outcome)
+            earned = objective.values(*inputs)
+        rewards, by_resource, extra = self.rewarder.rewards(
+            step, step_outcome, objective, earned, self._totals
+        )
+        check_finite("reward", rewards, self.agent_ids, state, step_outcome.outcome)
         self._totals.reward += rewards.sum(axis=1)
         truncated = state.time + 1 >= self.episode_length
-        draw = self._for_all(self.dynamics.draw(self._rngs["exogenous"], state.time + 1))
-        self.state = look(self.dynamics, draw, state.time + 1, state.weights, played.world, played)
-        result = self._result(rewards, active, truncated, {**played.arrays(state), "values": values, **extra})
+        draw = self._tile(self.dynamics.draw(self._rngs["exogenous"], state.time + 1))
+        self.state = build_state(
+            self.dynamics, draw, state.time + 1, state.weights, step_outcome.world, step_outcome
+        )
+        result = self._result(
+            rewards, active, truncated, {**step_outcome.arrays(state), "values": values, **extra}
+        )
         result.rewards_by_resource = by_resource
-        if played.outcome.ended is not None:
-            result.terminated = played.outcome.ended
+        if step_outcome.outcome.ended is not None:
+            result.terminated = step_outcome.outcome.ended
         return result
 
-    def _this_step(self, rng: np.random.Generator) -> Step:
+    def _current_step(self, rng: np.random.Generator) -> Step:
         """Return the inputs of the current step; a lottery mechanism draws its order from ``rng``."""
         state = self.state
         agree = None
@@ -378,9 +390,9 @@ class VectorEnvironment:
             context = AgreementContext.build(
                 self.constraints, state.capacity, state.weights, state.offer.most
             )
-            agree = partial(agreed, self.agreement, context)
-        order = self._contest.order(state.offer.order, state.weights, rng)
-        return Step(self.dynamics, self._contest, state, order, agree)
+            agree = partial(apply_agreement, self.agreement, context)
+        order = self._contention_model.order(state.offer.order, state.weights, rng)
+        return Step(self.dynamics, self._contention_model, state, order, agree)
 
     def _result(
         self, rewards: np.ndarray, active: np.ndarray, truncated: bool, info: dict[str, np.ndarray]
@@ -422,16 +434,16 @@ class VectorEnvironment:
         self._log = EpisodeLog(self._rngs, self._episode, self._preferences.fixed, self.topology)
         rng = self._rngs["exogenous"]
         config = self.config
-        weights = self._for_all(drawn_weights(config, rng, self.dynamics.num_envs))  # (B, N)
-        world = self._for_all(self.dynamics.begin(rng, self._episode))
-        self.state = look(self.dynamics, self._for_all(self.dynamics.draw(rng, 0)), 0, weights, world)
+        weights = self._tile(drawn_weights(config, rng, self.dynamics.num_envs))  # (B, N)
+        world = self._tile(self.dynamics.begin(rng, self._episode))
+        self.state = build_state(self.dynamics, self._tile(self.dynamics.draw(rng, 0)), 0, weights, world)
         self._episode += 1
         self._totals = Totals((*weights.shape, self.num_resources), self.num_groups)
         self._preferences.begin(self._rngs["preference"])
         self._objective = Objective.of(weights, self.constraints, config)
-        self._rewarded = self._objective
+        self._reward_objective = self._objective
         if self._deferral_price is not None:
-            self._rewarded = self._objective.deferring(weights, self._deferral_price)
+            self._reward_objective = self._objective.deferring(weights, self._deferral_price)
         self._observer.begin(weights, self._preferences.now if self._preferences.shown else None)
         self._over = False
 
@@ -441,7 +453,7 @@ class VectorEnvironment:
         check_finite("observation", self.observations, self.agent_ids, self.state)
         return self.observations
 
-    def _refuse_if_over(self) -> None:
+    def _check_running(self) -> None:
         """Raise `ActionError` if no episode is running."""
         if self._over:
             raise ActionError("step: no episode is running; call reset() first")

@@ -17,21 +17,23 @@ def mechanism_rng(seed: int) -> np.random.Generator:
     return np.random.default_rng(np.random.SeedSequence(seed).spawn(3)[1])
 
 
-def assert_same(result: StepResult, copy: int, reference: ReferenceEnvironment, expected: Outcome) -> None:
+def assert_same(
+    result: StepResult, env_index: int, reference: ReferenceEnvironment, expected: Outcome
+) -> None:
     scale = np.array(reference.nominal_share)  # (N, R)
     for name in ("requests", "grants", "served", "backlog", "lost"):
-        got = result.info[name][copy] / scale
+        got = result.info[name][env_index] / scale
         np.testing.assert_allclose(got, getattr(expected, name) / scale, rtol=1e-6, atol=1e-8, err_msg=name)
     for name in ("load", "overload"):
-        got, wanted = result.info[name][copy], np.array(getattr(expected, name))  # (K, R)
+        got, wanted = result.info[name][env_index], np.array(getattr(expected, name))  # (K, R)
         finite = np.isfinite(wanted)
         np.testing.assert_allclose(got[finite], wanted[finite], rtol=1e-6, atol=1e-8, err_msg=name)
         assert (got[~finite] > 1e6).all(), f"{name} of a group without capacity"
-    np.testing.assert_allclose(result.info["values"][copy], expected.values, rtol=1e-6, atol=1e-7)
-    np.testing.assert_allclose(result.rewards[copy], expected.rewards, rtol=1e-6, atol=1e-6)
+    np.testing.assert_allclose(result.info["values"][env_index], expected.values, rtol=1e-6, atol=1e-7)
+    np.testing.assert_allclose(result.rewards[env_index], expected.rewards, rtol=1e-6, atol=1e-6)
 
 
-def play_both(
+def assert_matches_reference(
     config: EnvironmentConfig,
     num_envs: int,
     seed: int,
@@ -51,9 +53,11 @@ def play_both(
         state = env.state
         actions = random_actions(config, num_envs, rng)
         result = env.step(actions)
-        for copy, reference in enumerate(references):
-            events = Events.of(state, copy)
-            assert_same(result, copy, reference, reference.step_action(actions[copy].tolist(), events))
+        for env_index, reference in enumerate(references):
+            events = Events.of(state, env_index)
+            assert_same(
+                result, env_index, reference, reference.step_action(actions[env_index].tolist(), events)
+            )
     assert result.done.all()
 
 

@@ -16,16 +16,19 @@ class Docks(Dynamics):
         return rng.random((self.num_envs, 3)) < 0.8  # which docks are open
 
     def offer(self, world, is_open):
-        copies = len(is_open)
+        num_envs = len(is_open)
         agents = self.num_agents
         menu = np.concatenate([np.zeros((1, 3)), np.eye(3)])  # nothing, or one of the docks
-        features = np.ones((copies, agents, 4, 3))
+        features = np.ones((num_envs, agents, 4, 3))
         features[:, :, 0, 0] = 0.0
         features[:, :, :, 1] = [0.0, 0.2, 0.5, 1.0]
         features[:, :, 1:, 2] = is_open[:, None]
-        everywhere = np.broadcast_to(menu, (copies, agents, 4, 3))
+        everywhere = np.broadcast_to(menu, (num_envs, agents, 4, 3))
         return Offer(
-            np.ones((copies, agents, 3)), capacity=is_open[:, None] * 1.0, menu=everywhere, features=features
+            np.ones((num_envs, agents, 3)),
+            capacity=is_open[:, None] * 1.0,
+            menu=everywhere,
+            features=features,
         )
 
     def settle(self, world, is_open, grants):

@@ -32,14 +32,14 @@ class Events:
     service_yield: Matrix  # [agent][resource]
 
     @classmethod
-    def of(cls, state: EnvironmentState, copy: int) -> Events:
+    def of(cls, state: EnvironmentState, env_index: int) -> Events:
         """Extract one environment's events from ``state``, whose arrays may be broadcast or missing."""
 
         def row(array: np.ndarray | None, otherwise: Any) -> Any:
-            return otherwise if array is None else array[min(copy, len(array) - 1)].tolist()
+            return otherwise if array is None else array[min(env_index, len(array) - 1)].tolist()
 
         draw = state.draw
-        arrivals = state.draw.arrivals[copy].tolist()
+        arrivals = state.draw.arrivals[env_index].tolist()
         num_agents = len(arrivals)
         ones = [[1.0] * len(arrivals[0]) for _ in range(num_agents)]
         return cls(
@@ -152,8 +152,8 @@ class ReferenceEnvironment:
         self.limits = limits or Limits.of(config)
         self.agents = range(config.num_agents)
         self.resources = range(config.num_resources)
-        everybody = [True] * config.num_agents
-        shares = self.limits.fair_shares(self.limits.capacity, everybody)
+        all_present = [True] * config.num_agents
+        shares = self.limits.fair_shares(self.limits.capacity, all_present)
         # The unit of value is the same for all agents: the resource's largest fair share.
         self.unit = [max(row[r] for row in shares) or 1.0 for r in self.resources]
         self.nominal_share = [[share or 1.0 for share in row] for row in shares]
@@ -267,10 +267,10 @@ class ReferenceEnvironment:
             total = 0.0
             for r in self.resources:
                 weight = self.weights[i]
-                worth = weight * outcome.served[i][r] - events.price[r] * outcome.grants[i][r]
-                worth -= config.holding_cost * weight * outcome.backlog[i][r]
-                worth -= config.loss_cost * weight * outcome.lost[i][r]
-                total += worth / self.unit[r]
+                value = weight * outcome.served[i][r] - events.price[r] * outcome.grants[i][r]
+                value -= config.holding_cost * weight * outcome.backlog[i][r]
+                value -= config.loss_cost * weight * outcome.lost[i][r]
+                total += value / self.unit[r]
             values.append(total / len(self.resources))
         return values
 
@@ -284,9 +284,9 @@ class ReferenceEnvironment:
             change /= max(sum(events.present), 1)
             mix = 1.0 if config.reward_function == "fairness" else 0.3
             values = [(1.0 - mix) * value + mix * change for value in values]
-        there = [i for i in self.agents if events.present[i]]
+        present_agents = [i for i in self.agents if events.present[i]]
         if config.credit == "team":
-            mean = sum(values[i] for i in there) / max(len(there), 1)
+            mean = sum(values[i] for i in present_agents) / max(len(present_agents), 1)
             values = [mean] * len(values)
         elif config.credit == "marginal":
             values = [self._marginal(i, intended, pending, outcome, events) for i in self.agents]

@@ -21,7 +21,7 @@ def test_perfect_agreement_grants_every_request_in_full() -> None:
         assert (info["requests"] <= intended).all()
         assert info["overload"].max() < 1e-9
         np.testing.assert_allclose(info["grants"], info["requests"], rtol=1e-8)
-    assert all(measures["conflict_rate"] == 0.0 for measures in result.episodes)
+    assert all(metrics["conflict_rate"] == 0.0 for metrics in result.episodes)
 
 
 class Greedy:
@@ -52,14 +52,14 @@ def test_agreement_context_holds_the_current_state() -> None:
         state = env.state
         weights = state.weights
         capacity = state.capacity
-        askable = env.state.offer.most
+        max_request = env.state.offer.most
         env.step(np.full((2, 4), 5))
         context = agreement.context
         assert context.groups is env.constraints.groups
         np.testing.assert_array_equal(context.weights, weights)
         np.testing.assert_array_equal(context.capacity, capacity)
         nominal = np.array([40.0, 8.0]) / 4  # of four agents, including absent ones
-        np.testing.assert_allclose(context.queues, askable / nominal, rtol=1e-12)
+        np.testing.assert_allclose(context.queues, max_request / nominal, rtol=1e-12)
 
 
 def test_zero_or_infinite_fair_share_scales_to_zero() -> None:

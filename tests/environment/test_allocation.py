@@ -29,7 +29,7 @@ def granted(strategy: str, requests: list[float], capacity: object, **rest: obje
     return allocate(column(*requests), capacity, strategy, **rest)[:, 0].tolist()
 
 
-class TestByHand:
+class TestHandComputed:
     def test_proportional(self) -> None:
         assert granted("proportional", [1, 2, 5], [4]) == pytest.approx([0.5, 1, 2.5])
         # Group 0 can grant 1 / 4 of its requests and group 1 3 / 4; the tighter one binds agent 1.
@@ -202,7 +202,7 @@ class TestShapes:
 
 
 @pytest.mark.parametrize("strategy", [name for name in STRATEGIES if name not in ("whole", "highest_bid")])
-class TestEdges:
+class TestEdgeCases:
     def allocated(self, strategy: str, requests: object, capacity: object, **rest: object) -> np.ndarray:
         size = np.shape(requests)[-2]
         rest = {"weights": np.arange(1.0, size + 1), "rng": np.random.default_rng(0)} | rest
@@ -239,8 +239,8 @@ class TestEdges:
         grants = self.allocated(strategy, np.full((3, 1), 4.0), [[2], [1]], membership=membership)
         assert grants[2, 0] == 4.0
         assert grants[:2].sum() <= 2.0 * (1 + 1e-9)
-        nobody = self.allocated(strategy, np.full((3, 1), 4.0), [[2], [1]], membership=np.zeros((2, 3)))
-        np.testing.assert_array_equal(nobody, np.full((3, 1), 4.0))
+        ungrouped = self.allocated(strategy, np.full((3, 1), 4.0), [[2], [1]], membership=np.zeros((2, 3)))
+        np.testing.assert_array_equal(ungrouped, np.full((3, 1), 4.0))
 
     def test_empty_groups_have_no_effect(self, strategy: str) -> None:
         membership = [[0, 0, 0], [1, 1, 1], [0, 0, 0]]

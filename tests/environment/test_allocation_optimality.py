@@ -112,7 +112,7 @@ def test_drf_matches_sequential_linear_programmes(instance: tuple[np.ndarray, ..
         )
 
 
-def assert_prices_explain(
+def assert_kkt_conditions(
     grants: np.ndarray, asked: np.ndarray, limits: np.ndarray, membership: np.ndarray, weights: np.ndarray
 ) -> None:
     """Assert that grants (N,) maximise the sum of weights * log(grants).
@@ -132,9 +132,9 @@ def assert_prices_explain(
     error = np.ones((len(paid), 1))
     rows = np.vstack([np.hstack([paid, -error]), np.hstack([-paid, -error])[unmet]])
     ceilings = np.concatenate([np.ones(len(paid)), -np.ones(unmet.sum())])
-    found = linprog(np.eye(paid.shape[1] + 1)[-1], A_ub=rows, b_ub=ceilings, method="highs")
-    assert found.status == 0, found.message
-    assert found.fun < 1e-6
+    solution = linprog(np.eye(paid.shape[1] + 1)[-1], A_ub=rows, b_ub=ceilings, method="highs")
+    assert solution.status == 0, solution.message
+    assert solution.fun < 1e-6
 
 
 SIZES = st.just(0.0) | st.integers(1, 8).map(float) | st.floats(-6, 6).map(lambda power: 10.0**power)
@@ -154,7 +154,7 @@ def test_proportional_fair_meets_the_optimality_conditions(data: st.DataObject) 
     )
     grants = allocate(requests, capacity, "proportional_fair", weights, membership)
     for copy in range(2):
-        assert_prices_explain(
+        assert_kkt_conditions(
             grants[copy, :, 0], requests[copy, :, 0], capacity[copy, :, 0], membership, weights[copy]
         )
 
@@ -170,22 +170,22 @@ def test_proportional_fair_matches_a_general_solver(instance: tuple[np.ndarray, 
     bounded = np.isfinite(capacity[:, 0])
     rows = membership[bounded][:, live]
     limits = capacity[bounded, 0]
-    found = minimize(
+    solution = minimize(
         lambda x: -(weights[live] * np.log(x)).sum(),
         np.minimum(requests[live, 0], 1e-3),
         jac=lambda x: -weights[live] / x,
-        bounds=[(1e-6, most) for most in requests[live, 0]],
+        bounds=[(1e-6, upper) for upper in requests[live, 0]],
         constraints={"type": "ineq", "fun": lambda x: limits - rows @ x, "jac": lambda _: -rows},
         method="SLSQP",
         options={"maxiter": 500, "ftol": 1e-12},
     )
-    ours = (weights[live] * np.log(grants[live])).sum()
-    assert ours >= -found.fun - 1e-6
-    if found.success:
-        np.testing.assert_allclose(grants[live], found.x, atol=1e-3)
+    achieved = (weights[live] * np.log(grants[live])).sum()
+    assert achieved >= -solution.fun - 1e-6
+    if solution.success:
+        np.testing.assert_allclose(grants[live], solution.x, atol=1e-3)
 
 
-def hierarchy(num_agents: int, num_groups: int, memberships: int, seed: int) -> np.ndarray:
+def random_membership(num_agents: int, num_groups: int, memberships: int, seed: int) -> np.ndarray:
     """Return a random membership matrix (K, N) with each agent in ``memberships`` groups."""
     rng = np.random.default_rng(seed)
     membership = np.zeros((num_groups, num_agents))
@@ -194,7 +194,7 @@ def hierarchy(num_agents: int, num_groups: int, memberships: int, seed: int) -> 
     return membership
 
 
-LARGE = [hierarchy(700, 30, 3, 0), hierarchy(700, 30, 1, 1), np.ones((1, 700))]
+LARGE = [random_membership(700, 30, 3, 0), random_membership(700, 30, 1, 1), np.ones((1, 700))]
 
 
 @pytest.mark.parametrize("membership", LARGE, ids=["overlapping", "disjoint", "one"])
@@ -298,4 +298,4 @@ def test_large_proportional_fair_meets_the_optimality_conditions(membership: np.
     capacity = membership @ requests * rng.uniform(0.2, 1.1, len(membership))  # (K,)
     weights = rng.choice([1.0, 2.0, 4.0], 700)  # (N,)
     grants = allocate(requests[:, None], capacity[:, None], "proportional_fair", weights, membership)
-    assert_prices_explain(grants[:, 0], requests, capacity, membership, weights)
+    assert_kkt_conditions(grants[:, 0], requests, capacity, membership, weights)

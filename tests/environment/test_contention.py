@@ -13,7 +13,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import Contest, Resolution
 from tests.environment.problems import problem
 
-COPIES = 3
+NUM_ENVS = 3
 AGENTS = 5
 # Membership matrices; in "loners", agents 0 and 4 are in no group.
 MEMBERSHIPS: dict[str, Any] = {
@@ -34,20 +34,20 @@ def resolved(
     members = np.array(membership, float)
     nominal = np.array(capacity, float)
     constraints = Constraints.build(members, nominal, np.full((AGENTS, 2), 9.0))
-    contest = Contest(problem(num_agents=AGENTS, contention=contention), constraints)
-    requests = np.random.default_rng(0).uniform(0.0, 4.0, (COPIES, AGENTS, 2))
+    model = Contest(problem(num_agents=AGENTS, contention=contention), constraints)
+    requests = np.random.default_rng(0).uniform(0.0, 4.0, (NUM_ENVS, AGENTS, 2))
     in_force = None if now is None else np.array(now, float)[None]
-    return contest.resolve(requests, in_force, np.ones((COPIES, AGENTS)), None), requests
+    return model.resolve(requests, in_force, np.ones((NUM_ENVS, AGENTS)), None), requests
 
 
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)
 @pytest.mark.parametrize("contention", [0.0, 0.3, 5.0])
-@pytest.mark.parametrize("plenty", [0.5, 3.0, 100.0])
-def test_fast_path_matches_the_mechanism(membership: Any, contention: float, plenty: float) -> None:
-    capacity = np.outer(np.arange(1, len(membership) + 1), [1.0, math.inf]) * plenty
-    short, _ = resolved(capacity, membership, contention=contention)
-    long, _ = resolved(capacity, membership, now=capacity, contention=contention)
-    np.testing.assert_allclose(short.grants, long.grants, rtol=1e-12, atol=1e-12)
+@pytest.mark.parametrize("scale", [0.5, 3.0, 100.0])
+def test_fast_path_matches_the_mechanism(membership: Any, contention: float, scale: float) -> None:
+    capacity = np.outer(np.arange(1, len(membership) + 1), [1.0, math.inf]) * scale
+    fast, _ = resolved(capacity, membership, contention=contention)
+    general, _ = resolved(capacity, membership, now=capacity, contention=contention)
+    np.testing.assert_allclose(fast.grants, general.grants, rtol=1e-12, atol=1e-12)
 
 
 @pytest.mark.parametrize("membership", MEMBERSHIPS.values(), ids=MEMBERSHIPS)

@@ -15,7 +15,7 @@ from camac_dra.environment.allocation import STRATEGIES
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.rewards import credit
 from camac_dra.environment.vector_environment import VectorEnvironment
-from tests.environment.comparison import play_both
+from tests.environment.comparison import assert_matches_reference
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, random_actions
 from tests.environment.reference import Events, Limits, ReferenceEnvironment
 
@@ -47,7 +47,7 @@ def test_closed_form_matches_the_reference(
         action_type="multi_discrete",
         **MARGINAL,
     )
-    play_both(config, 2, seed)
+    assert_matches_reference(config, 2, seed)
 
 
 @pytest.mark.parametrize("num_groups", [1, 3])
@@ -64,7 +64,7 @@ def test_closed_form_matches_the_reference_for_many_agents(
         backlog_limit=0.5,
         **MARGINAL,
     )
-    play_both(config, 2, seed=1)
+    assert_matches_reference(config, 2, seed=1)
 
 
 def test_credit_matches_the_reference_for_agents_in_no_group(
@@ -82,7 +82,7 @@ def test_credit_matches_the_reference_for_agents_in_no_group(
     config = problem(EVENTFUL | {"load": 2.0}, num_agents=7, backlog_limit=0.3, **MARGINAL)
     assert constraints.groups.disjoint
     assert not constraints.groups.covered
-    play_both(config, 3, seed=2, limits=limits)
+    assert_matches_reference(config, 3, seed=2, limits=limits)
 
 
 def closed_form_rewards(config: Any, seed: int) -> list[np.ndarray]:
@@ -131,7 +131,7 @@ def test_credit_matches_the_reference_for_every_deterministic_mechanism(
         coupling="leontief" if mechanism == "drf" else "additive",
         **MARGINAL,
     )
-    play_both(config, 2, seed=5)
+    assert_matches_reference(config, 2, seed=5)
 
 
 def test_auction_winner_is_credited_with_its_margin_over_the_runner_up() -> None:
@@ -172,10 +172,10 @@ def test_agent_without_a_request_is_credited_with_its_own_value() -> None:
 
 
 def test_closed_form_avoids_counterfactual_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refuse(*args: Any) -> Any:
+    def fail(*args: Any) -> Any:
         raise AssertionError("solved again")
 
-    monkeypatch.setattr(credit, "repeated", refuse)
+    monkeypatch.setattr(credit, "repeated", fail)
     closed_form_rewards(problem(EVENTFUL, constraints={"num_groups": 2}, **MARGINAL), seed=0)
     with pytest.raises(AssertionError, match="solved again"):
         closed_form_rewards(problem(EVENTFUL, coupling="leontief", **MARGINAL), seed=0)
@@ -184,7 +184,7 @@ def test_closed_form_avoids_counterfactual_steps(monkeypatch: pytest.MonkeyPatch
 HEARD = np.array([True, False, True, True])  # (N,)
 
 
-class HalfDeafAgreement:
+class PartialAgreement:
     """Only some agents see the total load, and they reduce their requests if it is too high."""
 
     rounds = 1
@@ -197,7 +197,7 @@ class HalfDeafAgreement:
 
 def test_counterfactual_steps_reapply_the_agreement() -> None:
     config = problem({"load": 2.0}, **MARGINAL)
-    env = VectorEnvironment(config, 1, agreement=HalfDeafAgreement())
+    env = VectorEnvironment(config, 1, agreement=PartialAgreement())
     env.reset()
     reference = ReferenceEnvironment(config, env.state.weights[0].tolist())
     for _ in range(6):
@@ -205,9 +205,9 @@ def test_counterfactual_steps_reapply_the_agreement() -> None:
         intended = env.requests_from_actions(np.full((1, 4), 6))[0]  # (N, R)
         result = env.step(np.full((1, 4), 6))
         values = [values_under(HEARD, intended, i, reference, events) for i in range(4)]
-        everybody = values_under(HEARD, intended, None, reference, events)
-        lost = [np.delete(without - everybody, i).sum() for i, without in enumerate(values)]
-        np.testing.assert_allclose(result.rewards[0], everybody - lost, rtol=1e-9)
+        baseline = values_under(HEARD, intended, None, reference, events)
+        lost = [np.delete(without - baseline, i).sum() for i, without in enumerate(values)]
+        np.testing.assert_allclose(result.rewards[0], baseline - lost, rtol=1e-9)
         reference.backlog = result.info["backlog"][0].tolist()
 
 
@@ -231,19 +231,21 @@ def values_under(
 def test_credit_does_not_affect_the_message_random_stream() -> None:
     def observations(credit_kind: str) -> list[np.ndarray]:
         config = problem(topology="ring", message_loss=0.5, credit=credit_kind)
-        env = VectorEnvironment(config, 2, agreement=HalfDeafAgreement())
+        env = VectorEnvironment(config, 2, agreement=PartialAgreement())
         env.reset()
         return [env.step(np.full((2, 4), 5)).observations for _ in range(11)]
 
     np.testing.assert_array_equal(observations("individual"), observations("marginal"))
 
 
-def worth_to(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> float:
+def weighted_reward(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> float:
     """Reward agent 0 three times as much as the others for the same grant."""
     return float(allocation[0]) * (3.0 if agent_id == "agent_0" else 1.0)
 
 
-def rewarded(credit_kind: str, num_agents: int, steps: int = 1, reward_fn: Any = worth_to) -> np.ndarray:
+def collect_rewards(
+    credit_kind: str, num_agents: int, steps: int = 1, reward_fn: Any = weighted_reward
+) -> np.ndarray:
     """Return the rewards (T, N) if every agent requests twice its fair share in every step."""
     limits = {"cpu": 5.0 * num_agents}
     config = problem(
@@ -263,8 +265,8 @@ def rewarded(credit_kind: str, num_agents: int, steps: int = 1, reward_fn: Any =
 
 def test_custom_reward_gets_marginal_credit() -> None:
     # Each agent gets half of its request, and would have got all of it alone.
-    np.testing.assert_allclose(rewarded("individual", 2), [[3.0, 1.0]])
-    np.testing.assert_allclose(rewarded("marginal", 2), [[3.0 - (2.0 - 1.0), 1.0 - (6.0 - 3.0)]])
+    np.testing.assert_allclose(collect_rewards("individual", 2), [[3.0, 1.0]])
+    np.testing.assert_allclose(collect_rewards("marginal", 2), [[3.0 - (2.0 - 1.0), 1.0 - (6.0 - 3.0)]])
 
 
 def test_sampled_custom_reward_credit_is_unbiased_over_steps(
@@ -274,12 +276,12 @@ def test_sampled_custom_reward_credit_is_unbiased_over_steps(
 
     def counted(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> float:
         asked.append(agent_id)
-        return worth_to(agent_id, allocation, resources)
+        return weighted_reward(agent_id, allocation, resources)
 
-    sampled = rewarded("marginal", 13, steps=3, reward_fn=counted)
+    sampled = collect_rewards("marginal", 13, steps=3, reward_fn=counted)
     # one call for the actual grant, and four for a sample of twelve others
     assert len(asked) == 3 * 13 * (1 + 4)
-    monkeypatch.setattr(credit, "_ASKED", 12)
-    everybody = rewarded("marginal", 13)[0]
+    monkeypatch.setattr(credit, "_NUM_SAMPLED", 12)
+    baseline = collect_rewards("marginal", 13)[0]
     assert np.ptp(sampled, axis=0).max() > 0.1
-    np.testing.assert_allclose(sampled.mean(axis=0), everybody)
+    np.testing.assert_allclose(sampled.mean(axis=0), baseline)

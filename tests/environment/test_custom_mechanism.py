@@ -55,7 +55,7 @@ def test_mechanism_can_be_a_function_or_a_dotted_path() -> None:
     assert f"mechanism: {path}" in as_yaml(build_config({"environment": {**SMALL, "mechanism": halves}}))
 
 
-def in_a_row(
+def serve_sequentially(
     requests: np.ndarray, capacity: np.ndarray, groups: Groups, weights: np.ndarray, most: np.ndarray
 ) -> np.ndarray:
     """Serve agents sequentially, modifying the arguments in place."""
@@ -69,7 +69,7 @@ def in_a_row(
 
 
 def test_mechanism_may_modify_its_arguments() -> None:
-    env = VectorEnvironment({**SMALL, "mechanism": in_a_row, "contention": 0.0})
+    env = VectorEnvironment({**SMALL, "mechanism": serve_sequentially, "contention": 0.0})
     env.reset(0)
     capacity = env.constraints.capacity.copy()
     most = env.state.offer.most

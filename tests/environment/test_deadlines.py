@@ -56,7 +56,7 @@ def problem_of(work: Work, units: float, folder: Path) -> dict[str, Any]:
     }
 
 
-def played(problem: dict[str, Any], rule: str) -> tuple[VectorEnvironment, dict[str, float]]:
+def run_baseline(problem: dict[str, Any], rule: str) -> tuple[VectorEnvironment, dict[str, float]]:
     env = VectorEnvironment(problem, autoreset=False)
     env.reset(0)
     policy = heuristics_of(env.config)[rule]()
@@ -72,10 +72,10 @@ def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path)
     for seed in range(3):
         work = work_of(seed, steps=30)
         units = 0.8 * work.wanted
-        _, measures = played(problem_of(work, units, tmp_path), rule)
+        _, metrics = run_baseline(problem_of(work, units, tmp_path), rule)
         expected = play(work, WAYS[rule].rule(work), np.array([units])).total_in_time[0]
-        assert 1.0 - measures["lost_share"] == pytest.approx(expected)
-        assert measures["lost_share"] > 0.01
+        assert 1.0 - metrics["lost_share"] == pytest.approx(expected)
+        assert metrics["lost_share"] > 0.01
 
 
 def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> None:
@@ -85,7 +85,7 @@ def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> Non
         problem = problem_of(work, 0.8 * work.wanted, tmp_path)
         best = solve_oracle(record_episodes(problem, 1, 0))
         assert best.gap < 1e-9
-        earned = {rule: played(problem, rule)[1]["efficiency"] for rule in RULES}
+        earned = {rule: run_baseline(problem, rule)[1]["efficiency"] for rule in RULES}
         assert earned["least_slack"] == pytest.approx(best.efficiency[0])
         assert max(earned.values()) <= best.efficiency[0] * (1.0 + 1e-9)
 
@@ -142,8 +142,8 @@ def test_patience_durations_are_converted_to_trace_steps(tmp_path: Path) -> None
         "max_episode_length": 24,
         "dynamics": {"kind": "replay", "replay": {"demand": str(trace)}},
     }
-    field: Any = VectorEnvironment({**problem, "patience": "12h"}).dynamics
-    assert field.patience.tolist() == [12]
+    dynamics: Any = VectorEnvironment({**problem, "patience": "12h"}).dynamics
+    assert dynamics.patience.tolist() == [12]
     with pytest.raises(
         ConfigurationError, match=r"patience: must be at least a step \(1 or 1h\), got '30min'"
     ):

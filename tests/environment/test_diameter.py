@@ -12,7 +12,7 @@ from camac_dra.environment import diameter as module
 from camac_dra.environment.diameter import diameter
 
 
-def of(graph: nx.Graph) -> int:
+def diameter_of(graph: nx.Graph) -> int:
     return diameter(np.array(graph.edges, np.int64).reshape(-1, 2), len(graph))
 
 
@@ -20,7 +20,7 @@ def of(graph: nx.Graph) -> int:
 def test_diameter_matches_networkx_on_random_graphs(size: int, density: float, seed: int) -> None:
     graph = nx.random_labeled_tree(size, seed=seed)
     graph.add_edges_from(nx.gnp_random_graph(size, density**3, seed=seed).edges)
-    assert of(graph) == nx.diameter(graph)
+    assert diameter_of(graph) == nx.diameter(graph)
 
 
 @given(st.integers(3, 50), st.integers(1, 49))
@@ -28,9 +28,9 @@ def test_diameter_matches_networkx_on_rings_with_a_chord_or_tail(size: int, end:
     assume(end < size)
     graph = nx.cycle_graph(size)
     graph.add_edge(0, end)
-    assert of(graph) == nx.diameter(graph)
+    assert diameter_of(graph) == nx.diameter(graph)
     graph.add_edge(end, size)
-    assert of(graph) == nx.diameter(graph)
+    assert diameter_of(graph) == nx.diameter(graph)
 
 
 @pytest.mark.parametrize(
@@ -50,9 +50,9 @@ def test_large_graphs_need_few_searches(monkeypatch, graph: nx.Graph, expected: 
 
     def counted(*arguments: object) -> int:
         searches.append(1)
-        return farthest(*arguments)
+        return original(*arguments)
 
-    farthest = module._farthest
-    monkeypatch.setattr(module, "_farthest", counted)
-    assert of(nx.convert_node_labels_to_integers(graph)) == expected
+    original = module._max_eccentricity
+    monkeypatch.setattr(module, "_max_eccentricity", counted)
+    assert diameter_of(nx.convert_node_labels_to_integers(graph)) == expected
     assert len(searches) <= 5

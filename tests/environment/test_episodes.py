@@ -20,18 +20,18 @@ RANDOM_EVERYWHERE: dict[str, Any] = {
 }
 
 
-def play(env: VectorEnvironment, steps: int, policy_seed: int = 0) -> list[np.ndarray]:
+def rollout(env: VectorEnvironment, steps: int, policy_seed: int = 0) -> list[np.ndarray]:
     """Return every array that an environment produces over some steps of random actions."""
     rng = np.random.default_rng(policy_seed)
-    shown = []
+    arrays = []
     for _ in range(steps):
         result = env.step(random_actions(env.config, env.num_envs, rng))
-        shown += [result.observations, result.rewards, result.active, result.present, result.done]
-        shown += list(result.info.values())
+        arrays += [result.observations, result.rewards, result.active, result.present, result.done]
+        arrays += list(result.info.values())
         if result.done.any():
-            shown.append(result.final_observations)
-            shown += [np.array(list(measures.values())) for measures in result.episodes]
-    return shown
+            arrays.append(result.final_observations)
+            arrays += [np.array(list(metrics.values())) for metrics in result.episodes]
+    return arrays
 
 
 def same(first: list[np.ndarray], second: list[np.ndarray]) -> bool:
@@ -42,18 +42,18 @@ def test_same_seed_gives_the_same_episodes() -> None:
     config = problem(**RANDOM_EVERYWHERE)
     first, second = (VectorEnvironment(config, 3, seed=5) for _ in range(2))
     np.testing.assert_array_equal(first.reset(), second.reset())
-    episodes = play(first, 30)
-    assert same(episodes, play(second, 30))
+    episodes = rollout(first, 30)
+    assert same(episodes, rollout(second, 30))
 
     np.testing.assert_array_equal(first.reset(seed=5), VectorEnvironment(config, 3).reset(seed=5))
-    assert same(episodes, play(first, 30))
+    assert same(episodes, rollout(first, 30))
 
 
 def test_different_seeds_give_different_episodes() -> None:
     config = problem(**RANDOM_EVERYWHERE)
     envs = [VectorEnvironment(config, 3, seed) for seed in (0, 1)]
     assert not np.array_equal(envs[0].reset(), envs[1].reset())
-    assert not same(play(envs[0], 5), play(envs[1], 5))
+    assert not same(rollout(envs[0], 5), rollout(envs[1], 5))
 
 
 def test_the_configured_seed_is_used_when_none_is_given() -> None:
@@ -84,13 +84,20 @@ def test_events_do_not_depend_on_actions(mechanism: str) -> None:
     def events(level: int, agreement: PerfectAgreement | None) -> list[np.ndarray]:
         env = VectorEnvironment(config, 3, agreement=agreement)
         env.reset()
-        met = []
+        drawn = []
         for _ in range(30):
             draw = env.state.draw
-            met += [draw.arrivals, draw.capacity, draw.price, draw.present, draw.leaving, draw.service_yield]
-            met.append(env.state.weights)
+            drawn += [
+                draw.arrivals,
+                draw.capacity,
+                draw.price,
+                draw.present,
+                draw.leaving,
+                draw.service_yield,
+            ]
+            drawn.append(env.state.weights)
             env.step(np.full((3, 4), level))
-        return met
+        return drawn
 
     assert same(events(0, None), events(9, PerfectAgreement()))
 
@@ -98,18 +105,18 @@ def test_events_do_not_depend_on_actions(mechanism: str) -> None:
 def test_autoreset_starts_the_next_episode_in_the_same_step() -> None:
     config = problem(max_episode_length=3)
     env = VectorEnvironment(config, 2)
-    apart = VectorEnvironment(config, 2, autoreset=False)
-    env.reset(), apart.reset()
+    manual = VectorEnvironment(config, 2, autoreset=False)
+    env.reset(), manual.reset()
     actions = np.full((2, 4), 4)
     for _ in range(2):
         result = env.step(actions)
-        end = apart.step(actions)
+        end = manual.step(actions)
         assert not result.done.any()
         assert not result.truncated.any()
         assert result.final_observations is None
         assert result.episodes == []
     result = env.step(actions)
-    end = apart.step(actions)
+    end = manual.step(actions)
     for last in (result, end):
         assert last.done.all()
         assert last.truncated.all()
@@ -117,7 +124,7 @@ def test_autoreset_starts_the_next_episode_in_the_same_step() -> None:
         assert len(last.episodes) == 2
     np.testing.assert_array_equal(result.final_observations, end.observations)
     np.testing.assert_array_equal(end.final_observations, end.observations)
-    np.testing.assert_array_equal(result.observations, apart.reset())
+    np.testing.assert_array_equal(result.observations, manual.reset())
     assert env.state.time == 0
     assert not env.state.backlog.any()
 
@@ -131,7 +138,7 @@ def test_metrics_cover_only_one_episode() -> None:
         for _ in range(4):
             demanded += (env.state.draw.arrivals / env.constraints.fair_share).sum(axis=(1, 2))
             result = env.step(np.full((2, 4), 4))
-        np.testing.assert_allclose([measures["demanded"] for measures in result.episodes], demanded)
+        np.testing.assert_allclose([metrics["demanded"] for metrics in result.episodes], demanded)
         sums.append(demanded)
     assert not np.allclose(*sums)
 

@@ -35,7 +35,7 @@ def test_error_names_the_agent_and_the_step(array: str, step: int, message: str,
     dynamics = {"kind": "tests.environment.spoiled.Spoiled", "options": options}
     env = VectorEnvironment({"num_agents": 3, "max_episode_length": 3, "dynamics": dynamics}, 2)
 
-    def play() -> None:
+    def rollout() -> None:
         env.reset()
         for _ in range(3):
             env.step(np.ones((2, 3), int))
@@ -44,7 +44,7 @@ def test_error_names_the_agent_and_the_step(array: str, step: int, message: str,
         np.errstate(all="ignore"),
         pytest.raises(ConfigurationError, match=f"{message} of 'agent_2' .* step {step}"),
     ):
-        play()
+        rollout()
 
 
 def test_tiny_scenario_feature_is_not_zeroed():

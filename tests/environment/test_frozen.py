@@ -61,6 +61,9 @@ def test_grants_and_rewards_match_the_recorded_checksums(
     sums = np.zeros(2)
     for step in range(env.episode_length // 2):
         result = env.step(rng.integers(env.config.action_size, size=(3, env.num_agents)))
-        place = np.cos(np.arange(result.rewards.size) + step).reshape(result.rewards.shape)
-        sums += (place * result.info["grants"].sum(axis=2)).sum(), (place * result.rewards).sum()
+        coefficients = np.cos(np.arange(result.rewards.size) + step).reshape(result.rewards.shape)
+        sums += (
+            (coefficients * result.info["grants"].sum(axis=2)).sum(),
+            (coefficients * result.rewards).sum(),
+        )
     assert sums.tolist() == pytest.approx([granted, rewarded], rel=1e-9)

@@ -86,23 +86,23 @@ def test_fair_share_counts_only_present_agents_with_access() -> None:
 
 def test_restricted_groups_match_groups_built_from_the_subset(membership: np.ndarray) -> None:
     kept = np.arange(0, membership.shape[1], 2)
-    narrowed = Groups.from_membership(membership).among(kept)
-    anew = Groups.from_membership(membership[:, kept])
-    np.testing.assert_array_equal(narrowed.members, anew.members)
-    assert (narrowed.single, narrowed.disjoint, narrowed.covered) == (
-        anew.single,
-        anew.disjoint,
-        anew.covered,
+    restricted = Groups.from_membership(membership).among(kept)
+    rebuilt = Groups.from_membership(membership[:, kept])
+    np.testing.assert_array_equal(restricted.members, rebuilt.members)
+    assert (restricted.single, restricted.disjoint, restricted.covered) == (
+        rebuilt.single,
+        rebuilt.disjoint,
+        rebuilt.covered,
     )
     amounts = np.random.default_rng(1).random((2, len(kept), 2))  # (B, N, R)
-    np.testing.assert_array_equal(narrowed.load(amounts), anew.load(amounts))
+    np.testing.assert_array_equal(restricted.load(amounts), rebuilt.load(amounts))
 
 
 def test_restricted_groups_keep_access() -> None:
     access = np.array([[1, 1], [1, 0], [0, 1]])  # (N, R)
-    narrowed = Groups.from_membership(np.ones((1, 3)), access).among(np.array([1, 2]))
-    np.testing.assert_array_equal(narrowed.access, access[1:])
-    np.testing.assert_array_equal(narrowed.sizes, [[1, 1]])
+    restricted = Groups.from_membership(np.ones((1, 3)), access).among(np.array([1, 2]))
+    np.testing.assert_array_equal(restricted.access, access[1:])
+    np.testing.assert_array_equal(restricted.sizes, [[1, 1]])
 
 
 def test_groups_can_be_pickled() -> None:

@@ -43,34 +43,34 @@ def test_cleared_quantities_fit_and_fill_scarce_capacity(seed: int, members: np.
 def test_clearing_price_matches_bisection() -> None:
     rng = np.random.default_rng(3)
     demand = falling_demand(rng, 5, 1)
-    places = np.arange(len(PRICES))
+    indices = np.arange(len(PRICES))
     _, paid = cleared(demand, np.array([[[2.0]]]), Groups.from_membership(np.ones((1, 5))))
 
-    def load(place: float) -> float:
-        return sum(np.interp(place, places, demand[0, i, :, 0]) for i in range(5))
+    def load(level: float) -> float:
+        return sum(np.interp(level, indices, demand[0, i, :, 0]) for i in range(5))
 
     low = 0.0
     high = len(PRICES) - 1.0
     for _ in range(60):
         middle = (low + high) / 2.0
         low, high = (middle, high) if load(middle) > 2.0 else (low, middle)
-    assert paid[0, 0, 0] == pytest.approx(np.interp(low, places, PRICES))
+    assert paid[0, 0, 0] == pytest.approx(np.interp(low, indices, PRICES))
 
 
 def test_units_go_to_the_agents_that_value_them_most() -> None:
     """With truthful bids, the market reaches the optimum of the linear programme."""
     rng = np.random.default_rng(8)
-    worth = PRICES[rng.integers(2, len(PRICES) - 1, 12)]  # of one unit of each agent
-    demand = (worth[:, None] >= PRICES).astype(float)[None, :, :, None]  # (1, N, P, 1)
+    values = PRICES[rng.integers(2, len(PRICES) - 1, 12)]  # of one unit of each agent
+    demand = (values[:, None] >= PRICES).astype(float)[None, :, :, None]  # (1, N, P, 1)
     taken, _ = cleared(demand, np.array([[[5.0]]]), Groups.from_membership(np.ones((1, 12))))
-    best = linprog(-worth, A_ub=np.ones((1, 12)), b_ub=[5.0], bounds=(0, 1))
-    assert (taken[0, :, 0] * worth).sum() == pytest.approx(-best.fun)
+    best = linprog(-values, A_ub=np.ones((1, 12)), b_ub=[5.0], bounds=(0, 1))
+    assert (taken[0, :, 0] * values).sum() == pytest.approx(-best.fun)
 
 
 def test_nested_groups_have_separate_prices() -> None:
     """Three agents share 3 kW, and a and b share a 2 kW panel. Each bids for 2 kW up to its value."""
-    worth = np.array([6.0, 4.0, 1.0])
-    demand = 2.0 * (worth[:, None] > PRICES)[None, :, :, None]  # (1, N, P, 1)
+    values = np.array([6.0, 4.0, 1.0])
+    demand = 2.0 * (values[:, None] > PRICES)[None, :, :, None]  # (1, N, P, 1)
     groups = Groups.from_membership([[1, 1, 1], [1, 1, 0]])
     taken, paid = cleared(demand, np.array([[[3.0], [2.0]]]), groups)
     assert taken[0, :, 0] == pytest.approx([2.0, 0.0, 1.0], abs=0.15)  # the price grid is coarse
@@ -89,20 +89,20 @@ def test_agent_in_two_groups_pays_both_prices(seed: int) -> None:
     members[1, 8:24] = 1
     members[2] = 1
     room = np.array([4.0, 5.0, 12.0])
-    worth = rng.uniform(0.3, 5.0, 30)
+    values = rng.uniform(0.3, 5.0, 30)
     # Each agent's demand falls linearly from two units to zero at its value.
-    demand = 2.0 * np.clip(1.0 - PRICES / worth[:, None], 0.0, 1.0)[None, :, :, None]  # (1, N, P, 1)
+    demand = 2.0 * np.clip(1.0 - PRICES / values[:, None], 0.0, 1.0)[None, :, :, None]  # (1, N, P, 1)
     taken, paid = cleared(demand, room[None, :, None], Groups.from_membership(members))
     assert (members @ taken[0, :, 0] <= room + 1e-9).all()
     gain = minimize(
-        lambda x: -(worth * (x - x**2 / 4.0)).sum(),
+        lambda x: -(values * (x - x**2 / 4.0)).sum(),
         np.full(30, 0.1),
-        jac=lambda x: -worth * (1.0 - x / 2.0),
+        jac=lambda x: -values * (1.0 - x / 2.0),
         bounds=[(0.0, 2.0)] * 30,
         constraints=LinearConstraint(members, ub=room),
         method="trust-constr",
     )
-    earned = (worth * (taken[0, :, 0] - taken[0, :, 0] ** 2 / 4.0)).sum()
+    earned = (values * (taken[0, :, 0] - taken[0, :, 0] ** 2 / 4.0)).sum()
     assert earned == pytest.approx(-gain.fun, rel=0.025)  # the price grid is coarse
     # Agents with the same groups pay the same, and more groups cost more.
     assert len(np.unique(np.round(paid[0, 8:14], 9))) == 1
@@ -126,8 +126,8 @@ def test_an_environment_clears_bids_and_shows_the_price() -> None:
         assert result.info["load"].max() <= 1.0 + 1e-9
     paid = np.broadcast_to(env.state.last_paid, (3, 10, env.num_resources))
     assert paid.max() > 0.0
-    places = slice(2 * env.num_resources, 3 * env.num_resources)
-    np.testing.assert_allclose(env.observations[:, :, places], paid, rtol=1e-6)
+    indices = slice(2 * env.num_resources, 3 * env.num_resources)
+    np.testing.assert_allclose(env.observations[:, :, indices], paid, rtol=1e-6)
 
 
 def test_rising_bids_are_made_non_increasing() -> None:

@@ -13,7 +13,7 @@ from camac_dra.environment.rewards.metrics import jain_index, service_ratios
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.environment.problems import CONSTANT, EVENTFUL, problem
 
-EVERYBODY = np.ones((1, 4), bool)
+ALL_COUNTED = np.ones((1, 4), bool)
 
 
 @pytest.mark.parametrize(
@@ -28,7 +28,7 @@ EVERYBODY = np.ones((1, 4), bool)
     ],
 )
 def test_jain_index(ratios: list[float], expected: float) -> None:
-    assert jain_index(np.array([ratios]), EVERYBODY) == pytest.approx([expected])
+    assert jain_index(np.array([ratios]), ALL_COUNTED) == pytest.approx([expected])
 
 
 def test_jain_index_ignores_uncounted_agents() -> None:
@@ -62,7 +62,7 @@ def test_service_ratios_count_resources_in_fair_shares() -> None:
     np.testing.assert_array_equal(had, [[True, True, False]])
 
 
-def played(requests: list[list[float]], load: float = 1.0, **settings: Any) -> dict[str, float]:
+def run_episode(requests: list[list[float]], load: float = 1.0, **settings: Any) -> dict[str, float]:
     """Return the metrics of two agents that share 10 units and each demand 5 * ``load`` per step."""
     config = problem(
         CONSTANT | {"load": load, "price_base": 0.5},
@@ -84,7 +84,7 @@ def played(requests: list[list[float]], load: float = 1.0, **settings: Any) -> d
 
 def test_metrics_match_a_hand_computed_episode() -> None:
     # Agent 0 gets all of its 10 units. Agent 1 gets 5 of its 10, too late to avoid overflowing its backlog.
-    measures = played([[5, 0], [5, 5]], backlog_limit=0.6)
+    metrics = run_episode([[5, 0], [5, 5]], backlog_limit=0.6)
     expected = {
         "demanded": 4.0,
         "served": 3.0,
@@ -106,13 +106,13 @@ def test_metrics_match_a_hand_computed_episode() -> None:
         "objective_cost": -15 * 0.5 / 5,
         "objective_fairness": 3 * 1.5**2 / (2 * 1.25),
     }
-    assert measures == pytest.approx(expected)
+    assert metrics == pytest.approx(expected)
 
 
 def test_load_equal_to_capacity_is_not_a_conflict() -> None:
-    assert played([[5, 5], [5, 5]])["conflict_rate"] == 0.0
-    assert played([[0, 0], [10, 5]])["conflict_rate"] == 0.5
-    assert played([[0, 0], [10, 5]])["utilisation"] == pytest.approx(0.5)
+    assert run_episode([[5, 5], [5, 5]])["conflict_rate"] == 0.0
+    assert run_episode([[0, 0], [10, 5]])["conflict_rate"] == 0.5
+    assert run_episode([[0, 0], [10, 5]])["utilisation"] == pytest.approx(0.5)
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -122,8 +122,8 @@ def test_success_rate_tolerates_rounding_of_partial_service(
     monkeypatch.setattr(module, "SERVED", 1.0)
     settings: dict[str, Any] = {"load": 0.07, "backlog_limit": None}
     parts = np.random.default_rng(seed).random((50, 2)).tolist() + [[10.0, 10.0]] * 20
-    assert played(parts, **settings)["success_rate"] == 1.0
-    assert played([*parts, [0.0, 0.0]], **settings)["success_rate"] == 0.0
+    assert run_episode(parts, **settings)["success_rate"] == 1.0
+    assert run_episode([*parts, [0.0, 0.0]], **settings)["success_rate"] == 0.0
 
 
 def test_agents_without_demand_do_not_count_as_successes(tmp_path: Path) -> None:
@@ -144,10 +144,10 @@ def test_episode_without_demand_has_neutral_metrics() -> None:
     env.reset()
     for _ in range(12):
         result = env.step(np.full((2, 4), 9))
-    for measures in result.episodes:
-        assert measures["success_rate"] == measures["jain"] == 1.0
+    for metrics in result.episodes:
+        assert metrics["success_rate"] == metrics["jain"] == 1.0
         for name in ("served", "lost", "lost_share", "utilisation", "conflict_rate", "efficiency"):
-            assert measures[name] == 0.0, name
+            assert metrics[name] == 0.0, name
 
 
 def test_only_groups_that_bind_are_counted() -> None:
@@ -160,9 +160,9 @@ def test_only_groups_that_bind_are_counted() -> None:
     # Agents 0 and 1 request 8 cpu of their cell's 4. The others request their 10 of the pool's 40.
     requests = np.array([[[4.0, 0.0], [4.0, 0.0], [10.0, 2.0], [10.0, 2.0]]])
     env.state.pending[...] = requests
-    measures = env.step_requests(requests).episodes[0]
-    assert measures["conflict_rate"] == pytest.approx(1 / 3)  # pool cpu, pool memory, cell cpu
-    assert measures["utilisation"] == pytest.approx((24 / 40 + 4 / 8 + 4 / 4) / 3)
+    metrics = env.step_requests(requests).episodes[0]
+    assert metrics["conflict_rate"] == pytest.approx(1 / 3)  # pool cpu, pool memory, cell cpu
+    assert metrics["utilisation"] == pytest.approx((24 / 40 + 4 / 8 + 4 / 4) / 3)
 
 
 def test_metrics_are_sums_over_steps() -> None:
@@ -187,23 +187,23 @@ def test_metrics_are_sums_over_steps() -> None:
         granted += env.constraints.groups.load(info["grants"])
         capacity += info["capacity"]
     sums |= {"conflict_rate": conflicts, "utilisation": (granted / capacity).mean(axis=(1, 2))}
-    for copy, measures in enumerate(result.episodes):
-        expected = {name: values[copy] for name, values in sums.items()}
-        assert {name: measures[name] for name in expected} == pytest.approx(expected)
-        assert measures["lost_share"] == pytest.approx(expected["lost"] / expected["demanded"])
+    for env_index, metrics in enumerate(result.episodes):
+        expected = {name: values[env_index] for name, values in sums.items()}
+        assert {name: metrics[name] for name in expected} == pytest.approx(expected)
+        assert metrics["lost_share"] == pytest.approx(expected["lost"] / expected["demanded"])
 
 
 def test_occasional_get_state_does_not_change_metrics() -> None:
-    def measures(look: bool) -> list[dict[str, float]]:
+    def metrics(save_state: bool) -> list[dict[str, float]]:
         env = VectorEnvironment(problem(EVENTFUL, max_episode_length=40), 20)
         env.reset()
         for step in range(40):
-            if look and step % 7 == 3:
+            if save_state and step % 7 == 3:
                 env.get_state()
             result = env.step(np.full((20, 4), 5))
         return result.episodes
 
-    assert measures(look=True) == measures(look=False)
+    assert metrics(save_state=True) == metrics(save_state=False)
 
 
 @pytest.mark.parametrize(
@@ -227,7 +227,7 @@ def test_earned_total_does_not_depend_on_credit_assignment(rewarded: dict[str, A
         for _ in range(12):
             result = env.step(np.full((2, 4), 5))
         episodes[credit] = result.episodes
-    for copy, alone in enumerate(episodes["individual"]):
+    for env_index, alone in enumerate(episodes["individual"]):
         assert alone["earned"] == pytest.approx(alone["reward"])
         for others in episodes.values():
-            assert others[copy]["earned"] == pytest.approx(alone["earned"])
+            assert others[env_index]["earned"] == pytest.approx(alone["earned"])

@@ -9,7 +9,7 @@ from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourD
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.topology import TopologyOptions
 
-COPIES = 3
+NUM_ENVS = 3
 RESOURCES = 2
 
 
@@ -22,14 +22,14 @@ def naive_sums(graph: Topology, weights: np.ndarray, heard: np.ndarray) -> np.nd
     """Return the sums (B, N, 3 R) of ``heard`` (B, N, N, R), indexed by receiver and then sender."""
     size = len(graph.agents)
     sums = np.zeros((len(weights), size, 3, heard.shape[-1]))
-    for copy in range(len(weights)):
+    for env_index in range(len(weights)):
         for i, name in enumerate(graph.agents):
             for neighbour in graph.get_neighbors(name):
                 j = graph.agents.index(neighbour)
-                mine = weights[copy, i]
-                theirs = weights[copy, j]
+                mine = weights[env_index, i]
+                theirs = weights[env_index, j]
                 kind = 0 if theirs > mine else 1 if theirs == mine else 2
-                sums[copy, i, kind] += heard[copy, i, j]
+                sums[env_index, i, kind] += heard[env_index, i, j]
     return sums.reshape(len(weights), size, -1)
 
 
@@ -48,14 +48,14 @@ PATHS = [
 @pytest.mark.parametrize(("kind", "size"), PATHS)
 def test_sums_split_neighbours_by_higher_equal_and_lower_weight(kind: str, size: int) -> None:
     graph = topology(kind, size)
-    demand = NeighbourDemand(graph, COPIES, RESOURCES, delay=0.0, loss=0.0)
+    demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=0.0, loss=0.0)
     rng = np.random.default_rng(size)
     for _ in range(2):  # weights change with the episode
-        weights = rng.choice([1.0, 2.0, 4.0], (COPIES, size))
+        weights = rng.choice([1.0, 2.0, 4.0], (NUM_ENVS, size))
         demand.begin(weights)
         for _ in range(2):
-            pending = rng.exponential(1.0, (COPIES, size, RESOURCES))
-            heard = np.broadcast_to(pending[:, None], (COPIES, size, size, RESOURCES))
+            pending = rng.exponential(1.0, (NUM_ENVS, size, RESOURCES))
+            heard = np.broadcast_to(pending[:, None], (NUM_ENVS, size, size, RESOURCES))
             sums = demand.sums(pending, rng)
             np.testing.assert_allclose(sums, naive_sums(graph, weights, heard), rtol=1e-12, atol=1e-12)
             assert (sums >= 0.0).all()
@@ -73,17 +73,17 @@ def test_large_complete_graph_is_summed_without_listing_edges() -> None:
 @pytest.mark.parametrize("size", [7, 70])
 def test_sums_lag_by_the_delay_rounded_up(kind: str, size: int) -> None:
     graph = topology(kind, size)
-    demand = NeighbourDemand(graph, COPIES, RESOURCES, delay=1.5, loss=0.0)  # 2 steps
+    demand = NeighbourDemand(graph, NUM_ENVS, RESOURCES, delay=1.5, loss=0.0)  # 2 steps
     rng = np.random.default_rng(size)
-    weights = rng.choice([1.0, 2.0, 4.0], (COPIES, size))
+    weights = rng.choice([1.0, 2.0, 4.0], (NUM_ENVS, size))
     for _ in range(2):
         demand.begin(weights)
         sent = []
         for time in range(5):
-            sent.append(rng.exponential(1.0, (COPIES, size, RESOURCES)))
+            sent.append(rng.exponential(1.0, (NUM_ENVS, size, RESOURCES)))
             sums = demand.sums(sent[-1], rng)
             arrived = sent[time - 2] if time >= 2 else np.zeros_like(sent[0])
-            heard = np.broadcast_to(arrived[:, None], (COPIES, size, size, RESOURCES))
+            heard = np.broadcast_to(arrived[:, None], (NUM_ENVS, size, size, RESOURCES))
             np.testing.assert_allclose(sums, naive_sums(graph, weights, heard), rtol=1e-12, atol=1e-12)
 
 

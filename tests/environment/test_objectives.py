@@ -28,12 +28,12 @@ FACTORS = np.array([0.7, 2.0, 20.0])
 SAMPLED: dict[str, Any] = {"reward_function": "weighted", "objective_weights": "sampled"}
 
 
-def steps_of(config: EnvironmentConfig, seed: int = 0, copies: int = 3, **made: Any) -> list[StepResult]:
+def rollout(config: EnvironmentConfig, seed: int = 0, num_envs: int = 3, **kwargs: Any) -> list[StepResult]:
     """Return the steps of one episode under random actions."""
-    env = VectorEnvironment(config, copies, seed, **made)
+    env = VectorEnvironment(config, num_envs, seed, **kwargs)
     env.reset()
     rng = np.random.default_rng(seed)
-    return [env.step(random_actions(config, copies, rng)) for _ in range(config.max_episode_length)]
+    return [env.step(random_actions(config, num_envs, rng)) for _ in range(config.max_episode_length)]
 
 
 def test_objectives_have_a_documented_order() -> None:
@@ -52,7 +52,7 @@ def test_weighted_components_add_up_to_the_reward(section: Any, credit: str, wei
         credit = "team"
     named = dict(zip(OBJECTIVES, weights, strict=True))
     reward = {"reward_function": "weighted", "objective_weights": named, "credit": credit}
-    for result in steps_of(EnvironmentConfig.model_validate(section | reward), seed, copies=2):
+    for result in rollout(EnvironmentConfig.model_validate(section | reward), seed, num_envs=2):
         np.testing.assert_allclose(
             result.rewards, (result.info["objective_rewards"] * weights).sum(axis=2), rtol=1e-12, atol=1e-12
         )
@@ -75,9 +75,9 @@ def test_weighted_components_add_up_to_the_reward(section: Any, credit: str, wei
     ],
 )
 def test_other_reward_functions_equal_fixed_objective_weights(credit: str, reward: Any, weights: Any) -> None:
-    known = steps_of(problem(EVENTFUL, credit=credit, **reward))
+    known = rollout(problem(EVENTFUL, credit=credit, **reward))
     weighted = {"reward_function": "weighted", "objective_weights": weights}
-    for one, other in zip(known, steps_of(problem(EVENTFUL, credit=credit, **weighted)), strict=True):
+    for one, other in zip(known, rollout(problem(EVENTFUL, credit=credit, **weighted)), strict=True):
         np.testing.assert_allclose(other.rewards, one.rewards, rtol=1e-9, atol=1e-12)
         np.testing.assert_array_equal(other.observations, one.observations)
         for mine, theirs in zip(other.episodes, one.episodes, strict=True):
@@ -100,7 +100,9 @@ def test_default_problem_rewards_match_the_recorded_values() -> None:
         assert (rewards[0], sum(rewards)) == pytest.approx((first, total), rel=1e-7, abs=1e-6)
 
 
-def fair_of(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray, left_out: int | None) -> float:
+def reference_fair_service(
+    served: np.ndarray, demanded: np.ndarray, unit: np.ndarray, left_out: int | None
+) -> float:
     """Return one environment's fair service from its totals (N, R), optionally leaving out one agent."""
     asked = (demanded / unit).sum(axis=1)
     got = (served / unit).sum(axis=1)
@@ -110,14 +112,14 @@ def fair_of(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray, left_out
     return total * sum(ratios) ** 2 / (len(ratios) * squares) if squares > 0.0 else 0.0
 
 
-def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: Any) -> None:
+def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **kwargs: Any) -> None:
     """Check the marginal credit of each objective against its definition, at every step.
 
     Service and cost are checked by re-running the step without each agent's request, and fairness by leaving
     each agent out of the fair service.
     """
     config = config.model_copy(update={"max_episode_length": 6})
-    env, again = (VectorEnvironment(config, 2, seed, autoreset=False, **made) for _ in range(2))
+    env, again = (VectorEnvironment(config, 2, seed, autoreset=False, **kwargs) for _ in range(2))
     env.reset()
     again.reset()
     rng = np.random.default_rng(seed)
@@ -140,7 +142,9 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **made: 
             gain[:, i] = 0.0
             expected = (earned[:, i] - gain.sum(axis=1)) * result.active[:, i, None]
             for b in range(2):
-                adds = fair_of(served[b], demanded[b], unit, None) - fair_of(served[b], demanded[b], unit, i)
+                adds = reference_fair_service(served[b], demanded[b], unit, None) - reference_fair_service(
+                    served[b], demanded[b], unit, i
+                )
                 expected[b, 2] = (adds - before[b, i]) * result.active[b, i]
                 before[b, i] = adds
             np.testing.assert_allclose(credited[:, i], expected, rtol=1e-7, atol=1e-9)
@@ -165,7 +169,7 @@ def test_closed_form_credit_matches_the_definition_per_objective(
 
 
 @pytest.mark.parametrize(
-    "made",
+    "kwargs",
     [
         {"mechanism": "max_min"},
         {"mechanism": "weighted_random"},
@@ -174,14 +178,14 @@ def test_closed_form_credit_matches_the_definition_per_objective(
     ],
     ids=["max_min", "lottery", "leontief", "agreement"],
 )
-def test_counterfactual_credit_matches_the_definition_per_objective(made: dict[str, Any]) -> None:
-    agreed = {"agreement": made["agreement"]} if "agreement" in made else {}
-    section = {} if agreed else made
+def test_counterfactual_credit_matches_the_definition_per_objective(kwargs: dict[str, Any]) -> None:
+    agreed = {"agreement": kwargs["agreement"]} if "agreement" in kwargs else {}
+    section = {} if agreed else kwargs
     assert_marginal_by_definition(problem(EVENTFUL, credit="marginal", **section, **WEIGHTED), 5, **agreed)
 
 
 def test_team_credit_averages_each_objective() -> None:
-    for result in steps_of(problem(EVENTFUL, credit="team", **WEIGHTED)):
+    for result in rollout(problem(EVENTFUL, credit="team", **WEIGHTED)):
         earned = result.info["objectives"]
         active = result.active
         count = np.maximum(active.sum(axis=1), 1)[:, None]
@@ -191,7 +195,7 @@ def test_team_credit_averages_each_objective() -> None:
 
 
 def test_episodes_report_the_sum_of_each_objective() -> None:
-    steps = steps_of(problem({"load": 2.0}, **WEIGHTED))  # all agents are always present
+    steps = rollout(problem({"load": 2.0}, **WEIGHTED))  # all agents are always present
     sums = sum(result.info["objectives"].sum(axis=1) for result in steps)  # (B, O)
     for episode, expected in zip(steps[-1].episodes, sums, strict=True):
         got = [episode[f"objective_{name}"] for name in OBJECTIVES]
@@ -231,7 +235,7 @@ def test_observations_include_the_sampled_preferences(kind: str, size: int | Non
 def test_sampling_preferences_changes_nothing_else() -> None:
     config = problem(EVENTFUL, **SAMPLED)
     plain = problem(EVENTFUL)
-    for one, other in zip(steps_of(config), steps_of(plain), strict=True):
+    for one, other in zip(rollout(config), rollout(plain), strict=True):
         for name in ("grants", "served", "price", "values"):
             np.testing.assert_array_equal(one.info[name], other.info[name])
         np.testing.assert_array_equal(one.observations[..., :21], other.observations[..., :21])
@@ -323,7 +327,7 @@ def test_invalid_preferences_are_rejected(weights: Any, message: str) -> None:
 
 def test_set_preference_requires_sampled_weights() -> None:
     env = VectorEnvironment(problem(**WEIGHTED), 1)
-    with pytest.raises(ConfigurationError, match=r"acts only with environment.objective_weights 'sampled'"):
+    with pytest.raises(ConfigurationError, match=r"requires environment.objective_weights 'sampled'"):
         env.set_preference({"service": 1.0})
 
 

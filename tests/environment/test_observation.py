@@ -12,7 +12,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
-COPIES = 2
+NUM_ENVS = 2
 OVERLAPPING = {
     "groups": [
         {"name": "cell", "agents": [0, 1, 2], "limits": {"cpu": 6.0}},
@@ -44,20 +44,25 @@ def nominal_share(env: VectorEnvironment, agent: int, resource: int) -> float:
     return min(shares)
 
 
-def own_row(env: VectorEnvironment, copy: int, agent: int) -> list[float]:
+def own_row(env: VectorEnvironment, env_index: int, agent: int) -> list[float]:
     """Return the agent's own row as documented."""
     state = env.state
     constraints = env.constraints
     groups = [k for k in range(env.num_groups) if constraints.membership[k, agent]]
     shares = [nominal_share(env, agent, r) for r in range(env.num_resources)]
     amounts = (state.draw.arrivals, state.backlog, state.last_request, state.last_grant)
-    row = [amount[copy, agent, r] / shares[r] for amount in amounts for r in range(env.num_resources)]
+    row = [amount[env_index, agent, r] / shares[r] for amount in amounts for r in range(env.num_resources)]
     for values in (state.last_load, state.last_overload):
-        row += [max(values[copy, k, r] for k in groups) for r in range(env.num_resources)]
-    useful, pending = state.draw.service_yield, state.pending[copy, agent]  # yield losses are paid for too
-    each = [1.0 if useful is None or not pending[r] else useful[copy, agent, r] for r in range(len(pending))]
+        row += [max(values[env_index, k, r] for k in groups) for r in range(env.num_resources)]
+    useful, pending = (
+        state.draw.service_yield,
+        state.pending[env_index, agent],
+    )  # yield losses are paid for too
+    each = [
+        1.0 if useful is None or not pending[r] else useful[env_index, agent, r] for r in range(len(pending))
+    ]
     row += [state.draw.price[0, r] / each[r] for r in range(env.num_resources)]
-    capacity = np.broadcast_to(state.capacity, (COPIES, *constraints.capacity.shape))[copy]
+    capacity = np.broadcast_to(state.capacity, (NUM_ENVS, *constraints.capacity.shape))[env_index]
     for r in range(env.num_resources):
         now = []
         for k in groups:
@@ -70,7 +75,7 @@ def own_row(env: VectorEnvironment, copy: int, agent: int) -> list[float]:
     hour = 2.0 * math.pi * state.time / synthetic.day_length
     mean_weight = 1.0 * 0.5 + 2.0 * 0.3 + 4.0 * 0.2
     row += [math.sin(hour), math.cos(hour), state.time / env.episode_length]
-    row += [state.weights[copy, agent] / mean_weight, float(env.present[copy, agent])]
+    row += [state.weights[env_index, agent] / mean_weight, float(env.present[env_index, agent])]
     return row
 
 
@@ -82,13 +87,13 @@ def nominal_members(env: VectorEnvironment, group: int, resource: int) -> int:
 
 def rows(env: VectorEnvironment) -> np.ndarray:
     """Return every agent's own row (B, N, F)."""
-    return np.array([[own_row(env, b, i) for i in range(env.num_agents)] for b in range(COPIES)])
+    return np.array([[own_row(env, b, i) for i in range(env.num_agents)] for b in range(NUM_ENVS)])
 
 
 def neighbour_sums(env: VectorEnvironment) -> np.ndarray:
     """Return the neighbours' demand (B, N, 3 R) by higher, equal and lower weight, per neighbour."""
-    sums = np.zeros((COPIES, env.num_agents, 3, env.num_resources))
-    for b in range(COPIES):
+    sums = np.zeros((NUM_ENVS, env.num_agents, 3, env.num_resources))
+    for b in range(NUM_ENVS):
         for i, name in enumerate(env.agent_ids):
             neighbours = env.topology.get_neighbors(name)
             for neighbour in neighbours:
@@ -99,19 +104,19 @@ def neighbour_sums(env: VectorEnvironment) -> np.ndarray:
                 for r in range(env.num_resources):
                     share = nominal_share(env, i, r) * len(neighbours)
                     sums[b, i, kind, r] += env.state.pending[b, j, r] / share
-    return sums.reshape(COPIES, env.num_agents, -1)
+    return sums.reshape(NUM_ENVS, env.num_agents, -1)
 
 
-def walk(config: EnvironmentConfig) -> Any:
+def rollout(config: EnvironmentConfig) -> Any:
     """Yield an environment and its observations over some steps of random actions."""
-    env = VectorEnvironment(config, COPIES, seed=3)
+    env = VectorEnvironment(config, NUM_ENVS, seed=3)
     rng = np.random.default_rng(0)
     observations = env.reset()
     for _ in range(8):
         assert observations.dtype == np.float32
-        assert observations.shape == (COPIES, config.num_agents, *env.single_observation_space.shape)
+        assert observations.shape == (NUM_ENVS, config.num_agents, *env.single_observation_space.shape)
         yield env, observations
-        observations = env.step(random_actions(config, COPIES, rng)).observations
+        observations = env.step(random_actions(config, NUM_ENVS, rng)).observations
 
 
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
@@ -119,7 +124,7 @@ def walk(config: EnvironmentConfig) -> Any:
 @pytest.mark.parametrize("topology", ["fully_connected", "ring"])
 def test_partial_observation_layout(synthetic: Any, constraints: Any, topology: str) -> None:
     config = problem(synthetic, num_agents=5, constraints=constraints, topology=topology)
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         assert env.single_observation_space.shape == (64,)
         own = rows(env)
         expected = np.concatenate([own[..., :16], neighbour_sums(env), own[..., 16:]], axis=-1)
@@ -141,19 +146,19 @@ def test_partial_observation_is_padded_to_the_minimum_size() -> None:
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
 def test_full_observation_layout(synthetic: Any) -> None:
     config = problem(synthetic, num_agents=5, observation_type="full", constraints=OVERLAPPING)
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         expected = rows(env)  # (B, N, F)
         size = expected.shape[-1]
         assert observations.shape[-1] == 6 * size
         np.testing.assert_allclose(observations[..., :size], expected, rtol=1e-5, atol=1e-6)
         for agent in range(5):
-            everybody = observations[:, agent, size:].reshape(COPIES, 5, size)
-            np.testing.assert_allclose(everybody, expected, rtol=1e-5, atol=1e-6)
+            all_rows = observations[:, agent, size:].reshape(NUM_ENVS, 5, size)
+            np.testing.assert_allclose(all_rows, expected, rtol=1e-5, atol=1e-6)
 
 
 def test_full_observation_is_padded() -> None:
     config = problem(num_agents=1, observation_type="full")
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         assert observations.shape[-1] == 64
         np.testing.assert_allclose(observations[..., :42], np.tile(rows(env), 2), rtol=1e-5, atol=1e-6)
         assert not observations[..., 42:].any()
@@ -166,7 +171,7 @@ def test_graph_observation_layout(topology: str, degree: int, max_neighbors: int
         EVENTFUL, num_agents=5, observation_type="graph", topology=topology, max_neighbors=max_neighbors
     )
     width = degree if max_neighbors is None else max_neighbors
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         expected = rows(env)  # (B, N, F)
         assert observations.shape[2:] == (1 + width, expected.shape[-1] + 1)
         np.testing.assert_allclose(observations[:, :, 0, :-1], expected, rtol=1e-5, atol=1e-6)
@@ -184,7 +189,7 @@ def test_graph_observation_layout(topology: str, degree: int, max_neighbors: int
 def test_graph_rows_are_delayed() -> None:
     config = problem(observation_type="graph", topology="ring", message_delay=2.0)
     sent = []
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         sent.append(rows(env))
         heard = observations[:, 0, 1:, :-1]  # (B, M, F) of agents 1 and 3
         if env.state.time < 2:
@@ -220,12 +225,12 @@ def test_new_edges_take_effect_in_the_next_step(
     )
 
     def seen(connected_at: int | None) -> np.ndarray:
-        env = VectorEnvironment(config, COPIES)
+        env = VectorEnvironment(config, NUM_ENVS)
         shown = []
         for step in range(10):
             if step == connected_at:
                 env.topology.add_edge("agent_0", "agent_2", weight)
-            shown.append(env.step(np.full((COPIES, size), step)).observations if step else env.reset())
+            shown.append(env.step(np.full((NUM_ENVS, size), step)).observations if step else env.reset())
         return np.array(shown)
 
     never = seen(None)
@@ -260,11 +265,11 @@ def test_distant_neighbours_are_observed_later(observation_type: str) -> None:
 
 
 def test_farthest_neighbours_are_dropped_when_rows_run_out(caplog: pytest.LogCaptureFixture) -> None:
-    env = VectorEnvironment(problem(num_agents=6, topology="ring", observation_type="graph"), COPIES)
+    env = VectorEnvironment(problem(num_agents=6, topology="ring", observation_type="graph"), NUM_ENVS)
     env.reset()
     for neighbour, weight in (("agent_2", 5.0), ("agent_3", 0.5), ("agent_4", 0.6)):
         env.topology.add_edge("agent_0", neighbour, weight)
-        shape = env.step(np.zeros((COPIES, 6), int)).observations.shape
+        shape = env.step(np.zeros((NUM_ENVS, 6), int)).observations.shape
         assert shape[2:] == env.single_observation_space.shape
     assert [record.getMessage() for record in caplog.records] == [
         "agent_0 now has 3 neighbours but observes only the nearest 2. "
@@ -277,7 +282,7 @@ def test_farthest_neighbours_are_dropped_when_rows_run_out(caplog: pytest.LogCap
 def test_neighbours_are_masked_until_a_row_arrives() -> None:
     config = problem(observation_type="graph", topology="ring", message_loss=0.5)
     ever = None
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         shown = observations[:, :, 1:, -1]  # (B, N, M)
         if env.state.time == 0:
             assert 0.0 < shown.mean() < 1.0
@@ -292,10 +297,10 @@ def test_new_episode_starts_without_old_messages(observation_type: str) -> None:
     config = problem(
         observation_type=observation_type, topology="ring", message_delay=1.0, max_episode_length=3
     )
-    env = VectorEnvironment(config, COPIES)
+    env = VectorEnvironment(config, NUM_ENVS)
     env.reset()
     for _ in range(3):
-        result = env.step(np.full((COPIES, 4), 4))
+        result = env.step(np.full((NUM_ENVS, 4), 4))
     first = result.observations if observation_type == "partial" else result.observations[:, :, 1:, :-1]
     others = slice(8 * 2, 8 * 2 + 6)
     assert not (first[..., others] if observation_type == "partial" else first).any()
@@ -303,14 +308,14 @@ def test_new_episode_starts_without_old_messages(observation_type: str) -> None:
 
 
 def test_fixed_weights_are_shown_relative_to_their_mean() -> None:
-    env = VectorEnvironment(problem(weights=[1.0, 1.0, 2.0, 4.0]), COPIES)
+    env = VectorEnvironment(problem(weights=[1.0, 1.0, 2.0, 4.0]), NUM_ENVS)
     np.testing.assert_allclose(env.reset()[0, :, 11 * 2 + 3], [0.5, 0.5, 1.0, 2.0])
 
 
 def test_load_of_a_zero_capacity_group_is_capped() -> None:
     outages = {"outage_probability": 1.0, "outage_fraction": 1.0, "load": 2.0}
     config = problem(outages, max_multiple=None)
-    for env, observations in walk(config):
+    for env, observations in rollout(config):
         assert np.abs(observations).max() <= 100.0
         if env.state.time:
             assert observations.max() == 100.0

@@ -42,7 +42,7 @@ PROBLEMS: dict[str, tuple[EnvironmentConfig, float]] = {
 }
 
 
-def played(config: EnvironmentConfig, grants: np.ndarray, seed: int = SEED) -> np.ndarray:
+def efficiency_of_grants(config: EnvironmentConfig, grants: np.ndarray, seed: int = SEED) -> np.ndarray:
     """Return the efficiency (B,) of requesting ``grants`` (T, B, N, R) in the environment."""
     env = VectorEnvironment(config, grants.shape[1], autoreset=False)
     env.reset(seed)
@@ -63,7 +63,9 @@ Solved = tuple[EnvironmentConfig, Episodes, OracleSolution, float]
 
 def test_oracle_grants_earn_the_reported_value(solved: Solved) -> None:
     config, _, solution, _ = solved
-    np.testing.assert_allclose(played(config, solution.grants), solution.attained, rtol=1e-6, atol=1e-6)
+    np.testing.assert_allclose(
+        efficiency_of_grants(config, solution.grants), solution.attained, rtol=1e-6, atol=1e-6
+    )
 
 
 def test_bound_is_nearly_attained(solved: Solved) -> None:
@@ -161,7 +163,7 @@ def test_optimum_is_zero_without_demand() -> None:
     assert solution.gap == 0.0
 
 
-def enumerated(
+def best_by_enumeration(
     episodes: Episodes, membership: np.ndarray, limit: float, holding: float, loss: float
 ) -> float:
     """Return the best value over all integer grants, for one environment, one resource and fair share 1."""
@@ -216,7 +218,7 @@ def test_small_problems_agree_with_enumeration(data: st.DataObject) -> None:
     )
     episodes = episodes_of(config, arrivals, capacity, price, weights)
     solution = solve_oracle(episodes)
-    best = enumerated(
+    best = best_by_enumeration(
         episodes, membership, np.inf if limit is None else limit, config.holding_cost, config.loss_cost
     )
     assert solution.attained[0] <= best + 1e-6

@@ -67,10 +67,10 @@ def test_fair_shares_count_only_present_agents() -> None:
     while env.present.all():
         env.step(np.zeros((2, 4), int))
     requests = env.requests_from_actions(np.full((2, 4), 9))
-    for copy in range(2):
-        here = env.present[copy]
-        assert (requests[copy, here] == np.array([40.0, 8.0]) / max(here.sum(), 1)).all()
-        assert not requests[copy, ~here].any()
+    for env_index in range(2):
+        here = env.present[env_index]
+        assert (requests[env_index, here] == np.array([40.0, 8.0]) / max(here.sum(), 1)).all()
+        assert not requests[env_index, ~here].any()
 
 
 def test_requests_in_units_are_clipped_to_the_maximum() -> None:
@@ -104,7 +104,7 @@ def test_invalid_actions_are_rejected_without_side_effects(
     action_type: str, actions: Any, message: str
 ) -> None:
     env = started(action_type=action_type)
-    pending = env.state.pending.copy()
+    pending = env.state.pending.env_index()
     with pytest.raises(ActionError, match=message):
         env.step(actions)
     assert env.state.time == 0
@@ -132,7 +132,7 @@ def test_actions_of_absent_agents_are_ignored(action_type: str, wrong: float) ->
     idle = np.zeros(CELLS[:2] if action_type == "discrete" else CELLS, type(wrong))
     while env.present.all():
         env.step(idle)
-    absent = idle.copy()
+    absent = idle.env_index()
     absent[~env.present] = wrong
     assert not env.requests_from_actions(absent).any()
     absent[env.present] = wrong
@@ -160,11 +160,14 @@ def test_subset_of_agents_gets_the_same_requests_as_the_full_batch(
     reader = RequestReader(env.config, env.constraints, 1)
     agents = np.array([3, 1])
     share = np.broadcast_to(env.state.fair_share, CELLS)
-    for copy in range(2):
+    for env_index in range(2):
         requests = reader.of_agents(
-            actions[copy][agents], agents, env.state.offer.most[copy][agents], share[copy][agents]
+            actions[env_index][agents],
+            agents,
+            env.state.offer.most[env_index][agents],
+            share[env_index][agents],
         )
-        np.testing.assert_array_equal(requests, expected[copy][agents])
+        np.testing.assert_array_equal(requests, expected[env_index][agents])
     with pytest.raises(ActionError, match="must have the shape"):
         reader.of_agents(actions[0][:3], agents, env.state.offer.most[0][agents], share[0][agents])
 

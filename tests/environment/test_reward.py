@@ -113,7 +113,7 @@ def test_team_mean_counts_only_present_agents() -> None:
     np.testing.assert_allclose(share_among_team(rewards, present), [[1.5] * 3, [0.0] * 3])
 
 
-def rewarded(requests: list[list[float]], reward_function: str) -> float:
+def total_reward(requests: list[list[float]], reward_function: str) -> float:
     """Return the total reward of two agents that share 10 units and each demand 2.5 per step.
 
     That is half a fair share. The price of a unit is half its value.
@@ -146,6 +146,6 @@ def rewarded(requests: list[list[float]], reward_function: str) -> float:
 def test_fairness_reward_favours_even_service(
     requests: list[list[float]], fairness: float, efficiency: float
 ) -> None:
-    assert rewarded(requests, "efficiency") == pytest.approx(efficiency)
-    assert rewarded(requests, "fairness") == pytest.approx(fairness)
-    assert rewarded(requests, "hybrid") == pytest.approx(0.7 * efficiency + 0.3 * fairness)
+    assert total_reward(requests, "efficiency") == pytest.approx(efficiency)
+    assert total_reward(requests, "fairness") == pytest.approx(fairness)
+    assert total_reward(requests, "hybrid") == pytest.approx(0.7 * efficiency + 0.3 * fairness)

@@ -15,7 +15,7 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
-COPIES = 2
+NUM_ENVS = 2
 
 problems = st.fixed_dictionaries(
     {
@@ -47,7 +47,7 @@ def make(given: dict[str, Any], wanted: bool, reward_function: str = "efficiency
         max_episode_length=4,
     )
     agreement = PerfectAgreement() if given["agreed"] else None
-    env = VectorEnvironment(config, COPIES, given["seed"], agreement)
+    env = VectorEnvironment(config, NUM_ENVS, given["seed"], agreement)
     env.set_deferral_price(given["deferral_price"])
     env.set_rewards_by_resource(wanted)
     env.reset()
@@ -61,17 +61,17 @@ def test_per_resource_rewards_add_up_to_the_rewards(given: dict[str, Any], rewar
     split = make(given, True, reward_function)
     rng = np.random.default_rng(given["seed"])
     for _ in range(plain.episode_length):
-        actions = random_actions(plain.config, COPIES, rng)
+        actions = random_actions(plain.config, NUM_ENVS, rng)
         expected = plain.step(actions)
-        found = split.step(actions)
+        actual = split.step(actions)
         assert expected.rewards_by_resource is None
-        assert found.rewards_by_resource is not None
-        assert found.rewards_by_resource.shape == (*found.rewards.shape, plain.num_resources)
-        np.testing.assert_allclose(found.rewards_by_resource.sum(axis=2), found.rewards, atol=1e-12)
-        np.testing.assert_allclose(found.rewards, expected.rewards, rtol=1e-9, atol=1e-9)
-        np.testing.assert_array_equal(found.observations, expected.observations)
-        assert not found.rewards_by_resource[~found.active].any()
-    for one, other in zip(expected.episodes, found.episodes, strict=True):
+        assert actual.rewards_by_resource is not None
+        assert actual.rewards_by_resource.shape == (*actual.rewards.shape, plain.num_resources)
+        np.testing.assert_allclose(actual.rewards_by_resource.sum(axis=2), actual.rewards, atol=1e-12)
+        np.testing.assert_allclose(actual.rewards, expected.rewards, rtol=1e-9, atol=1e-9)
+        np.testing.assert_array_equal(actual.observations, expected.observations)
+        assert not actual.rewards_by_resource[~actual.active].any()
+    for one, other in zip(expected.episodes, actual.episodes, strict=True):
         assert {**one, "reward": 0.0} == {**other, "reward": 0.0}
         assert one["reward"] == pytest.approx(other["reward"], rel=1e-9, abs=1e-9)
 
@@ -81,7 +81,7 @@ def test_per_resource_rewards_add_up_to_the_rewards(given: dict[str, Any], rewar
 def test_requests_for_one_resource_do_not_affect_anothers_reward(given: dict[str, Any]) -> None:
     one = make(given, True)
     other = make(given, True)
-    actions = random_actions(one.config, COPIES, np.random.default_rng(given["seed"]))
+    actions = random_actions(one.config, NUM_ENVS, np.random.default_rng(given["seed"]))
     changed = actions.copy()
     changed[..., 1] = one.config.action_size - 1 - actions[..., 1]
     first = one.step(actions).rewards_by_resource
@@ -92,7 +92,7 @@ def test_requests_for_one_resource_do_not_affect_anothers_reward(given: dict[str
 
 
 def test_per_resource_rewards_can_be_toggled() -> None:
-    env = VectorEnvironment(problem(), COPIES, 0)
+    env = VectorEnvironment(problem(), NUM_ENVS, 0)
     env.reset()
     for wanted in (True, False):
         env.set_rewards_by_resource(wanted)
@@ -108,6 +108,6 @@ def test_per_resource_rewards_can_be_toggled() -> None:
 )
 def test_non_additive_rewards_cannot_be_split_by_resource(section: dict[str, Any], message: str) -> None:
     config: EnvironmentConfig = problem(**section)
-    env = VectorEnvironment(config, COPIES, 0)
+    env = VectorEnvironment(config, NUM_ENVS, 0)
     with pytest.raises(ConfigurationError, match=message):
         env.set_rewards_by_resource(True)

@@ -19,8 +19,8 @@ from camac_dra.utils.errors import ConfigurationError
 from tests.environment.problems import problem, random_actions
 
 CONFIG = problem().model_dump()
-WRONG = [-1, np.int64(-3), 1.5, 1.0, True, "1", float("nan"), [1, 2], np.array([1])]
-FACES: dict[str, Callable[[], Any]] = {
+INVALID_SEEDS = [-1, np.int64(-3), 1.5, 1.0, True, "1", float("nan"), [1, 2], np.array([1])]
+ADAPTERS: dict[str, Callable[[], Any]] = {
     "vector": lambda: VectorEnvironment(CONFIG, 2),
     "dicts": lambda: Environment(CONFIG),
     "pettingzoo": lambda: parallel_env(CONFIG),
@@ -29,15 +29,15 @@ FACES: dict[str, Callable[[], Any]] = {
 }
 
 
-@pytest.mark.parametrize("seed", WRONG, ids=repr)
-@pytest.mark.parametrize("face", FACES)
-def test_reset_rejects_invalid_seeds(face: str, seed: Any) -> None:
-    env = FACES[face]()
+@pytest.mark.parametrize("seed", INVALID_SEEDS, ids=repr)
+@pytest.mark.parametrize("adapter", ADAPTERS)
+def test_reset_rejects_invalid_seeds(adapter: str, seed: Any) -> None:
+    env = ADAPTERS[adapter]()
     with pytest.raises(ConfigurationError, match=r"seed must be a whole number of at least 0, got "):
         env.reset(seed=seed)
 
 
-@pytest.mark.parametrize("seed", WRONG, ids=repr)
+@pytest.mark.parametrize("seed", INVALID_SEEDS, ids=repr)
 @pytest.mark.parametrize(
     "make",
     [VectorEnvironment, lambda config, seed: ForeignVectorEnvironment(lambda: parallel_env(config), 1, seed)],
@@ -48,11 +48,11 @@ def test_constructors_reject_invalid_seeds(make: Callable[..., Any], seed: Any) 
         make(CONFIG, seed=seed)
 
 
-@pytest.mark.parametrize("face", ["vector", "foreign"])
-def test_rejected_seed_changes_nothing(face: str) -> None:
+@pytest.mark.parametrize("adapter", ["vector", "foreign"])
+def test_rejected_seed_changes_nothing(adapter: str) -> None:
     shown = []
     for wrong in (False, True):
-        env = FACES[face]()
+        env = ADAPTERS[adapter]()
         env.reset(seed=7)
         rng = np.random.default_rng(0)
         env.step(random_actions(problem(), 2, rng))
@@ -65,11 +65,11 @@ def test_rejected_seed_changes_nothing(face: str) -> None:
     np.testing.assert_array_equal(shown[1], shown[3])
 
 
-@pytest.mark.parametrize("face", FACES)
-def test_python_and_numpy_integers_are_equivalent_seeds(face: str) -> None:
+@pytest.mark.parametrize("adapter", ADAPTERS)
+def test_python_and_numpy_integers_are_equivalent_seeds(adapter: str) -> None:
     seen = []
     for seed in (2**40, np.uint64(2**40)):
-        answer = FACES[face]().reset(seed=seed)
-        answer = answer[0] if isinstance(answer, tuple) else answer
-        seen.append(np.stack(list(answer.values())) if isinstance(answer, dict) else answer)
+        result = ADAPTERS[adapter]().reset(seed=seed)
+        result = result[0] if isinstance(result, tuple) else result
+        seen.append(np.stack(list(result.values())) if isinstance(result, dict) else result)
     np.testing.assert_array_equal(seen[0], seen[1])

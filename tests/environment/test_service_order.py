@@ -92,12 +92,12 @@ def test_announced_departures_are_discounted_by_past_reliability(tmp_path: Path)
     config["dynamics"]["sessions"]["order"] = "sequential"
     env = VectorEnvironment(config, num_envs=12, autoreset=False)
     env.reset(0)
-    field = env.dynamics
-    assert isinstance(field, SessionsDynamics)
-    draw = field.draw(np.random.default_rng(0), 2)
+    dynamics = env.dynamics
+    assert isinstance(dynamics, SessionsDynamics)
+    draw = dynamics.draw(np.random.default_rng(0), 2)
     assert draw.kept[:, 0].tolist() == [1.0] * 10 + [0.5] * 2  # 30 sessions are enough to tell
     need = np.ones((12, 3))
-    slack = field.order("laxity", draw, need), field.order("experience", draw, need)
+    slack = dynamics.order("laxity", draw, need), dynamics.order("experience", draw, need)
     assert [order[11, :2].tolist() for order in slack if order is not None] == [[3.0, 2.0], [0.0, 0.5]]
 
 

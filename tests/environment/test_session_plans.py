@@ -93,14 +93,14 @@ def test_invalid_plan_settings_are_rejected(tmp_path: Path, plan: dict[str, floa
         validated({"environment": problem(tmp_path, sessions={"plan": plan})})
 
 
-def chooser(folder: Path) -> dict[str, Any]:
+def choice_problem(folder: Path) -> dict[str, Any]:
     """Return the problem in which an action chooses between a careful plan and a patient one."""
     plan = {"stay": 1.0, "worth": 10.0, "choices": [0.5, 1.0]}
     return problem(folder, sessions={"plan": plan}, action_size=2)
 
 
 def test_actions_choose_the_assumed_stay_probability(tmp_path: Path) -> None:
-    env = VectorEnvironment(chooser(tmp_path), autoreset=False)
+    env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     asked = [env.requests_from_actions(np.full((1, 2), level))[0, :, 0].tolist() for level in (0, 1)]
     # b gains 10 - 3 now, or at most 10 - 1 in two hours. Waiting does not pay if it stays with probability
@@ -114,31 +114,36 @@ def test_actions_choose_the_assumed_stay_probability(tmp_path: Path) -> None:
 
 
 def test_choices_are_read_the_same_for_a_subset_of_agents(tmp_path: Path) -> None:
-    env = VectorEnvironment(chooser(tmp_path), autoreset=False)
+    env = VectorEnvironment(choice_problem(tmp_path), autoreset=False)
     env.reset(0)
     menu = env.state.offer.menu
     share = env.state.fair_share
     assert menu is not None
-    apart = RequestReader(env.config, env.constraints, 1)
+    reader = RequestReader(env.config, env.constraints, 1)
     levels = np.array([1, 0])
     agents = np.array([1, 0])
     together = env.requests_from_actions(levels[agents][None])[0]
-    given = (levels, agents, env.state.offer.most[0][agents], np.broadcast_to(share, (1, 2, 1))[0][agents])
-    assert np.array_equal(apart.of_agents(*given, menu[0][agents]), together[agents])
+    arguments = (
+        levels,
+        agents,
+        env.state.offer.most[0][agents],
+        np.broadcast_to(share, (1, 2, 1))[0][agents],
+    )
+    assert np.array_equal(reader.of_agents(*arguments, menu[0][agents]), together[agents])
 
 
 @pytest.mark.parametrize("changes", [{"action_size": 3}, {"action_type": "continuous"}])
 def test_number_of_choices_must_equal_action_size(tmp_path: Path, changes: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError, match=r"plan\.choices: must be as many as action_size"):
-        validated({"environment": chooser(tmp_path) | changes})
+        validated({"environment": choice_problem(tmp_path) | changes})
 
 
 def test_plant_state_includes_the_action_menu(tmp_path: Path) -> None:
-    plant = SimulatedPlant(chooser(tmp_path), 0)
+    plant = SimulatedPlant(choice_problem(tmp_path), 0)
     state = plant.observe()
-    told = state.of(np.array([1])).menu
-    assert told is not None
-    assert told[:, :, 0].tolist() == [[2.0, 0.0]]
+    menu = state.of(np.array([1])).menu
+    assert menu is not None
+    assert menu[:, :, 0].tolist() == [[2.0, 0.0]]
     plant.close()
     other = SimulatedPlant(problem(tmp_path), 0)
     assert other.observe().menu is None

@@ -18,36 +18,36 @@ from camac_dra.utils.errors import ActionError, CheckpointError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from tests.environment.problems import EVENTFUL, problem, random_actions
 
-COPIES = 2
+NUM_ENVS = 2
 
 
-def play(env: VectorEnvironment, steps: int, rng: np.random.Generator) -> list[np.ndarray]:
+def rollout(env: VectorEnvironment, steps: int, rng: np.random.Generator) -> list[np.ndarray]:
     """Return every array that an environment produces over some steps of random actions."""
-    shown = []
+    arrays = []
     for _ in range(steps):
         result = env.step(random_actions(env.config, env.num_envs, rng))
-        shown += [result.observations, result.rewards, result.present, *result.info.values()]
-        shown += [np.array(list(measures.values())) for measures in result.episodes]
-    return shown
+        arrays += [result.observations, result.rewards, result.present, *result.info.values()]
+        arrays += [np.array(list(metrics.values())) for metrics in result.episodes]
+    return arrays
 
 
-def assert_continues(config: EnvironmentConfig, num_envs: int = COPIES) -> None:
+def assert_resumes_exactly(config: EnvironmentConfig, num_envs: int = NUM_ENVS) -> None:
     original = VectorEnvironment(config, num_envs, 1)
     original.reset()
     rng = np.random.default_rng(2)
-    play(original, 17, rng)  # into the second episode
+    rollout(original, 17, rng)  # into the second episode
     saved = original.get_state()
     actions = rng.bit_generator.state
-    expected = play(original, 20, rng)
+    expected = rollout(original, 20, rng)
 
     other = VectorEnvironment(config, num_envs, 99)
     for begun in (False, True):
         if begun:  # earlier steps must leave no trace
             other.reset()
-            play(other, 5, np.random.default_rng(3))
+            rollout(other, 5, np.random.default_rng(3))
         other.set_state(saved)
         rng.bit_generator.state = actions
-        for index, (got, wanted) in enumerate(zip(play(other, 20, rng), expected, strict=True)):
+        for index, (got, wanted) in enumerate(zip(rollout(other, 20, rng), expected, strict=True)):
             np.testing.assert_array_equal(got, wanted, err_msg=f"array {index}")
 
 
@@ -63,12 +63,12 @@ EVENTS = {
 @pytest.mark.parametrize("events", EVENTS.values(), ids=EVENTS)
 @pytest.mark.parametrize("num_envs", [1, 2])
 def test_dynamics_resume_exactly(events: dict[str, Any], num_envs: int) -> None:
-    assert_continues(problem(events), num_envs)
+    assert_resumes_exactly(problem(events), num_envs)
 
 
 def test_dynamics_resume_exactly_across_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(synthetic, "_CHUNK_CELLS", COPIES * 4 * 3)
-    assert_continues(problem(EVENTFUL))
+    monkeypatch.setattr(synthetic, "_CHUNK_CELLS", NUM_ENVS * 4 * 3)
+    assert_resumes_exactly(problem(EVENTFUL))
 
 
 NETWORKS = [(0.0, 0.0), (2.0, 0.0), (0.0, 0.4), (2.0, 0.4)]  # delay and loss
@@ -80,7 +80,7 @@ NETWORKS = [(0.0, 0.0), (2.0, 0.0), (0.0, 0.4), (2.0, 0.4)]  # delay and loss
 )
 def test_observations_resume_exactly(observation_type: str, network: tuple[float, float]) -> None:
     delay, loss = network
-    assert_continues(
+    assert_resumes_exactly(
         problem(
             EVENTFUL,
             observation_type=observation_type,
@@ -103,15 +103,15 @@ def test_changed_topology_resumes_exactly(observation_type: str, network: tuple[
         message_delay=delay,
         message_loss=loss,
     )
-    env = VectorEnvironment(config, COPIES)
-    other = VectorEnvironment(config, COPIES)
+    env = VectorEnvironment(config, NUM_ENVS)
+    other = VectorEnvironment(config, NUM_ENVS)
     rng = np.random.default_rng
     env.topology.add_edge("agent_0", "agent_3", 0.5)
     env.reset()
-    play(env, 14, rng(0))  # into the second episode
+    rollout(env, 14, rng(0))  # into the second episode
     env.topology.add_edge("agent_0", "agent_3", 2.0)
     env.topology.add_edge("agent_1", "agent_4")
-    play(env, 2, rng(1))
+    rollout(env, 2, rng(1))
     env.topology.add_edge("agent_1", "agent_4", 3.0)
     env.get_state()
     env.topology.add_edge("agent_3", "agent_5")  # in the same step as a saved state
@@ -120,88 +120,90 @@ def test_changed_topology_resumes_exactly(observation_type: str, network: tuple[
     other.set_state(saved)
     assert other.topology.get_neighbors("agent_0") == ["agent_1", "agent_3", "agent_5"]
     assert other.topology.get_neighbors("agent_2") == ["agent_1", "agent_3"]
-    for got, wanted in zip(play(other, 15, rng(2)), play(env, 15, rng(2)), strict=True):
+    for got, wanted in zip(rollout(other, 15, rng(2)), rollout(env, 15, rng(2)), strict=True):
         np.testing.assert_array_equal(got, wanted)
 
 
 @pytest.mark.parametrize("size", [("fully_connected", 70), ("grid", 70)])
 def test_neighbour_sums_of_large_graphs_resume_exactly(size: tuple[str, int]) -> None:
-    assert_continues(problem(EVENTFUL, topology=size[0], num_agents=size[1]))
+    assert_resumes_exactly(problem(EVENTFUL, topology=size[0], num_agents=size[1]))
 
 
 @pytest.mark.parametrize("mechanism", STRATEGIES)
 def test_mechanisms_resume_exactly(mechanism: str) -> None:
-    assert_continues(problem(EVENTFUL, mechanism=mechanism, action_type="continuous"))
+    assert_resumes_exactly(problem(EVENTFUL, mechanism=mechanism, action_type="continuous"))
 
 
 @pytest.mark.parametrize(
     "reward", [{"credit": "marginal"}, {"credit": "team"}, {"reward_function": "hybrid"}], ids=str
 )
 def test_rewards_resume_exactly(reward: dict[str, Any]) -> None:
-    assert_continues(problem(EVENTFUL, **reward))
+    assert_resumes_exactly(problem(EVENTFUL, **reward))
 
 
 def test_finished_episode_is_restored_as_finished() -> None:
-    env, other = (VectorEnvironment(problem(max_episode_length=1), COPIES, autoreset=False) for _ in range(2))
+    env, other = (
+        VectorEnvironment(problem(max_episode_length=1), NUM_ENVS, autoreset=False) for _ in range(2)
+    )
     env.reset()
-    env.step(np.zeros((COPIES, 4), int))
+    env.step(np.zeros((NUM_ENVS, 4), int))
     other.reset()
     other.set_state(env.get_state())
     with pytest.raises(ActionError, match="no episode is running"):
-        other.step(np.zeros((COPIES, 4), int))
+        other.step(np.zeros((NUM_ENVS, 4), int))
     np.testing.assert_array_equal(other.reset(), env.reset())
 
 
 def test_get_state_has_no_side_effects_and_returns_a_copy() -> None:
-    def rewards(look: bool) -> list[np.ndarray]:
-        env = VectorEnvironment(problem(EVENTFUL, topology="ring", message_loss=0.2), COPIES)
+    def rewards(save_state: bool) -> list[np.ndarray]:
+        env = VectorEnvironment(problem(EVENTFUL, topology="ring", message_loss=0.2), NUM_ENVS)
         env.reset()
         seen = []
         for _ in range(12):
-            if look:
-                spoil(env.get_state())
-            result = env.step(np.full((COPIES, 4), 5))
+            if save_state:
+                zero_arrays(env.get_state())
+            result = env.step(np.full((NUM_ENVS, 4), 5))
             seen += [result.rewards, result.observations]
-        return [*seen, np.array([list(measures.values()) for measures in result.episodes])]
+        return [*seen, np.array([list(metrics.values()) for metrics in result.episodes])]
 
     for plain_run, looked_at in zip(rewards(False), rewards(True), strict=True):
         np.testing.assert_array_equal(plain_run, looked_at)
 
 
-def spoil(state: Any) -> None:
+def zero_arrays(state: Any) -> None:
     """Overwrite every array of a state."""
     if isinstance(state, dict):
         for value in state.values():
-            spoil(value)
+            zero_arrays(value)
     elif isinstance(state, np.ndarray):
         state[...] = 0
 
 
 def test_state_can_be_restored_twice() -> None:
     config = problem(EVENTFUL)
-    env = VectorEnvironment(config, COPIES)
+    env = VectorEnvironment(config, NUM_ENVS)
     env.reset()
     saved = env.get_state()
-    first = play(env, 15, np.random.default_rng(0))
+    first = rollout(env, 15, np.random.default_rng(0))
     for _ in range(2):
         env.set_state(saved)
-        for got, wanted in zip(play(env, 15, np.random.default_rng(0)), first, strict=True):
+        for got, wanted in zip(rollout(env, 15, np.random.default_rng(0)), first, strict=True):
             np.testing.assert_array_equal(got, wanted)
 
 
 def test_a_state_is_plain_data() -> None:
     config = problem(EVENTFUL, topology="ring", message_delay=1.0, message_loss=0.2)
-    env, other = (VectorEnvironment(config, COPIES) for _ in range(2))
+    env, other = (VectorEnvironment(config, NUM_ENVS) for _ in range(2))
     env.reset()
-    play(env, 5, np.random.default_rng(0))
+    rollout(env, 5, np.random.default_rng(0))
     saved = env.get_state()
     assert_plain(saved)
     file = io.BytesIO()
     torch.save(plain(saved), file)
     file.seek(0)
     other.set_state(arrays_of(torch.load(file, weights_only=True)))
-    expected = play(env, 15, np.random.default_rng(1))
-    for got, wanted in zip(play(other, 15, np.random.default_rng(1)), expected, strict=True):
+    expected = rollout(env, 15, np.random.default_rng(1))
+    for got, wanted in zip(rollout(other, 15, np.random.default_rng(1)), expected, strict=True):
         np.testing.assert_array_equal(got, wanted)
 
 
@@ -229,7 +231,7 @@ def test_get_state_requires_a_started_episode() -> None:
     ],
 )
 def test_state_of_a_different_size_is_rejected(num_envs: int, settings: Any, got: str) -> None:
-    env = VectorEnvironment(problem(), COPIES)
+    env = VectorEnvironment(problem(), NUM_ENVS)
     other = VectorEnvironment(problem(**settings), num_envs)
     env.reset(), other.reset()
     before = env.get_state()

@@ -118,9 +118,9 @@ def test_configured_edges_are_added() -> None:
     topology = Topology.generate("ring", names(4), TopologyOptions.model_validate({"edges": edges}))
     assert topology.get_neighbors("agent_0") == ["agent_1", "agent_2", "agent_3"]
     assert topology.neighbor_arrays()[1][0].tolist() == [0.5, 3.0, 1.0]
-    for stranger in (4, "agent_4"):
-        options = TopologyOptions.model_validate({"edges": [{"agents": [0, stranger]}]})
-        with pytest.raises(TopologyError, match=f"agent must be one of agent_0, .*, got '{stranger}'"):
+    for unknown in (4, "agent_4"):
+        options = TopologyOptions.model_validate({"edges": [{"agents": [0, unknown]}]})
+        with pytest.raises(TopologyError, match=f"agent must be one of agent_0, .*, got '{unknown}'"):
             Topology.generate("ring", names(4), options)
 
 
@@ -159,13 +159,15 @@ def test_neighbor_arrays_pad_and_keep_the_nearest() -> None:
     assert topology.neighbor_arrays(5)[0].shape == (4, 5)
 
 
-@pytest.mark.parametrize("most", [None, 1, 3, 8, 20])
-def test_implicit_and_explicit_complete_graphs_are_equivalent(most: int | None) -> None:
+@pytest.mark.parametrize("max_neighbors", [None, 1, 3, 8, 20])
+def test_implicit_and_explicit_complete_graphs_are_equivalent(max_neighbors: int | None) -> None:
     agents = names(9)
     implicit = Topology.generate("fully_connected", agents)
     explicit = Topology(agents, [(a, b) for i, a in enumerate(agents) for b in agents[:i]])
     assert explicit.is_complete
-    for ours, theirs in zip(implicit.neighbor_arrays(most), explicit.neighbor_arrays(most), strict=True):
+    for ours, theirs in zip(
+        implicit.neighbor_arrays(max_neighbors), explicit.neighbor_arrays(max_neighbors), strict=True
+    ):
         assert np.array_equal(ours, theirs)
     assert implicit.get_neighbors("agent_4") == explicit.get_neighbors("agent_4")
     heard_by = np.bincount(implicit.neighbor_arrays(3)[0].ravel(), minlength=9)

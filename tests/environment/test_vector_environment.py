@@ -15,7 +15,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from tests.environment.comparison import play_alike, play_both
+from tests.environment.comparison import assert_matches_reference, play_alike
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, random_actions, sections
 
 ANY_REWARD = [
@@ -33,7 +33,7 @@ def test_whole_episodes_agree_with_the_reference(section: Any, reward: Any, seed
     if not deterministic and reward["credit"] == "marginal":
         reward = {"reward_function": "efficiency", "credit": "team"}
     config = EnvironmentConfig.model_validate(section | reward)
-    play_both(config, 2 if deterministic else 1, seed)
+    assert_matches_reference(config, 2 if deterministic else 1, seed)
 
 
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -41,7 +41,7 @@ def test_whole_episodes_agree_with_the_reference(section: Any, reward: Any, seed
 def test_episodes_under_an_agreement_agree_with_the_reference(section: Any, seed: int) -> None:
     mechanism = section["mechanism"] if is_deterministic(section["mechanism"]) else "proportional"
     config = EnvironmentConfig.model_validate(section | {"mechanism": mechanism, "credit": "marginal"})
-    play_both(config, 2, seed, agree=True)
+    assert_matches_reference(config, 2, seed, agree=True)
 
 
 def toy(**settings: Any) -> VectorEnvironment:
@@ -104,13 +104,13 @@ def test_toy_instance_matches_hand_computed_values(credit: str) -> None:
     third = {"requests": [10, 5], "load": [1.5], "overload": [0.5], "grants": [10 / 3, 5 / 3]}
     left = {"backlog": [5, 10 / 3], "lost": [5 / 3, 0]}
     result = assert_step(env, [2, 1], **third, **left, rewards=rewards[credit])
-    measures = result.episodes[0]
-    assert measures["demanded"] == pytest.approx(6)  # in fair shares, as all that follow
-    assert measures["served"] == pytest.approx(4)
-    assert measures["lost"] == pytest.approx(1 / 3)
-    assert measures["efficiency"] == pytest.approx(1 + 0.9 - 1 / 15)
-    assert measures["utilisation"] == pytest.approx((10 + 5 + 5) / 30)
-    assert measures["conflict_rate"] == pytest.approx(1 / 3)
+    metrics = result.episodes[0]
+    assert metrics["demanded"] == pytest.approx(6)  # in fair shares, as all that follow
+    assert metrics["served"] == pytest.approx(4)
+    assert metrics["lost"] == pytest.approx(1 / 3)
+    assert metrics["efficiency"] == pytest.approx(1 + 0.9 - 1 / 15)
+    assert metrics["utilisation"] == pytest.approx((10 + 5 + 5) / 30)
+    assert metrics["conflict_rate"] == pytest.approx(1 / 3)
 
 
 def test_bundle_is_limited_by_its_scarcest_resource() -> None:
@@ -225,19 +225,19 @@ def test_absent_agents_demand_nothing_get_nothing_and_are_not_rewarded(credit: s
 
 
 def test_absent_agents_actions_do_not_affect_later_steps() -> None:
-    def play(extreme: bool) -> list[np.ndarray]:
+    def rollout(extreme: bool) -> list[np.ndarray]:
         env = VectorEnvironment(problem(EVENTFUL, action_type="continuous"), 2, seed=4)
         env.reset()
-        played = []
+        arrays = []
         for _ in range(12):
             actions = np.full((2, 4, 2), 0.5)
             if extreme:
                 actions[~env.present] = np.nan
             result = env.step(actions)
-            played += [result.observations, result.rewards]
-        return played
+            arrays += [result.observations, result.rewards]
+        return arrays
 
-    for quiet, extreme in zip(play(False), play(True), strict=True):
+    for quiet, extreme in zip(rollout(False), rollout(True), strict=True):
         np.testing.assert_array_equal(quiet, extreme)
 
 

@@ -47,9 +47,9 @@ class Constraints:
         cells = (membership.shape[1], capacity.shape[1])  # (N, R)
         if agent_limit is None:
             agent_limit = np.full(cells, np.inf)
-        shut_out = membership.T @ (capacity == 0.0) > 0.0  # (N, R) the agent is in a zero-capacity group
-        if shut_out.any():
-            access = (np.ones(cells) if access is None else access) * ~shut_out
+        excluded = membership.T @ (capacity == 0.0) > 0.0  # (N, R) the agent is in a zero-capacity group
+        if excluded.any():
+            access = (np.ones(cells) if access is None else access) * ~excluded
         groups = Groups.from_membership(membership, access)
         share = np.broadcast_to(groups.equal_share(capacity[None])[0], cells)  # (N, R)
         share = np.where(np.isfinite(share), share, agent_limit)
@@ -74,16 +74,16 @@ class Constraints:
                 "environment.constraints: give num_groups (equal racks) or groups (explicit), not both,"
                 f" got num_groups {section.num_groups} and {len(binding)} groups"
             )
-        membership, capacity, names = _racks(config, pool)
+        membership, capacity, names = _rack_groups(config, pool)
         if binding:
-            rows, limits, own_names = _explicit(config, binding)
+            rows, limits, group_names = _explicit_groups(config, binding)
             membership = np.concatenate([membership, rows])  # (K, N)
             capacity = np.concatenate([capacity, limits])  # (K, R)
-            names = [*names, *own_names]
+            names = [*names, *group_names]
         agent_limit = np.full((config.num_agents, config.num_resources), np.inf)  # (N, R)
         for resource, limit in section.agent_limits.items():
             agent_limit[:, config.resource_index(resource)] = limit
-        return cls.build(membership, capacity, agent_limit, _access(config), names)
+        return cls.build(membership, capacity, agent_limit, _access_matrix(config), names)
 
     @property
     def num_groups(self) -> int:
@@ -96,7 +96,7 @@ def pool_of(config: EnvironmentConfig) -> np.ndarray:
     return np.array(list(config.capacities.values()))
 
 
-def _racks(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
+def _rack_groups(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.ndarray, list[str]]:
     """Return membership (K, N), capacity (K, R) and names of consecutive groups of (nearly) equal size."""
     count = config.constraints.num_groups
     agents = config.num_agents
@@ -108,7 +108,7 @@ def _racks(config: EnvironmentConfig, pool: np.ndarray) -> tuple[np.ndarray, np.
     return membership, capacity, [f"rack_{k}" for k in range(count)]
 
 
-def _explicit(
+def _explicit_groups(
     config: EnvironmentConfig, groups: Sequence[GroupConfig]
 ) -> tuple[np.ndarray, np.ndarray, list[str]]:
     """Return membership, capacity and names of groups listed in the configuration."""
@@ -126,13 +126,13 @@ def own_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
 
     Agents outside these groups form one extra group with a share of zero.
     """
-    membership, limits, _ = _explicit(config, config.lent_groups)
+    membership, limits, _ = _explicit_groups(config, config.lent_groups)
     membership = np.vstack([membership, 1.0 - membership.sum(axis=0)])
     units = np.vstack([np.where(np.isfinite(limits), limits, 0.0), np.zeros(limits.shape[1])])
     return Groups.from_membership(membership), units / np.maximum(units.sum(axis=0), SMALLEST)
 
 
-def _access(config: EnvironmentConfig) -> np.ndarray | None:
+def _access_matrix(config: EnvironmentConfig) -> np.ndarray | None:
     """Return the access matrix (N, R), or None if access is unrestricted."""
     listed = config.constraints.access
     if listed is None:

@@ -11,7 +11,7 @@ import numpy as np
 
 from camac_dra.environment.allocation import get_mechanism, is_deterministic
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.custom import OwnMechanism
+from camac_dra.environment.allocation.custom import CustomMechanism
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.allocation.serving import in_whole_units, lottery
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -46,16 +46,18 @@ class Contest:
         self._nominal_inverse = _inverse(self._nominal)
         self.contention = config.contention
         self.mechanism = config.mechanism
-        self._draws = not is_deterministic(self.mechanism)
+        self._is_random = not is_deterministic(self.mechanism)
         # The lottery is drawn once per step, so that counterfactual steps use the same order.
-        self._allocate = get_mechanism("first_come" if self._draws else self.mechanism)
-        if isinstance(self._allocate, OwnMechanism):
-            asked = 2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
-            self._allocate.prove(asked[None], self._nominal, self.groups)
-            asked[1:2] = 0.0  # catch functions that divide by a zero request
-            self._allocate.prove(asked[None], self._nominal, self.groups)
+        self._allocate = get_mechanism("first_come" if self._is_random else self.mechanism)
+        if isinstance(self._allocate, CustomMechanism):
+            sample = (
+                2.0 * constraints.fair_share * (1.0 if constraints.access is None else constraints.access)
+            )
+            self._allocate.validate(sample[None], self._nominal, self.groups)
+            sample[1:2] = 0.0  # catch functions that divide by a zero request
+            self._allocate.validate(sample[None], self._nominal, self.groups)
         # The fast path reuses the loads instead of summing them again. It needs non-zero capacities.
-        self._shares = (
+        self._fast_path = (
             self.mechanism == "proportional" and bool((self._nominal >= SMALLEST).all()) and not self.whole
         )
 
@@ -63,7 +65,7 @@ class Contest:
         self, offered: np.ndarray | None, weights: np.ndarray, rng: np.random.Generator
     ) -> np.ndarray | None:
         """Return the service order (B, N): a lottery for a random mechanism, otherwise ``offered``."""
-        return lottery(rng, weights.shape, weights) if self._draws else offered
+        return lottery(rng, weights.shape, weights) if self._is_random else offered
 
     def resolve(
         self,
@@ -71,7 +73,7 @@ class Contest:
         capacity: np.ndarray | None,
         weights: np.ndarray,
         order: np.ndarray | None,
-        most: np.ndarray | None = None,
+        max_request: np.ndarray | None = None,
     ) -> Resolution:
         """Resolve requests (B, N, R) into grants.
 
@@ -80,15 +82,17 @@ class Contest:
         load = self.groups.load(requests) * self.inverse(capacity)  # (B, K, R)
         overload = np.maximum(load, 1.0) - 1.0
         share = self.share_under(load)
-        if capacity is None and self._shares:
+        if capacity is None and self._fast_path:
             return Resolution(load, overload, share, requests * self.groups.least_or(share, 1.0))
         usable = np.maximum(1.0 - self.contention * overload, self.floor)
-        left = usable * (self._nominal if capacity is None else capacity)
-        grants = self._allocate(requests, left, self.groups, weights=weights, order=order, most=most)
+        available = usable * (self._nominal if capacity is None else capacity)
+        grants = self._allocate(
+            requests, available, self.groups, weights=weights, order=order, most=max_request
+        )
         if (whole := self.whole) and self.mechanism not in ("whole", "highest_bid"):
             grants = np.array(grants)
             grants[..., whole] = in_whole_units(
-                grants[..., whole], requests[..., whole], left[..., whole], self.groups
+                grants[..., whole], requests[..., whole], available[..., whole], self.groups
             )
         return Resolution(load, overload, share, grants)
 

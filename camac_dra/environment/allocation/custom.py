@@ -17,7 +17,7 @@ _ROUNDING = 1e-6  # relative tolerance for rounding errors in sums
 _SETTING = "environment.mechanism"
 
 
-class OwnMechanism:
+class CustomMechanism:
     """Wraps a user's function as a `Mechanism` whose grants never exceed the requests or capacities.
 
     The function is called as ``resolve(requests, capacity, groups, **extras)``, with only the extras that its
@@ -32,45 +32,49 @@ class OwnMechanism:
         with suppress(ValueError):  # compiled functions may have no signature
             parameters = inspect.signature(resolve).parameters.values()
         takes_all = any(parameter.kind is parameter.VAR_KEYWORD for parameter in parameters)
-        self._facts = None if takes_all else {parameter.name for parameter in parameters}
+        self._accepted_extras = None if takes_all else {parameter.name for parameter in parameters}
 
     def __call__(
-        self, requests: FloatArray, capacity: FloatArray, groups: Groups, **facts: Any
+        self, requests: FloatArray, capacity: FloatArray, groups: Groups, **extras: Any
     ) -> FloatArray:
         """Return the grants (B, N, R), scaled down in proportion if the function grants too much."""
-        granted = self._granted(requests, capacity, groups, facts)
+        granted = self._call(requests, capacity, groups, extras)
         return proportional(np.minimum(granted, requests), capacity, groups)
 
-    def prove(self, requests: FloatArray, capacity: FloatArray, groups: Groups) -> None:
+    def validate(self, requests: FloatArray, capacity: FloatArray, groups: Groups) -> None:
         """Run the function on a sample conflict, so that errors surface before training starts.
 
         Raises:
             ConfigurationError: the function raises, returns invalid grants, or exceeds a request or a
                 capacity.
         """
-        facts = {"weights": np.ones(requests.shape[:2]), "order": None, "most": requests}
-        granted = self._granted(requests, capacity, groups, facts)
-        for what, got, limit in (
+        extras = {"weights": np.ones(requests.shape[:2]), "order": None, "most": requests}
+        granted = self._call(requests, capacity, groups, extras)
+        for label, amounts, limit in (
             ("each agent's request", granted, requests),
             ("the capacity", groups.load(granted), capacity),
         ):
-            excess = got > limit * (1.0 + _ROUNDING)
+            excess = amounts > limit * (1.0 + _ROUNDING)
             if excess.any():
                 first = tuple(np.argwhere(excess)[0])
                 raise ConfigurationError(
-                    f"{_SETTING}: {self.name} must grant at most {what}, got {got[first]:g} for a limit "
-                    f"of {np.broadcast_to(limit, got.shape)[first]:g}. "
+                    f"{_SETTING}: {self.name} must grant at most {label}, got {amounts[first]:g} for a limit "
+                    f"of {np.broadcast_to(limit, amounts.shape)[first]:g}. "
                     "Use get_mechanism('proportional')(grants, capacity, groups) to make the grants fit"
                 )
 
-    def _granted(
-        self, requests: FloatArray, capacity: FloatArray, groups: Groups, facts: dict[str, Any]
+    def _call(
+        self, requests: FloatArray, capacity: FloatArray, groups: Groups, extras: dict[str, Any]
     ) -> FloatArray:
-        wanted = {key: value for key, value in facts.items() if self._facts is None or key in self._facts}
+        accepted = {
+            key: value
+            for key, value in extras.items()
+            if self._accepted_extras is None or key in self._accepted_extras
+        }
         # Pass copies, because the function may modify its arguments.
-        own = {key: None if value is None else value.copy() for key, value in wanted.items()}
+        copies = {key: None if value is None else value.copy() for key, value in accepted.items()}
         try:
-            granted = np.asarray(self.resolve(requests.copy(), capacity.copy(), groups, **own), np.float64)
+            granted = np.asarray(self.resolve(requests.copy(), capacity.copy(), groups, **copies), np.float64)
         except Exception as error:  # user code may raise anything
             raise ConfigurationError(
                 f"{_SETTING}: {self.name}(requests, capacity, groups) raised {type(error).__name__}: {error}"
@@ -81,8 +85,8 @@ class OwnMechanism:
                 f"got {granted.shape}"
             )
         if not (granted >= 0.0).all() or np.isinf(granted).any():  # NaN fails the first test
-            wrong = granted[~(granted >= 0.0) | np.isinf(granted)][0]
+            invalid = granted[~(granted >= 0.0) | np.isinf(granted)][0]
             raise ConfigurationError(
-                f"{_SETTING}: {self.name} must return finite grants of 0 or more, got {wrong:g}"
+                f"{_SETTING}: {self.name} must return finite grants of 0 or more, got {invalid:g}"
             )
         return granted

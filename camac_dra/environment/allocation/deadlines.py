@@ -61,13 +61,13 @@ def most_waiting(
         leaving: for each step, the agents (B, N) bool whose queues are dropped at its end, or None.
     """
     recent = np.zeros((*arrivals[0].shape, int(patience.max()) + 1))
-    found = []
-    for came, gone in zip(arrivals, leaving, strict=True):
-        recent = with_new(recent, came)
-        found.append(young(recent, patience))
+    limits = []
+    for new, gone in zip(arrivals, leaving, strict=True):
+        recent = with_new(recent, new)
+        limits.append(young(recent, patience))
         if gone is not None:
             recent[gone] = 0.0
-    return np.stack(found)
+    return np.stack(limits)
 
 
 @dataclass(frozen=True)
@@ -93,16 +93,16 @@ class Order:
             loads: the values of backlog / capacity at which one load level changes to the next.
         """
         newest = []
-        places = []
+        ranks = []
         for key in keys:
-            known = [row[:steps] for row, steps in zip(key, patience, strict=True)]
-            places.append(np.unique(np.concatenate(known)))  # (L,)
-            taken = np.stack([np.searchsorted(row, places[-1], "right") for row in known], axis=1)  # (L, N)
+            rows = [row[:steps] for row, steps in zip(key, patience, strict=True)]
+            ranks.append(np.unique(np.concatenate(rows)))  # (L,)
+            taken = np.stack([np.searchsorted(row, ranks[-1], "right") for row in rows], axis=1)  # (L, N)
             newest.append(patience - np.pad(taken, ((1, 0), (0, 0))))
-        most = max(map(len, places))  # shorter orders are padded with empty ranks
+        num_ranks = max(map(len, ranks))  # shorter orders are padded with empty ranks
         return cls(
-            np.stack([np.pad(one, ((0, most + 1 - len(one)), (0, 0))) for one in newest]),
-            np.stack([np.pad(one, (0, most + 1 - len(one))) for one in places]),
+            np.stack([np.pad(array, ((0, num_ranks + 1 - len(array)), (0, 0))) for array in newest]),
+            np.stack([np.pad(array, (0, num_ranks + 1 - len(array))) for array in ranks]),
             np.asarray(loads, float),
         )
 
@@ -111,24 +111,24 @@ class Order:
 Keys = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
-def least_slack(patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
+def least_slack(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
     """Return keys that serve the work with the least slack first."""
     return np.tile(np.arange(int(patience.max())), (len(patience), 1))
 
 
-def oldest_first(patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
+def oldest_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
     """Return keys that serve work in order of arrival."""
-    return least_slack(patience, worth) - patience[:, None]
+    return least_slack(patience, value) - patience[:, None]
 
 
-def worth_first(patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
+def worth_first(patience: np.ndarray, value: np.ndarray) -> np.ndarray:
     """Return keys that serve the most valuable work first, breaking ties by least slack."""
-    place = np.searchsorted(np.unique(-worth), -worth)  # (N,) 0 is the most valuable
-    return least_slack(patience, worth) + place[:, None] * int(patience.max())
+    rank = np.searchsorted(np.unique(-value), -value)  # (N,) 0 is the most valuable
+    return least_slack(patience, value) + rank[:, None] * int(patience.max())
 
 
 # Maps a number of ranks (B, N or 1) to the part of each queue (B, N) that lies within those first ranks.
-First = Callable[[np.ndarray], np.ndarray]
+QueuePrefix = Callable[[np.ndarray], np.ndarray]
 
 
 class Pools:
@@ -141,38 +141,38 @@ class Pools:
         """Set up K ``groups``, which may overlap."""
         self._groups = groups
         self.members = groups.members.T  # (N, K)
-        self.apart = groups.disjoint and groups.covered
+        self.partitioned = groups.disjoint and groups.covered
         # (N,) each agent's group, or (1,) if there is only one group
         self.group = np.zeros(1, int) if groups.num_groups == 1 else groups.members.argmax(axis=0)
 
-    def served(self, first: First, places: int, units: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    def served(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
         """Return the work served (B, N) with the groups' ``units`` (B, K), and the cut-off rank (B, K).
 
         The cut-off is the first rank that is not fully served. It is not computed if groups overlap.
         """
-        if not self.apart:
-            return self._one_by_one(first, places, units), np.zeros(units.shape, int)
+        if not self.partitioned:
+            return self._serve_rank_by_rank(prefix, num_ranks, units), np.zeros(units.shape, int)
         members = self.members
         group = self.group
         fits = np.zeros(units.shape, int)
-        beyond = np.full(units.shape, places)
-        for _ in range((places - 1).bit_length()):
+        beyond = np.full(units.shape, num_ranks)
+        for _ in range((num_ranks - 1).bit_length()):
             middle = (fits + beyond) // 2
-            here = first(middle[:, group]) @ members <= units
+            here = prefix(middle[:, group]) @ members <= units
             fits = np.where(here, middle, fits)
             beyond = np.where(here, beyond, middle)
-        whole = first(fits[:, group])
-        part = first(fits[:, group] + 1) - whole
-        left = units - whole @ members
-        wanted = part @ members
-        share = np.clip(left / np.maximum(wanted, SMALLEST), 0.0, 1.0)
-        return whole + part * share[:, group], fits + (wanted <= left)
+        full = prefix(fits[:, group])
+        part = prefix(fits[:, group] + 1) - full
+        left = units - full @ members
+        demand = part @ members
+        share = np.clip(left / np.maximum(demand, SMALLEST), 0.0, 1.0)
+        return full + part * share[:, group], fits + (demand <= left)
 
-    def _one_by_one(self, first: First, places: int, units: np.ndarray) -> np.ndarray:
+    def _serve_rank_by_rank(self, prefix: QueuePrefix, num_ranks: int, units: np.ndarray) -> np.ndarray:
         """Return the work served (B, N), going through the ranks one at a time."""
-        before = done = first(np.zeros((len(units), 1), int))
-        for place in range(1, places + 1):
-            now = first(np.full((len(units), 1), place))
+        before = done = prefix(np.zeros((len(units), 1), int))
+        for rank in range(1, num_ranks + 1):
+            now = prefix(np.full((len(units), 1), rank))
             left = np.maximum(units - done @ self.members, 0.0)
             done = done + proportional((now - before)[..., None], left[..., None], self._groups)[..., 0]
             before = now

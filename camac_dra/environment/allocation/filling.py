@@ -45,8 +45,8 @@ def max_min(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any
     each, for P (group, member) pairs.
     """
     if groups.single:
-        return np.minimum(requests, _one_level(requests, capacity))
-    reached = _filled(requests, np.ones_like(requests), requests, capacity, groups)  # (B, N, R)
+        return np.minimum(requests, _single_group_level(requests, capacity))
+    reached = _fill(requests, np.ones_like(requests), requests, capacity, groups)  # (B, N, R)
     return np.minimum(requests, reached)
 
 
@@ -58,9 +58,9 @@ def weighted_max_min(
         return max_min(requests, capacity, groups)
     rate = weights[:, :, None]  # (B, N, 1)
     if groups.single:
-        return np.minimum(requests, rate * _one_weighted_level(requests, capacity, rate))
+        return np.minimum(requests, rate * _single_group_weighted_level(requests, capacity, rate))
     rate = np.broadcast_to(rate, requests.shape)  # (B, N, R)
-    return np.minimum(requests, rate * _filled(requests / rate, rate, requests, capacity, groups))
+    return np.minimum(requests, rate * _fill(requests / rate, rate, requests, capacity, groups))
 
 
 def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) -> FloatArray:
@@ -78,12 +78,12 @@ def drf(requests: FloatArray, capacity: FloatArray, groups: Groups, **_: Any) ->
     top = over_resources(np.maximum, share)  # (B, N, 1), the dominant share of the whole bundle
     growing = bounded & ~starved  # (B, N, R)
     rate = np.divide(requests, top, out=np.zeros_like(requests), where=growing)  # (B, N, R)
-    level = _filled(top, rate, np.where(growing, requests, 0.0), capacity, groups, bundled=True)  # (B, N, 1)
+    level = _fill(top, rate, np.where(growing, requests, 0.0), capacity, groups, bundled=True)  # (B, N, 1)
     fraction = np.divide(level, top, out=np.ones_like(top), where=level < top)  # (B, N, 1)
     return np.where(starved, 0.0, requests * fraction)
 
 
-def _one_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
+def _single_group_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
     """Return the level (B, 1, R) where min(request, level) sum to the one group's capacity.
 
     That sum is the least, over j, of (the j smallest requests) + (N - j) * level, so the level is a maximum
@@ -91,21 +91,23 @@ def _one_level(requests: FloatArray, capacity: FloatArray) -> FloatArray:
     """
     ordered = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
     ordered.sort(axis=2)
-    return _highest(capacity, ordered, np.arange(requests.shape[1], 0.0, -1.0))
+    return _water_level(capacity, ordered, np.arange(requests.shape[1], 0.0, -1.0))
 
 
-def _one_weighted_level(requests: FloatArray, capacity: FloatArray, weights: FloatArray) -> FloatArray:
+def _single_group_weighted_level(
+    requests: FloatArray, capacity: FloatArray, weights: FloatArray
+) -> FloatArray:
     """Return the level (B, 1, R) where min(request, weight * level) sum to the one group's capacity."""
-    asked = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
-    heavy = np.broadcast_to(weights.transpose(0, 2, 1), asked.shape)  # (B, R, N)
-    by_level = np.argsort(asked / heavy, axis=2)  # (B, R, N)
-    heavier = np.take_along_axis(heavy, by_level, axis=2)  # (B, R, N)
+    amounts = np.array(requests.transpose(0, 2, 1), order="C")  # (B, R, N), contiguous
+    tiled_weights = np.broadcast_to(weights.transpose(0, 2, 1), amounts.shape)  # (B, R, N)
+    by_level = np.argsort(amounts / tiled_weights, axis=2)  # (B, R, N)
+    sorted_weights = np.take_along_axis(tiled_weights, by_level, axis=2)  # (B, R, N)
     # (B, R, N), total weight of each agent and all later ones
-    remaining = np.cumsum(heavier[:, :, ::-1], axis=2)[:, :, ::-1]
-    return _highest(capacity, np.take_along_axis(asked, by_level, axis=2), remaining)
+    remaining = np.cumsum(sorted_weights[:, :, ::-1], axis=2)[:, :, ::-1]
+    return _water_level(capacity, np.take_along_axis(amounts, by_level, axis=2), remaining)
 
 
-def _highest(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -> FloatArray:
+def _water_level(capacity: FloatArray, ordered: FloatArray, remaining: FloatArray) -> FloatArray:
     """Return the maximum of (capacity - sum of earlier requests) / remaining over `ordered` (B, R, N)."""
     room = np.zeros_like(ordered)  # (B, R, N)
     np.cumsum(ordered[:, :, :-1], axis=2, out=room[:, :, 1:])
@@ -127,7 +129,7 @@ def over_resources(ufunc: np.ufunc, values: NDArray[Any]) -> NDArray[Any]:
     return result[:, :, None]
 
 
-def _filled(
+def _fill(
     top: FloatArray,
     rate: FloatArray,
     requests: FloatArray,
@@ -152,8 +154,10 @@ def _filled(
     growing = last = np.count_nonzero(rising)
     while growing:
         held, level = state.advance()  # (B, N, R or 1)
-        copy, agent, resource = np.nonzero(held)
-        levels[copy, agents[agent], resource] = np.broadcast_to(level, held.shape)[copy, agent, resource]
+        env_index, agent, resource = np.nonzero(held)
+        levels[env_index, agents[agent], resource] = np.broadcast_to(level, held.shape)[
+            env_index, agent, resource
+        ]
         growing = np.count_nonzero(state.growing)
         if 2 * growing < last and len(agents) > _SHRINK_ABOVE:
             last = growing

@@ -53,10 +53,14 @@ class Groups:
         Raises:
             AllocationError: one of them has another shape, or holds anything but 0 and 1.
         """
-        matrix = _zero_one("membership", membership, "(K, N): one row per group, one column per agent")
+        matrix = _check_binary_matrix(
+            "membership", membership, "(K, N): one row per group, one column per agent"
+        )
         num_groups, num_agents = matrix.shape
         if access is not None:
-            access = _zero_one("access", access, "(N, R): one row per agent, one column per resource")
+            access = _check_binary_matrix(
+                "access", access, "(N, R): one row per agent, one column per resource"
+            )
             if len(access) != num_agents:
                 raise AllocationError(
                     f"access must have one row per agent: membership has {num_agents} columns,"
@@ -98,11 +102,11 @@ class Groups:
 
     def among(self, agents: IndexArray) -> Groups:
         """Restrict the groups to ``agents``, a non-empty, ascending array of indices."""
-        place = np.full(self.num_agents, -1)  # (N,)
-        place[agents] = np.arange(len(agents))
-        kept = place[self.pair_agents] >= 0  # (P,)
+        new_index = np.full(self.num_agents, -1)  # (N,)
+        new_index[agents] = np.arange(len(agents))
+        kept = new_index[self.pair_agents] >= 0  # (P,)
         access = None if self.access is None else self.access[agents]
-        pair_agents = place[self.pair_agents[kept]]
+        pair_agents = new_index[self.pair_agents[kept]]
         return Groups._from_pairs(self.pair_groups[kept], pair_agents, self.num_groups, len(agents), access)
 
     @property
@@ -138,10 +142,10 @@ class Groups:
             least[:, agents] = np.minimum(least[:, agents], values.take(group, axis=1))
         return least
 
-    def least_or(self, values: FloatArray, alone: float) -> FloatArray:
+    def least_or(self, values: FloatArray, default: float) -> FloatArray:
         """Return `least_over_groups` of finite ``values``, with ``default`` for an agent in no group."""
         least = self.least_over_groups(values)
-        return least if self.covered else np.where(np.isfinite(least), least, alone)
+        return least if self.covered else np.where(np.isfinite(least), least, default)
 
     def highest(self, values: FloatArray) -> FloatArray:
         """Return each agent's highest value over its groups (B, N or 1, R), 0 for an agent in no group."""
@@ -150,8 +154,8 @@ class Groups:
     def least_over_members(self, values: FloatArray) -> FloatArray:
         """Return the minimum over each group's members, (B, N, R) to (B, K, R); infinity if it is empty."""
         if self.single:
-            along_memory = np.ascontiguousarray(values.transpose(0, 2, 1))  # (B, R, N) reduces far faster
-            return along_memory.min(axis=2)[:, None]
+            contiguous = np.ascontiguousarray(values.transpose(0, 2, 1))  # (B, R, N) reduces far faster
+            return contiguous.min(axis=2)[:, None]
         least = np.full((values.shape[0], self.num_groups, values.shape[2]), np.inf)  # (B, K, R)
         filled = np.flatnonzero(np.diff(self.starts))  # groups with members: reduceat cannot take empty ones
         if len(filled):
@@ -176,9 +180,9 @@ class Groups:
         return self.least_over_groups(capacity / np.maximum(self.load(counting), 1.0))
 
 
-def _zero_one(name: str, given: ArrayLike, shape: str) -> FloatArray:
+def _check_binary_matrix(name: str, value: ArrayLike, shape: str) -> FloatArray:
     """Validate that `value` is a non-empty 0/1 matrix, and return a float copy."""
-    matrix = check_array(name, given, AllocationError).copy()
+    matrix = check_array(name, value, AllocationError).copy()
     if matrix.ndim != 2 or 0 in matrix.shape:
         raise AllocationError(f"{name} must be a non-empty matrix {shape}, got shape {matrix.shape}")
     rule = "0 or 1 everywhere (shares of a capacity are given as weights)"
@@ -193,10 +197,10 @@ def _columns_of(
     groups = pair_groups[np.argsort(pair_agents, kind="stable")]  # (P,) by agent
     first = np.cumsum(per_agent) - per_agent  # (N,)
     columns: list[tuple[IndexArray | slice, IndexArray]] = []
-    for number in range(int(per_agent.max())):
-        agents = np.flatnonzero(per_agent > number)
-        everybody = len(agents) == len(per_agent)  # a slice is faster
-        columns.append((slice(None) if everybody else agents, groups[first[agents] + number]))
+    for slot in range(int(per_agent.max())):
+        agents = np.flatnonzero(per_agent > slot)
+        all_agents = len(agents) == len(per_agent)  # a slice is faster
+        columns.append((slice(None) if all_agents else agents, groups[first[agents] + slot]))
     return tuple(columns)
 
 
@@ -204,6 +208,6 @@ def _product(matrix: Any, values: FloatArray) -> FloatArray:
     """Return the product (B, n, R) of a matrix (n, m), dense or sparse, and values (B, m, R)."""
     if isinstance(matrix, np.ndarray):
         return matrix @ values
-    copies, _, resources = values.shape
+    num_envs, _, resources = values.shape
     flat = values.transpose(1, 0, 2).reshape(matrix.shape[1], -1)  # (m, B * R)
-    return (matrix @ flat).reshape(-1, copies, resources).transpose(1, 0, 2)
+    return (matrix @ flat).reshape(-1, num_envs, resources).transpose(1, 0, 2)

@@ -9,7 +9,7 @@ from typing import Any, Protocol
 import numpy as np
 from numpy.typing import ArrayLike
 
-from camac_dra.environment.allocation.custom import OwnMechanism
+from camac_dra.environment.allocation.custom import CustomMechanism
 from camac_dra.environment.allocation.filling import (
     drf,
     equal,
@@ -92,7 +92,7 @@ def get_mechanism(strategy: str | Callable[..., Any]) -> Mechanism:
     if isinstance(strategy, str) and "." in strategy:
         strategy = import_callable(strategy, "environment.mechanism")
     if callable(strategy):
-        return OwnMechanism(strategy)
+        return CustomMechanism(strategy)
     return _MECHANISMS[check_one_of("strategy", strategy, STRATEGIES, AllocationError)]
 
 
@@ -134,39 +134,39 @@ def allocate(
     shape = check_array("requests", requests, AllocationError).shape
     if len(shape) not in (2, 3) or 0 in shape:
         raise AllocationError(f"requests must be (N, R) or (B, N, R) and not empty, got shape {shape}")
-    asked = _checked("requests", requests, 0.0, LARGEST, [shape])
-    copies, num_agents, num_resources = cells = (1, *shape)[-3:]
+    requested = _check_numbers("requests", requests, 0.0, LARGEST, [shape])
+    num_envs, num_agents, num_resources = cells = (1, *shape)[-3:]
     groups = Groups.from_membership(np.ones((1, num_agents)) if membership is None else membership, access)
-    _checked("membership", groups.members, 0.0, 1.0, [(groups.num_groups, num_agents)])
+    _check_numbers("membership", groups.members, 0.0, 1.0, [(groups.num_groups, num_agents)])
     if groups.access is not None:
-        asked = asked * _checked("access", groups.access, 0.0, 1.0, [cells[1:]])
+        requested = requested * _check_numbers("access", groups.access, 0.0, 1.0, [cells[1:]])
     shared = (groups.num_groups, num_resources)
-    shapes = [shared, (copies, *shared)] + [shared[1:]] * (groups.num_groups == 1)
-    limits = _checked("capacity", capacity, 0.0, LARGEST, shapes, infinite=True)
+    shapes = [shared, (num_envs, *shared)] + [shared[1:]] * (groups.num_groups == 1)
+    limits = _check_numbers("capacity", capacity, 0.0, LARGEST, shapes, infinite=True)
     per_agent = {}
-    for name, given, low, high in (("weights", weights, *WEIGHTS), ("order", order, -LARGEST, LARGEST)):
-        if given is not None:
-            numbers = _checked(name, given, low, high, [cells[1:2], cells[:2]])
+    for name, value, low, high in (("weights", weights, *WEIGHTS), ("order", order, -LARGEST, LARGEST)):
+        if value is not None:
+            numbers = _check_numbers(name, value, low, high, [cells[1:2], cells[:2]])
             per_agent[name] = np.broadcast_to(numbers, cells[:2])
-    asked, limits = (np.where(amounts < SMALLEST, 0.0, amounts) for amounts in (asked, limits))
-    grants = mechanism(asked.reshape(cells), limits.reshape(-1, *shared), groups, rng=rng, **per_agent)
+    requested, limits = (np.where(amounts < SMALLEST, 0.0, amounts) for amounts in (requested, limits))
+    grants = mechanism(requested.reshape(cells), limits.reshape(-1, *shared), groups, rng=rng, **per_agent)
     return grants.reshape(shape)
 
 
-def _checked(
+def _check_numbers(
     name: str,
-    given: ArrayLike,
+    value: ArrayLike,
     low: float,
     high: float,
     shapes: Sequence[tuple[int, ...]],
     infinite: bool = False,
 ) -> FloatArray:
     """Validate an array's shape and its range from ``low`` to ``high``; ``infinite`` also allows inf."""
-    values = check_array(name, given, AllocationError)
+    values = check_array(name, value, AllocationError)
     if values.shape not in shapes:
-        known = " or ".join(map(str, shapes))
+        expected = " or ".join(map(str, shapes))
         raise AllocationError(
-            f"{name} must have the shape {known} to match the other arguments, got {values.shape}"
+            f"{name} must have the shape {expected} to match the other arguments, got {values.shape}"
         )
     fits = ((values >= low) & (values <= high)) | (infinite & (values == np.inf))
     rule = f"from {low:g} to {high:g}" + ", or infinite where a group does not bind" * infinite

@@ -20,8 +20,8 @@ PRICES: FloatArray = np.array([0.0, *np.geomspace(0.025, 40.0, 22)])
 """(P,) the grid of premiums per `Constraints.unit` above the tariff, relative to the agents' mean weight.
 Demand is zero above the last one."""
 
-_MOST_TURNS = 20  # of coordinate descent on the prices of overlapping groups
-_SETTLED = 1e-3  # convergence tolerance on prices, in mean weights
+_MAX_SWEEPS = 20  # of coordinate descent on the prices of overlapping groups
+_PRICE_TOLERANCE = 1e-3  # convergence tolerance on prices, in mean weights
 
 
 def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
@@ -37,30 +37,30 @@ def clearing_level(total: FloatArray, capacity: FloatArray) -> FloatArray:
     first = (total > capacity[..., None, :]).sum(axis=-2)  # (..., R) the first price at which demand fits
     if not first.any():
         return np.zeros(first.shape)
-    above = _at(total, np.maximum(first - 1, 0))
-    below = _at(total, first)
+    above = _demand_at_index(total, np.maximum(first - 1, 0))
+    below = _demand_at_index(total, first)
     part = (above - np.where(first > 0, capacity, 0.0)) / np.maximum(above - below, SMALLEST)
     return np.where(first > 0, first - 1 + np.clip(part, 0.0, 1.0), 0.0)
 
 
-def taken_at(demand: FloatArray, level: FloatArray) -> FloatArray:
+def demand_at(demand: FloatArray, level: FloatArray) -> FloatArray:
     """Interpolate demand (..., P, R) at a level from `clearing_level`; the result is (..., R)."""
     if demand.shape[-2] == 1:
         return demand[..., 0, :] * (1.0 - level)
     low = np.minimum(level.astype(np.intp), demand.shape[-2] - 1)  # (..., R)
-    whole = _at(demand, low)
-    less = _at(demand, low + 1)
+    whole = _demand_at_index(demand, low)
+    less = _demand_at_index(demand, low + 1)
     return whole + (level - low) * (less - whole)
 
 
-def _at(demand: FloatArray, index: np.ndarray) -> FloatArray:
+def _demand_at_index(demand: FloatArray, index: np.ndarray) -> FloatArray:
     """Return the demand (..., R) at a price index (..., R), or zero beyond the last price."""
     last = demand.shape[-2] - 1
     shape = np.broadcast_shapes(demand.shape[:-2], index.shape[:-1])
     demand = np.broadcast_to(demand, (*shape, *demand.shape[-2:]))
     index = np.broadcast_to(index, (*shape, index.shape[-1]))
-    found = np.take_along_axis(demand, np.minimum(index, last)[..., None, :], axis=-2)[..., 0, :]
-    return np.where(index > last, 0.0, found)
+    picked = np.take_along_axis(demand, np.minimum(index, last)[..., None, :], axis=-2)[..., 0, :]
+    return np.where(index > last, 0.0, picked)
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -91,9 +91,9 @@ class Clearing:
 
     def total(self, demand: FloatArray) -> FloatArray:
         """Return the demand of each class (B, C, P, R) from that of its agents (B, N, P, R)."""
-        copies, _, prices, resources = demand.shape
-        flat = self.classes.load(demand.reshape(copies, self.classes.num_agents, -1))
-        return flat.reshape(copies, self.classes.num_groups, prices, resources)
+        num_envs, _, prices, resources = demand.shape
+        flat = self.classes.load(demand.reshape(num_envs, self.classes.num_agents, -1))
+        return flat.reshape(num_envs, self.classes.num_groups, prices, resources)
 
     def taken(
         self, demand: FloatArray, total: FloatArray, capacity: FloatArray, prices: FloatArray = PRICES
@@ -106,64 +106,70 @@ class Clearing:
             capacity: (B or 1, K, R).
             prices: (P,) ascending from 0. With a single price, all requests are scaled down in proportion.
         """
-        room = np.broadcast_to(capacity, (len(total), *capacity.shape[1:]))  # (B, K, R)
+        available = np.broadcast_to(capacity, (len(total), *capacity.shape[1:]))  # (B, K, R)
         if self.groups is None:
-            level = self.classes.least_or(clearing_level(total, room), 0.0)
-            return taken_at(demand, level), level
+            level = self.classes.least_or(clearing_level(total, available), 0.0)
+            return demand_at(demand, level), level
         if len(prices) == 1:
-            alone = clearing_level(self.groups.load(total[:, :, 0])[:, :, None], room)  # (B, K, R)
+            alone = clearing_level(self.groups.load(total[:, :, 0])[:, :, None], available)  # (B, K, R)
             level = self.groups.highest(alone)
         else:
-            level = _level_of_sums(total, room, prices, self.groups)
-        load = self.groups.load(taken_at(total, level))  # (B, K, R)
-        fits = np.minimum(room / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
+            level = _level_of_sums(total, available, prices, self.groups)
+        load = self.groups.load(demand_at(total, level))  # (B, K, R)
+        fits = np.minimum(available / np.maximum(load, SMALLEST), 1.0)  # removes any excess left by rounding
         level, fits = (self.classes.least_or(part, 1.0) for part in (level, self.groups.least_or(fits, 1.0)))
-        return taken_at(demand, level) * fits, level
+        return demand_at(demand, level) * fits, level
 
 
-def _level_of_sums(total: FloatArray, room: FloatArray, prices: FloatArray, groups: Groups) -> FloatArray:
+def _level_of_sums(
+    total: FloatArray, available: FloatArray, prices: FloatArray, groups: Groups
+) -> FloatArray:
     """Return the price level (B, C, R) of each class, which pays the sum of its groups' prices.
 
     Each group in turn finds its clearing price while the other prices stay fixed. This is coordinate descent
     on the dual of the allocation problem.
     """
     members = groups.members  # (K, C)
-    price = np.zeros(room.shape)  # (B, K, R)
-    places = np.arange(len(prices) + 1.0)
+    price = np.zeros(available.shape)  # (B, K, R)
+    levels = np.arange(len(prices) + 1.0)
     scale = np.append(prices, 2.0 * prices[-1])  # demand is zero at the extra price
-    for _ in range(_MOST_TURNS):
+    for _ in range(_MAX_SWEEPS):
         before = price.copy()
         for group, inside in enumerate(members > 0.0):
             others = members.T[inside] @ price - price[:, group, None]  # (B, c, R)
-            at = np.interp(prices[:, None] + others[:, :, None], scale, places)  # (B, c, P, R)
-            wanted = taken_at(total[:, inside, None], at).sum(axis=1)  # (B, P, R) at each price of this group
-            price[:, group] = np.interp(clearing_level(wanted, room[:, group]), places, scale)
-        if np.abs(price - before).max() < _SETTLED:
+            at = np.interp(prices[:, None] + others[:, :, None], scale, levels)  # (B, c, P, R)
+            group_demand = demand_at(total[:, inside, None], at).sum(
+                axis=1
+            )  # (B, P, R) at each price of this group
+            price[:, group] = np.interp(clearing_level(group_demand, available[:, group]), levels, scale)
+        if np.abs(price - before).max() < _PRICE_TOLERANCE:
             break
-    return np.interp(members.T @ price, scale, places)
+    return np.interp(members.T @ price, scale, levels)
 
 
-def demand_of(shares: FloatArray, most: FloatArray, pending: FloatArray) -> FloatArray:
+def demand_of(shares: FloatArray, max_request: FloatArray, pending: FloatArray) -> FloatArray:
     """Convert bids in ``shares`` of the ``pending`` demand (B, N, R) to demand curves (B, N, P, R).
 
     Demand is clipped to ``max_request`` (B, N, R). If serving one unit takes several units of capacity, its
     price is multiplied accordingly.
     """
-    needed = per_served(most, pending)
+    needed = per_served(max_request, pending)
     if shares.shape[2] > 1 and (needed > 1.0).any():
-        places = np.interp(PRICES[:, None] * needed[:, :, None], PRICES, np.arange(len(PRICES)))
-        shares = taken_at(shares[:, :, None], places)
-    return falling(np.minimum(shares * np.maximum(most, pending)[:, :, None], most[:, :, None]))
-
-
-def per_served(most: FloatArray, pending: FloatArray) -> FloatArray:
-    """Return the units of capacity (..., R) needed to serve one unit of demand, at least 1."""
-    return (
-        np.maximum(most / np.maximum(pending, SMALLEST), 1.0) if most is not pending else np.ones(most.shape)
+        levels = np.interp(PRICES[:, None] * needed[:, :, None], PRICES, np.arange(len(PRICES)))
+        shares = demand_at(shares[:, :, None], levels)
+    return non_increasing(
+        np.minimum(shares * np.maximum(max_request, pending)[:, :, None], max_request[:, :, None])
     )
 
 
-def falling(demand: FloatArray) -> FloatArray:
+def per_served(max_request: FloatArray, pending: FloatArray) -> FloatArray:
+    """Return the units of capacity (..., R) needed to serve one unit of demand, at least 1."""
+    if max_request is pending:
+        return np.ones(max_request.shape)
+    return np.maximum(max_request / np.maximum(pending, SMALLEST), 1.0)
+
+
+def non_increasing(demand: FloatArray) -> FloatArray:
     """Clip demand (B, N, P, R) so that it never increases with the price."""
     return np.minimum.accumulate(demand, axis=2)
 

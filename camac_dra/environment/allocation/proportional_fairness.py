@@ -21,15 +21,15 @@ from camac_dra.environment.allocation.groups import FloatArray, Groups
 
 _GAPS = (1e-6, 1e-9, 1e-12)
 """Mean complementarity gaps, relative to the largest weight, at which to try the exact solution."""
-_EXACT = 1e-13  # tolerance of the optimality conditions, relative to a capacity and the total weight
-_LIGHTEST = 1e-6  # floor on a weight relative to the largest; lighter agents get almost nothing anyway
+_TOLERANCE = 1e-13  # tolerance of the optimality conditions, relative to a capacity and the total weight
+_MIN_WEIGHT = 1e-6  # floor on a weight relative to the largest; lighter agents get almost nothing anyway
 _MAX_STEPS = 100  # about 10 are usually needed
 _NEWTON_STEPS = 8  # about 2 are usually needed
 _TO_THE_BOUNDARY = 0.99  # share of the way to the nearest bound that a step may go
 _RIDGE = 1e-14  # relative; without it, groups of the same members make a system singular
 _TINY = 1e-290
 _DENSE_CELLS = 100_000  # up to which a dense product beats a sparse one
-_CELLS_AT_ONCE = 4_000_000  # limits the memory of one batch of problems
+_BATCH_CELLS = 4_000_000  # limits the memory of one batch of problems
 
 
 def proportional_fair(
@@ -44,28 +44,28 @@ def proportional_fair(
     overlaps = _overlaps(groups)
     if overlaps is None:  # dual prices: 1 / level of a full group, minus that of its enclosing group
         return weighted_max_min(requests, capacity, groups, weights=weights)
-    copies, num_agents, num_resources = requests.shape
-    each = np.ones((copies, num_agents)) if weights is None else weights  # (B, N)
+    num_envs, num_agents, num_resources = requests.shape
+    agent_weights = np.ones((num_envs, num_agents)) if weights is None else weights  # (B, N)
     grants = np.minimum(requests, groups.least_over_groups(capacity))  # (B, N, R), no group could give more
-    limits = np.broadcast_to(capacity, (copies, groups.num_groups, num_resources))  # (B, K, R)
+    limits = np.broadcast_to(capacity, (num_envs, groups.num_groups, num_resources))  # (B, K, R)
     # Only these groups can bind. Agents outside them get their full request.
     binding = groups.load(grants) > limits  # (B, K, R)
     live = (groups.highest(binding.astype(np.float64)) > 0.0) & (grants > 0.0)  # (B, N, R)
     problems = np.argwhere(live.any(axis=1))  # (P, 2), environment and resource
-    at_once = max(1, _CELLS_AT_ONCE // max(groups.num_groups**2, num_agents))
-    for start in range(0, len(problems), at_once):
-        copy, resource = problems[start : start + at_once].T  # (P,), (P,)
-        mine = live[copy, :, resource]  # (P, N)
-        heaviest = np.where(mine, each[copy], 0.0).max(axis=1, keepdims=True)  # (P, 1)
+    batch_size = max(1, _BATCH_CELLS // max(groups.num_groups**2, num_agents))
+    for start in range(0, len(problems), batch_size):
+        env_index, resource = problems[start : start + batch_size].T  # (P,), (P,)
+        active = live[env_index, :, resource]  # (P, N)
+        heaviest = np.where(active, agent_weights[env_index], 0.0).max(axis=1, keepdims=True)  # (P, 1)
         programme = _Programme(
             groups,
             overlaps,
-            requests=np.where(mine, grants[copy, :, resource], 0.0),
-            per_capacity=1.0 / np.where(binding, limits, np.inf)[copy, :, resource],
-            weights=np.where(mine, np.maximum(each[copy] / heaviest, _LIGHTEST), 0.0),
-            live=mine,
+            requests=np.where(active, grants[env_index, :, resource], 0.0),
+            per_capacity=1.0 / np.where(binding, limits, np.inf)[env_index, :, resource],
+            weights=np.where(active, np.maximum(agent_weights[env_index] / heaviest, _MIN_WEIGHT), 0.0),
+            live=active,
         )
-        grants[copy, :, resource] *= np.where(mine, programme.solved(), 1.0)
+        grants[env_index, :, resource] *= np.where(active, programme.solve(), 1.0)
     return proportional(grants, capacity, groups)
 
 
@@ -91,26 +91,26 @@ class _Programme:
         """Return the cost of each agent's full request: (P, K) gives (P, N)."""
         return self.requests * self.groups.sum_over_groups((prices * self.per_capacity)[:, :, None])[:, :, 0]
 
-    def system(self, give: FloatArray) -> FloatArray:
+    def system(self, sensitivity: FloatArray) -> FloatArray:
         """Return the negated Jacobian (P, K, K) of loads with respect to prices.
 
         `sensitivity` (P, N) is the decrease in each share per unit of cost.
         """
-        shared = (self.overlaps @ (give * self.requests**2).T).T  # (P, K * K)
+        shared = (self.overlaps @ (sensitivity * self.requests**2).T).T  # (P, K * K)
         per_capacity = self.per_capacity  # (P, K)
-        matrix = shared.reshape(len(give), *[self.groups.num_groups] * 2)  # (P, K, K)
+        matrix = shared.reshape(len(sensitivity), *[self.groups.num_groups] * 2)  # (P, K, K)
         return matrix * per_capacity[:, :, None] * per_capacity[:, None, :]
 
-    def solved(self) -> FloatArray:
+    def solve(self) -> FloatArray:
         """Return the shares (P, N) that solve all problems; meaningless where an agent is not live."""
         point = self.start()
         shares = point.share  # (P, N)
         exact = np.zeros(len(self.live), dtype=np.bool_)  # (P,)
         for gap in _GAPS:
             self.approach(point, gap, exact)
-            found, right = self.finished(point)
-            shares = np.where(exact[:, None], shares, np.where(right[:, None], found, point.share))
-            exact |= right
+            polished, converged = self.polish(point)
+            shares = np.where(exact[:, None], shares, np.where(converged[:, None], polished, point.share))
+            exact |= converged
             if exact.all():
                 break
         return shares
@@ -137,29 +137,29 @@ class _Programme:
         live = self.live
         for _ in range(_MAX_STEPS):
             cost = self.cost(price)  # (P, N)
-            lack = 1.0 - self.load(share) - room  # (P, K)
-            worth = self.weights / share  # (P, N)
-            slope = np.where(live, cost + premium - worth, 0.0)
+            residual = 1.0 - self.load(share) - room  # (P, K)
+            marginal_utility = self.weights / share  # (P, N)
+            slope = np.where(live, cost + premium - marginal_utility, 0.0)
             products = np.where(live, premium * rest, 0.0).sum(axis=1) + (price * room).sum(axis=1)
             mean = products / (live.sum(axis=1) + self.groups.num_groups)  # (P,)
-            error = np.maximum(np.abs(slope * share).max(axis=1), np.abs(lack).max(axis=1))
-            going = ~done & (np.maximum(error, mean) > gap)  # (P,)
-            if not going.any():
+            error = np.maximum(np.abs(slope * share).max(axis=1), np.abs(residual).max(axis=1))
+            unconverged = ~done & (np.maximum(error, mean) > gap)  # (P,)
+            if not unconverged.any():
                 return
-            aim = (np.clip(0.01 * error / mean, 0.1, 1.0) * mean)[:, None]  # (P, 1)
-            give = np.where(live, 1.0 / (worth / share + premium / rest), 0.0)  # (P, N)
-            pull = give * (worth - cost - aim / rest)
-            wanted = aim / price - 1.0 + self.load(share + pull)  # (P, K)
-            move.price[:] = self.answer(self.system(give), room / price, wanted)
-            move.share[:] = pull - give * self.cost(move.price)
+            target = (np.clip(0.01 * error / mean, 0.1, 1.0) * mean)[:, None]  # (P, 1)
+            sensitivity = np.where(live, 1.0 / (marginal_utility / share + premium / rest), 0.0)  # (P, N)
+            pull = sensitivity * (marginal_utility - cost - target / rest)
+            rhs = target / price - 1.0 + self.load(share + pull)  # (P, K)
+            move.price[:] = self.solve_linear(self.system(sensitivity), room / price, rhs)
+            move.share[:] = pull - sensitivity * self.cost(move.price)
             move.rest[:] = -move.share
-            move.premium[:] = np.where(live, (aim + premium * move.share) / rest - premium, 0.0)
-            move.room[:] = lack - self.load(move.share)
+            move.premium[:] = np.where(live, (target + premium * move.share) / rest - premium, 0.0)
+            move.room[:] = residual - self.load(move.share)
             reach = (point.all / np.maximum(-move.all, _TINY)).min(axis=1)  # (P,)
-            length = np.where(going, np.minimum(_TO_THE_BOUNDARY * reach, 1.0), 0.0)
+            length = np.where(unconverged, np.minimum(_TO_THE_BOUNDARY * reach, 1.0), 0.0)
             point.all += length[:, None] * move.all
 
-    def finished(self, point: _Point) -> tuple[FloatArray, NDArray[np.bool_]]:
+    def polish(self, point: _Point) -> tuple[FloatArray, NDArray[np.bool_]]:
         """Solve for the prices of the active groups; return shares (P, N) and a convergence mask (P,)."""
         scale = self.weights.sum(axis=1, keepdims=True)  # (P, 1)
         price = np.where(point.price > point.room * scale, point.price, 0.0)  # (P, K)
@@ -167,22 +167,22 @@ class _Programme:
             cost = self.cost(price)  # (P, N)
             share = np.minimum(self.weights / np.maximum(cost, _TINY), 1.0)
             excess = self.load(share) - 1.0  # (P, K)
-            exact = np.abs(np.minimum(price / scale, -excess)).max(axis=1) < _EXACT  # (P,)
+            exact = np.abs(np.minimum(price / scale, -excess)).max(axis=1) < _TOLERANCE  # (P,)
             if exact.all():
                 break
             tight = price >= -excess * scale  # (P, K)
             system = self.system(np.where(share < 1.0, share / np.maximum(cost, _TINY), 0.0))
             system = np.where(tight[:, :, None], system, np.eye(self.groups.num_groups))
-            change = self.answer(system, 0.0, np.where(tight, excess, -price))
+            change = self.solve_linear(system, 0.0, np.where(tight, excess, -price))
             price = np.clip(price + change, 0.0, scale)  # no group earns more than all agents pay
         return share, exact
 
     @staticmethod
-    def answer(system: FloatArray, diagonal: FloatArray | float, wanted: FloatArray) -> NDArray[Any]:
+    def solve_linear(system: FloatArray, diagonal: FloatArray | float, rhs: FloatArray) -> NDArray[Any]:
         """Solve (system + diagonal) @ x = wanted for x (P, K)."""
         entries = np.einsum("pkk->pk", system)
         entries += diagonal + _RIDGE * entries + _TINY
-        return np.linalg.solve(system, wanted[:, :, None])[:, :, 0]
+        return np.linalg.solve(system, rhs[:, :, None])[:, :, 0]
 
 
 class _Point:

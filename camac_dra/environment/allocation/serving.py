@@ -18,7 +18,7 @@ from camac_dra.utils.errors import AllocationError
 _FULL = 1e-12
 
 # Up to this many agents in one group, N * N comparisons are quicker than sorting.
-_FEW = 64
+_MAX_DENSE_AGENTS = 64
 
 
 def priority(
@@ -45,14 +45,16 @@ def whole(
     The lowest arrival rank goes first, and ties go to the lower index. Without `order`, agents are served by
     index. An agent whose request does not fit the remaining capacity is skipped.
     """
-    copies, num_agents, num_resources = requests.shape
-    left = np.broadcast_to(capacity, (copies, groups.num_groups, num_resources)) * (1.0 + _FULL)  # (B, K, R)
+    num_envs, num_agents, num_resources = requests.shape
+    left = np.broadcast_to(capacity, (num_envs, groups.num_groups, num_resources)) * (
+        1.0 + _FULL
+    )  # (B, K, R)
     grants = np.zeros_like(requests)
-    rows = np.arange(copies)
+    rows = np.arange(num_envs)
     members = groups.members.T  # (N, K)
-    ranks = np.zeros((copies, num_agents)) if order is None else order  # (B, N)
+    ranks = np.zeros((num_envs, num_agents)) if order is None else order  # (B, N)
     waiting = over_resources(np.maximum, requests)[..., 0] > 0.0  # (B, N)
-    turns = 1
+    batch_size = 1
     while True:
         # A request that does not fit now never will. Filtering after every agent would cost more than
         # serving, so the batch size doubles in each round.
@@ -61,14 +63,14 @@ def whole(
             return grants
         key = np.where(waiting, ranks, np.inf)  # (B, N)
         # Often only one request fits, and argmin is much faster than sorting.
-        line = key.argmin(axis=1)[:, None] if turns == 1 else np.argsort(key, axis=1, kind="stable")
-        for agent in line[:, :turns].T:  # (B,)
+        line = key.argmin(axis=1)[:, None] if batch_size == 1 else np.argsort(key, axis=1, kind="stable")
+        for agent in line[:, :batch_size].T:  # (B,)
             taken = requests[rows, agent][:, None] * members[agent][..., None]  # (B, K, R)
             fits = waiting[rows, agent] & (taken <= left).all(axis=(1, 2))  # (B,)
             left = left - taken * fits[:, None, None]
             grants[rows, agent] += requests[rows, agent] * fits[:, None]
             waiting[rows, agent] = False
-        turns *= 2
+        batch_size *= 2
 
 
 def highest_bid(
@@ -93,8 +95,8 @@ def highest_bid(
     if order is not None:
         line = np.lexsort((order, ranks), axis=1)
         np.put_along_axis(ranks, line, np.arange(ranks.shape[1], dtype=np.float64)[None], axis=1)
-    wanted = requests if most is None else most * (bids > 0.0)[..., None]
-    return whole(wanted, capacity, groups, order=ranks)
+    requested = requests if most is None else most * (bids > 0.0)[..., None]
+    return whole(requested, capacity, groups, order=ranks)
 
 
 def in_whole_units(
@@ -106,12 +108,12 @@ def in_whole_units(
     remainders, one unit each. No agent gets more than its request, rounded up.
     """
     base: FloatArray = np.floor(grants + _FULL)
-    more: FloatArray = np.where(np.ceil(requests - _FULL) > base, 1.0, 0.0)  # (B, N, R)
+    extra: FloatArray = np.where(np.ceil(requests - _FULL) > base, 1.0, 0.0)  # (B, N, R)
     left = np.maximum(capacity - groups.load(base), 0.0)  # (B, K, R)
     for resource in range(grants.shape[2]):
         column = slice(resource, resource + 1)
-        lost = grants[..., resource] - base[..., resource]  # (B, N)
-        base[..., column] += whole(more[..., column], left[..., column], groups, order=-lost)
+        remainder = grants[..., resource] - base[..., resource]  # (B, N)
+        base[..., column] += whole(extra[..., column], left[..., column], groups, order=-remainder)
     return base
 
 
@@ -154,9 +156,9 @@ def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: Fl
     gives an upper bound. Alternating between the two fixes at least one rank per iteration, and usually all
     ranks that depend on one full group.
     """
-    if groups.single and groups.num_agents <= _FEW:
+    if groups.single and groups.num_agents <= _MAX_DENSE_AGENTS:
         return _serve_few(requests, capacity, ranks)
-    line = _Line(requests, capacity, groups, ranks)
+    line = _ServiceQueue(requests, capacity, groups, ranks)
     low = line.grants(requests)
     if groups.disjoint:
         return low
@@ -169,15 +171,15 @@ def _serve(requests: FloatArray, capacity: FloatArray, groups: Groups, ranks: Fl
 
 def _serve_few(requests: FloatArray, capacity: FloatArray, ranks: FloatArray) -> FloatArray:
     """Serve a single group by comparing all pairs of agents, which beats sorting for few agents."""
-    mine = ranks[:, :, None]  # (B, N, 1)
+    own = ranks[:, :, None]  # (B, N, 1)
     others = ranks[:, None, :]  # (B, 1, N)
-    taken = (others < mine).astype(np.float64) @ requests  # (B, N, R)
-    wanted = (others == mine).astype(np.float64) @ requests  # (B, N, R)
+    taken = (others < own).astype(np.float64) @ requests  # (B, N, R)
+    requested = (others == own).astype(np.float64) @ requests  # (B, N, R)
     left = np.where(taken >= capacity * (1.0 - _FULL), 0.0, capacity - taken)  # (B, N, R)
-    return requests * np.minimum(left / np.maximum(wanted, SMALLEST), 1.0)
+    return requests * np.minimum(left / np.maximum(requested, SMALLEST), 1.0)
 
 
-class _Line:
+class _ServiceQueue:
     """The P (group, member) pairs of all environments, sorted by environment, group and rank.
 
     Attributes:
@@ -194,7 +196,7 @@ class _Line:
         """Sort the `requests` (B, N, R) by `ranks` (B, N)."""
         self.groups = groups
         self.requests = requests
-        copies, num_agents, resources = requests.shape
+        num_envs, num_agents, resources = requests.shape
         keys = ranks if groups.single else ranks.take(groups.pair_agents, axis=1)  # (B, P)
         if groups.single:
             order = np.argsort(keys, axis=1, kind="stable")  # (B, P)
@@ -210,30 +212,30 @@ class _Line:
         first = begins[rank]  # (B * P,), position at which the entry's rank begins
         self.leads = starts.ravel()[first]
         self.ahead = np.maximum(first - 1, 0)
-        self.agent = (groups.pair_agents[order] + np.arange(copies)[:, None] * num_agents).ravel()
-        self.place = np.argsort(self.agent, kind="stable")
-        owners = self.agent[self.place]  # (B * P,)
+        self.agent = (groups.pair_agents[order] + np.arange(num_envs)[:, None] * num_agents).ravel()
+        self.by_agent = np.argsort(self.agent, kind="stable")
+        owners = self.agent[self.by_agent]  # (B * P,)
         changes = np.flatnonzero(np.diff(owners, prepend=-1))
         self.served = owners[changes], changes
-        limits = np.broadcast_to(capacity, (copies, groups.num_groups, resources))
+        limits = np.broadcast_to(capacity, (num_envs, groups.num_groups, resources))
         self.limits = limits.take(groups.pair_groups, axis=1).reshape(-1, resources)
-        wanted = requests.reshape(-1, resources).take(self.agent, axis=0)  # (B * P, R)
-        of_rank = np.add.reduceat(wanted, begins, axis=0) if len(wanted) else wanted
-        self.wanted = np.maximum(of_rank.take(rank, axis=0), SMALLEST)
+        requested = requests.reshape(-1, resources).take(self.agent, axis=0)  # (B * P, R)
+        of_rank = np.add.reduceat(requested, begins, axis=0) if len(requested) else requested
+        self.requested = np.maximum(of_rank.take(rank, axis=0), SMALLEST)
 
     def grants(self, amounts: FloatArray) -> FloatArray:
         """Return the grants (B, N, R), assuming that earlier agents take `amounts` (B, N, R)."""
-        copies, num_agents, resources = amounts.shape
+        num_envs, num_agents, resources = amounts.shape
         # (B, P, R)
-        line = amounts.reshape(-1, resources).take(self.agent, axis=0).reshape(copies, -1, resources)
+        line = amounts.reshape(-1, resources).take(self.agent, axis=0).reshape(num_envs, -1, resources)
         for start, end in pairwise(self.groups.starts):
             np.cumsum(line[:, start:end], axis=1, out=line[:, start:end])
         taken = line.reshape(-1, resources).take(self.ahead, axis=0)  # (B * P, R)
         taken[self.leads] = 0.0
         left = np.where(taken >= self.limits * (1.0 - _FULL), 0.0, self.limits - taken)  # (B * P, R)
-        scale = np.minimum(left / self.wanted, 1.0)
-        scales = np.ones((copies * num_agents, resources))  # (B * N, R)
+        scale = np.minimum(left / self.requested, 1.0)
+        scales = np.ones((num_envs * num_agents, resources))  # (B * N, R)
         agents, begins = self.served
         if len(agents):
-            scales[agents] = np.minimum.reduceat(scale.take(self.place, axis=0), begins, axis=0)
+            scales[agents] = np.minimum.reduceat(scale.take(self.by_agent, axis=0), begins, axis=0)
         return self.requests * scales.reshape(self.requests.shape)

@@ -12,7 +12,7 @@ from camac_dra.environment.topology import Topology
 
 NEVER = 10**9  # steps
 _LISTED_AGENTS = 32  # for complete graphs up to this size, a product beats summing by weight class
-_FEW = 200  # total agents over all environments, up to which a dense matrix is used
+_MAX_DENSE_AGENTS = 200  # total agents over all environments, up to which a dense matrix is used
 
 
 def edge_delays(weight: np.ndarray, delay: float) -> np.ndarray:
@@ -52,10 +52,10 @@ class Mailbox:
         self.loss = loss
         self._topology = topology
         self._per_unit = delay
-        self._most = max_neighbors
+        self._max_neighbors = max_neighbors
         self._episode_length = episode_length
         self._rows_sent = (num_envs, len(topology.agents), width)
-        self._listen()
+        self._read_topology()
         self.begin()
 
     @property
@@ -68,7 +68,7 @@ class Mailbox:
         self._clock = 0
         self._first = 0  # time of the oldest row that is kept
         self._sent = np.zeros((self._depth, *self._rows_sent))  # (D, B, N, F) ring buffer of sent rows
-        self._rows, self.heard = self._nothing()
+        self._rows, self.heard = self._empty_rows()
 
     def connect(self) -> None:
         """Update the neighbours after a change in the topology.
@@ -79,8 +79,8 @@ class Mailbox:
         rows = self._rows
         heard = self.heard
         pairs, cells = self._pairs()
-        self._listen()
-        self._rows, self.heard = self._nothing()
+        self._read_topology()
+        self._rows, self.heard = self._empty_rows()
         pairs_now, cells_now = self._pairs()
         _, old, new = np.intersect1d(pairs, pairs_now, assume_unique=True, return_indices=True)
         agent, before = cells[:, old]
@@ -107,8 +107,8 @@ class Mailbox:
         depth = len(self._sent)
         self._sent[time % depth] = rows
         slot = (time - self._delay) % depth  # (N, M)
-        copies = np.arange(len(rows))[:, None, None]
-        arriving = self._sent[slot[None], copies, self.index[None]]  # (B, N, M, F)
+        env_index = np.arange(len(rows))[:, None, None]
+        arriving = self._sent[slot[None], env_index, self.index[None]]  # (B, N, M, F)
         arrived = self.known & (time - self._delay >= self._first)  # (N, M)
         now = np.broadcast_to(arrived, self.heard.shape)
         if self.loss > 0.0:
@@ -117,23 +117,23 @@ class Mailbox:
         self.heard = self.heard | now
         return self._rows
 
-    def _listen(self) -> None:
+    def _read_topology(self) -> None:
         """Read the neighbours and their delays from the topology."""
-        index, weight = self._topology.neighbor_arrays(self._most)  # (N, M), (N, M)
+        index, weight = self._topology.neighbor_arrays(self._max_neighbors)  # (N, M), (N, M)
         self.index = np.maximum(index, 0)
         self.known = index >= 0
         self._delay = edge_delays(weight, self._per_unit)  # (N, M)
         self._depth = min(int(self._delay.max(initial=0)), self._episode_length) + 1
 
-    def _nothing(self) -> tuple[np.ndarray, np.ndarray]:
+    def _empty_rows(self) -> tuple[np.ndarray, np.ndarray]:
         """Return zero rows (B, N, M, F) and an all-False mask of received rows (B, N, M)."""
-        copies, _, width = self._rows_sent
-        return np.zeros((copies, *self.index.shape, width)), np.zeros((copies, *self.index.shape), bool)
+        num_envs, _, width = self._rows_sent
+        return np.zeros((num_envs, *self.index.shape, width)), np.zeros((num_envs, *self.index.shape), bool)
 
     def _pairs(self) -> tuple[np.ndarray, np.ndarray]:
         """Return a unique key (2 E,) and an (agent, slot) index (2, 2 E) for each directed edge."""
-        agent, place = np.nonzero(self.known)
-        return agent * len(self.known) + self.index[agent, place], np.stack([agent, place])
+        agent, column = np.nonzero(self.known)
+        return agent * len(self.known) + self.index[agent, column], np.stack([agent, column])
 
 
 class NeighbourDemand:
@@ -165,17 +165,17 @@ class NeighbourDemand:
     def begin(self, weights: np.ndarray) -> None:
         """Prepare the sums for the weights (B, N) of new episodes."""
         self._weights = weights
-        self._before = np.zeros(self._shape)
+        self._previous = np.zeros(self._shape)
         if self._mailbox is not None:
             self._mailbox.begin()
-        self._sort()
+        self._classify()
 
     def connect(self) -> None:
         """Update the neighbours after a change in the topology."""
         if self._mailbox is not None:
             self._mailbox.connect()
         self._list_pairs()
-        self._sort()
+        self._classify()
 
     def _list_pairs(self) -> None:
         """List the (receiver, sender) pairs, unless a mailbox or the sums by weight class are used."""
@@ -188,10 +188,10 @@ class NeighbourDemand:
         self._pairs = np.concatenate([edges, edges[:, ::-1]]).T  # (2, 2 E) receiver, sender
         self._late = np.tile(edge_delays(topology.weights, 0.0), 2)  # (2 E,) delay of 0 or 1 steps
 
-    def _sort(self) -> None:
+    def _classify(self) -> None:
         """Classify each agent's neighbours as having a higher, equal or lower weight."""
         weights = self._weights
-        copies, agents, _ = self._shape
+        num_envs, agents, _ = self._shape
         if self._mailbox is not None:
             theirs = weights[:, self._mailbox.index]  # (B, N, M)
             own = weights[..., None]
@@ -203,38 +203,38 @@ class NeighbourDemand:
             own = weights[:, receiver]  # (B, 2 E)
             theirs = weights[:, sender]  # (B, 2 E)
             row = receiver * 3 + np.where(theirs > own, 0, np.where(theirs == own, 1, 2))  # (B, 2 E)
-            copy = np.arange(copies)[:, None]
+            env_index = np.arange(num_envs)[:, None]
             # If any edge is delayed, the previous step's demand is appended after the current one.
-            said = agents * (1 + self._late.max(initial=0))
-            place = sender + agents * self._late
-            if copies * agents <= _FEW:  # a dense product has less overhead on small problems
-                self._heard = np.zeros((copies, agents * 3, said))
-                self._heard[copy, row, place] = 1.0
+            num_columns = agents * (1 + self._late.max(initial=0))
+            column = sender + agents * self._late
+            if num_envs * agents <= _MAX_DENSE_AGENTS:  # a dense product has less overhead on small problems
+                self._heard = np.zeros((num_envs, agents * 3, num_columns))
+                self._heard[env_index, row, column] = 1.0
                 return
-            cells = (copy * agents * 3 + row).ravel(), (copy * said + place).ravel()
-            shape = (copies * agents * 3, copies * said)
+            cells = (env_index * agents * 3 + row).ravel(), (env_index * num_columns + column).ravel()
+            shape = (num_envs * agents * 3, num_envs * num_columns)
             self._heard = sparse.csr_array((np.ones(row.size), cells), shape=shape)
         else:
             values, group = np.unique(weights, return_inverse=True)
             group = group.reshape(weights.shape)  # (B, N)
             self._one_hot = (group[:, None, :] == np.arange(len(values))[:, None]).astype(float)  # (B, V, N)
-            self._class = group + np.arange(copies)[:, None] * len(values)  # (B, N)
+            self._class = group + np.arange(num_envs)[:, None] * len(values)  # (B, N)
 
     def sums(self, pending: np.ndarray, rng: np.random.Generator) -> np.ndarray:
         """Return the pending demand (B, N, 3 R) of the neighbours with a higher, equal and lower weight."""
-        copies, agents, resources = self._shape
+        num_envs, agents, resources = self._shape
         if self._mailbox is not None:
             sums = self._masks @ self._mailbox.exchange(pending, rng)
         elif self._pairs is not None:
-            said = np.concatenate([pending, self._before], axis=1) if self._late.any() else pending
-            few = copies * agents <= _FEW
-            sums = self._heard @ (said if few else said.reshape(-1, resources))
+            sent = np.concatenate([pending, self._previous], axis=1) if self._late.any() else pending
+            dense = num_envs * agents <= _MAX_DENSE_AGENTS
+            sums = self._heard @ (sent if dense else sent.reshape(-1, resources))
         else:
-            sums = self._over_everybody_else(pending)
-        self._before = pending
-        return sums.reshape(copies, agents, -1)
+            sums = self._complete_graph_sums(pending)
+        self._previous = pending
+        return sums.reshape(num_envs, agents, -1)
 
-    def _over_everybody_else(self, pending: np.ndarray) -> np.ndarray:
+    def _complete_graph_sums(self, pending: np.ndarray) -> np.ndarray:
         """Return the sums (B, N, 3, R) for a complete graph, computed by weight class."""
         by_class = self._one_hot @ pending  # (B, V, R) ascending in weight
         below = np.cumsum(by_class, axis=1)  # (B, V, R) up to and including the class

@@ -51,7 +51,7 @@ PARTIAL_PER_RESOURCE = BELOW + 1
 SINE, COSINE, OVER, WEIGHT, PRESENT = range(5)
 _SCALARS = PRESENT + 1
 # A group with zero capacity has a practically infinite load, which a network cannot handle.
-_MOST_LOAD = 100.0
+_MAX_LOAD = 100.0
 # Smaller built-in features are rounding errors of float64, which scaling would blow up in a column of zeros.
 _MIN_FEATURE = 1e-12
 
@@ -124,7 +124,7 @@ class OwnRow:
         self._columns: list[np.ndarray]
         self._scalars: list[np.ndarray]
         self._features: np.ndarray  # (B, N, X)
-        self._more: np.ndarray  # (B, N, Y)
+        self._extra: np.ndarray  # (B, N, Y)
         self._due: np.ndarray  # (B, N, C * R)
         self._floor: np.ndarray  # (width,) smaller values become 0
         self._reduced: bool  # whether the capacity shown differs from the nominal one
@@ -133,7 +133,7 @@ class OwnRow:
         self,
         weights: np.ndarray,
         width: int,
-        more: np.ndarray | None = None,
+        extra: np.ndarray | None = None,
         preferences: np.ndarray | None = None,
     ) -> None:
         """Allocate rows of ``width`` columns for agents with these weights (B, N).
@@ -144,7 +144,7 @@ class OwnRow:
         r = self._resources
         size = self.size
         own = _PER_RESOURCE * r
-        first = own + (0 if more is None else more.shape[1])  # index of the first scalar
+        first = own + (0 if extra is None else extra.shape[1])  # index of the first scalar
         size += first - own
         self._raw = raw = np.zeros((*weights.shape, width), np.float32)
         self._columns = [raw[:, :, index * r : (index + 1) * r] for index in range(_PER_RESOURCE)]
@@ -167,19 +167,17 @@ class OwnRow:
         self._factor[:, :, CAPACITY * r : own] = self._nominal_part
         if self._bids:
             self._factor[:, :, 2 * r : 3 * r] = 1.0
-        if more is not None:
-            self._more = raw[:, :, own:first]
-            self.scale_more(more)
+        if extra is not None:
+            self._extra = raw[:, :, own:first]
+            self.scale_extra(extra)
 
-    def scale_more(self, more: np.ndarray) -> None:
+    def scale_extra(self, extra: np.ndarray) -> None:
         """Set the scale factors (N, Y) of the extra columns."""
         own = _PER_RESOURCE * self._resources
-        self._factor[:, :, own : own + more.shape[1]] = more
+        self._factor[:, :, own : own + extra.shape[1]] = extra
 
-    def rows(self, state: EnvironmentState, more: np.ndarray | None = None) -> np.ndarray:
-        """Return a new float32 array (B, N, width) of every agent's row, with ``extra`` (B, N, Y),
-        zero-padded.
-        """
+    def rows(self, state: EnvironmentState, extra: np.ndarray | None = None) -> np.ndarray:
+        """Return a new zero-padded float32 array (B, N, width) of all rows, with ``extra`` (B, N, Y)."""
         offer = state.offer
         groups = self._constraints.groups
         arrivals, backlog, request, grant, load, overload, price, capacity = self._columns
@@ -188,8 +186,8 @@ class OwnRow:
         needed = 1.0 if offer.most is state.pending else per_served(offer.most, state.pending)  # or (B, N, R)
         request[...] = state.last_paid * needed if self._bids else state.last_request
         grant[...] = state.last_grant
-        np.minimum(groups.highest(state.last_load), _MOST_LOAD, out=load)
-        np.minimum(groups.highest(state.last_overload), _MOST_LOAD, out=overload)
+        np.minimum(groups.highest(state.last_load), _MAX_LOAD, out=load)
+        np.minimum(groups.highest(state.last_overload), _MAX_LOAD, out=overload)
         price[...] = state.price * needed
         if offer.capacity is not None:
             share = groups.equal_share(offer.capacity) * self._inverse_share  # (B, N, R)
@@ -210,8 +208,8 @@ class OwnRow:
             present[...] = offer.present
         if (features := self._dynamics.features(state)) is not None:
             self._features[...] = features
-        if more is not None:
-            self._more[...] = more
+        if extra is not None:
+            self._extra[...] = extra
         if self._patience is not None and offer.recent is not None:
             due = due_within(state.pending, offer.recent, self._patience, self._slacks)  # (B, N, C, R)
             self._due[...] = due.reshape(self._due.shape)
@@ -224,7 +222,7 @@ class PartialObserver:
     """Observes the agent's own row and its neighbours' pending demand by weight, padded with zeros."""
 
     def __init__(
-        self, own: OwnRow, demand: NeighbourDemand, fair_share: np.ndarray, topology: Topology, least: int
+        self, own: OwnRow, demand: NeighbourDemand, fair_share: np.ndarray, topology: Topology, min_size: int
     ) -> None:
         """Show agents the mean demand of their neighbours in ``topology``, in nominal fair shares (N, R).
 
@@ -235,9 +233,9 @@ class PartialObserver:
         self._fair_share = fair_share
         self._topology = topology
         self._version = topology.version
-        self._inverse = self._over_neighbours()  # (N, 3 R)
+        self._inverse = self._neighbour_scale()  # (N, 3 R)
         self.used = own.size + self._inverse.shape[1]
-        self.shape: tuple[int, ...] = (max(self.used, least),)
+        self.shape: tuple[int, ...] = (max(self.used, min_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
         """Prepare the sums over the neighbours."""
@@ -248,12 +246,12 @@ class PartialObserver:
         """Return observations (B, N, F) float32."""
         if self._topology.version != self._version:
             self._version = self._topology.version
-            self._inverse = self._over_neighbours()
-            self._own.scale_more(self._inverse)
+            self._inverse = self._neighbour_scale()
+            self._own.scale_extra(self._inverse)
             self._demand.connect()
         return self._own.rows(state, self._demand.sums(state.pending, rng))
 
-    def _over_neighbours(self) -> np.ndarray:
+    def _neighbour_scale(self) -> np.ndarray:
         """Return the scale factors (N, 3 R) of the sums: 1 / (fair share * number of neighbours)."""
         neighbours = np.maximum(self._topology.degrees, 1)[:, None]
         return np.tile(1.0 / (self._fair_share * neighbours), (1, 3))
@@ -286,17 +284,17 @@ class GraphObserver:
         if self._topology.version != self._version:
             self._version = self._topology.version
             self._mailbox.connect()
-            self._mention_missing_rows()
-        copies, agents = state.weights.shape
+            self._warn_about_missing_rows()
+        num_envs, agents = state.weights.shape
         rows = self._own.rows(state)  # (B, N, F)
-        out = np.zeros((copies, agents, *self.shape), np.float32)
+        out = np.zeros((num_envs, agents, *self.shape), np.float32)
         out[:, :, 0, :-1] = rows
         out[:, :, 1:, :-1] = self._mailbox.exchange(rows, rng)
         out[:, :, 0, -1] = 1.0
         out[:, :, 1:, -1] = self._mailbox.heard
         return out
 
-    def _mention_missing_rows(self) -> None:
+    def _warn_about_missing_rows(self) -> None:
         """Warn once when an agent has more neighbours than its observation has rows."""
         rows = self.shape[0] - 1
         before = self._degree
@@ -315,11 +313,11 @@ class GraphObserver:
 class FullObserver:
     """Observes the agent's own row, followed by all agents' rows in order, padded with zeros."""
 
-    def __init__(self, own: OwnRow, num_agents: int, least_size: int) -> None:
+    def __init__(self, own: OwnRow, num_agents: int, min_size: int) -> None:
         """Pad observations to at least ``min_size`` features."""
         self._own = own
         self.used = own.size * (1 + num_agents)
-        self.shape: tuple[int, ...] = (max(self.used, least_size),)
+        self.shape: tuple[int, ...] = (max(self.used, min_size),)
 
     def begin(self, weights: np.ndarray, preferences: np.ndarray | None) -> None:
         """Reset the rows; this observer has no messages in flight."""
@@ -327,15 +325,15 @@ class FullObserver:
 
     def observe(self, state: EnvironmentState, rng: np.random.Generator) -> np.ndarray:
         """Return observations (B, N, F) float32."""
-        copies, agents = state.weights.shape
+        num_envs, agents = state.weights.shape
         rows = self._own.rows(state)  # (B, N, F)
-        out = np.zeros((copies, agents, *self.shape), np.float32)
+        out = np.zeros((num_envs, agents, *self.shape), np.float32)
         out[:, :, : self._own.size] = rows
-        out[:, :, self._own.size : self.used] = rows.reshape(copies, 1, -1)
+        out[:, :, self._own.size : self.used] = rows.reshape(num_envs, 1, -1)
         return out
 
 
-class FieldObserver:
+class ScenarioObserver:
     """Observes only the scenario's features: (X,), or one row per action (L, X)."""
 
     def __init__(self, dynamics: Dynamics) -> None:
@@ -378,7 +376,7 @@ def make_observer(
     if config.observation_type == "slack":
         return SlackObserver(constraints, dynamics)
     if config.observation_type == "field":
-        return FieldObserver(dynamics)
+        return ScenarioObserver(dynamics)
     if dynamics.num_choices is not None:
         raise ConfigurationError(
             f"environment.observation_type: must be 'field' with dynamics.kind {config.dynamics.kind!r}, "
@@ -399,7 +397,9 @@ def make_observer(
     loss = config.message_loss
     length = config.max_episode_length
     if config.observation_type == "graph":
-        most = config.max_neighbors or int(topology.degrees.max())
-        return GraphObserver(own, Mailbox(topology, num_envs, own.size, delay, loss, most, length), topology)
+        max_neighbors = config.max_neighbors or int(topology.degrees.max())
+        return GraphObserver(
+            own, Mailbox(topology, num_envs, own.size, delay, loss, max_neighbors, length), topology
+        )
     demand = NeighbourDemand(topology, num_envs, config.num_resources, delay, loss, length)
     return PartialObserver(own, demand, constraints.fair_share, topology, config.observation_size)

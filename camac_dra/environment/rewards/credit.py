@@ -24,41 +24,53 @@ _DENSE_AGENTS = 32
 # Size of one chunk of counterfactual steps, in cells of (B, N, R).
 _CHUNK_CELLS = 1 << 20
 # Approximate number of other agents whose rewards are sampled to estimate the effect of one request.
-_ASKED = 4
-_SAME = 1e-9  # relative tolerance within which two grants count as equal
+_NUM_SAMPLED = 4
+_GRANT_TOLERANCE = 1e-9  # relative tolerance within which two grants count as equal
 
 # Maps agent indices (Q,) and their grants (Q, R) to their rewards (Q,).
-Ask = Callable[[np.ndarray, np.ndarray], np.ndarray]
+RewardQuery = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
-def others_gain(step: Step, played: Played, objective: Objective, values: np.ndarray) -> np.ndarray:
+def others_gain(step: Step, step_outcome: Played, objective: Objective, values: np.ndarray) -> np.ndarray:
     """Return, for each agent (B, N), the total gain of the other agents if it requested nothing.
 
     ``values`` (B, N) are the step's actual values under ``objective``. If they are per resource (B, N, R), so
     is the result.
     """
-    requests = played.intended
-    contest = step.contest
+    requests = step_outcome.intended
+    contention_model = step.contention_model
     state = step.state
     by_resource = values.ndim == 3
     simple = step.agree is None and requests.ndim == 3
-    if simple and contest.groups.disjoint and contest.mechanism == "proportional" and not contest.whole:
+    if (
+        simple
+        and contention_model.groups.disjoint
+        and contention_model.mechanism == "proportional"
+        and not contention_model.whole
+    ):
         useful = step.dynamics.useful(state.draw, requests)
         if useful is not None:
-            return _closed_form(step, played, useful, objective, by_resource)
+            return _closed_form(step, step_outcome, useful, objective, by_resource)
     out = np.empty_like(values)
-    for without, trial in _absences(requests):
-        again = step.play(trial, len(without))
-        many = repeated(objective, len(without), len(requests))
+    for without, trial in _counterfactual_requests(requests):
+        counterfactual = step.simulate(trial, len(without))
+        stacked = repeated(objective, len(without), len(requests))
         price = repeated(state.price, len(without), len(requests))
-        worth = many.by_resource if by_resource else many.values
-        change = worth(price, again.resolution.grants, again.outcome).reshape(-1, *values.shape) - values
+        evaluate = stacked.by_resource if by_resource else stacked.values
+        change = (
+            evaluate(price, counterfactual.resolution.grants, counterfactual.outcome).reshape(
+                -1, *values.shape
+            )
+            - values
+        )
         change[np.arange(len(without)), :, without] = 0.0
         out[:, without] = change.sum(axis=2).swapaxes(0, 1)
     return out
 
 
-def others_gain_by_asking(step: Step, played: Played, rewards: np.ndarray, ask: Ask) -> np.ndarray:
+def sample_others_gain(
+    step: Step, step_outcome: Played, rewards: np.ndarray, query: RewardQuery
+) -> np.ndarray:
     """Estimate `others_gain` (B, N) for a reward function that evaluates one agent at a time.
 
     Agents whose grants would not change are skipped. Calls are slow and the other agents are affected
@@ -71,25 +83,27 @@ def others_gain_by_asking(step: Step, played: Played, rewards: np.ndarray, ask: 
         rewards: (B, N) the rewards for that outcome.
         query: returns the rewards for other grants.
     """
-    grants = played.resolution.grants
+    grants = step_outcome.resolution.grants
     out = np.zeros_like(rewards)
-    if np.array_equal(grants, played.intended):  # all requests were granted in full
+    if np.array_equal(grants, step_outcome.intended):  # all requests were granted in full
         return out
-    copy = np.arange(len(grants))[:, None]  # (B, 1)
-    for without, trial in _absences(played.intended):
-        others = step.play(trial, len(without)).resolution.grants.reshape(-1, *grants.shape)  # (C, B, N, R)
-        differ = (np.abs(others - grants) > _SAME * grants).any(axis=3)  # (C, B, N)
+    env_index = np.arange(len(grants))[:, None]  # (B, 1)
+    for without, trial in _counterfactual_requests(step_outcome.intended):
+        others = step.simulate(trial, len(without)).resolution.grants.reshape(
+            -1, *grants.shape
+        )  # (C, B, N, R)
+        differ = (np.abs(others - grants) > _GRANT_TOLERANCE * grants).any(axis=3)  # (C, B, N)
         differ[np.arange(len(without)), :, without] = False
         num_affected = differ.sum(axis=2, keepdims=True)  # (C, B, 1)
-        stride = np.maximum((num_affected + _ASKED - 1) // _ASKED, 1)  # rounded up
-        turn = differ.cumsum(axis=2) + step.state.time + copy + without[:, None, None]
-        missing, copies, agents = np.nonzero(differ & (turn % stride == 0))  # (Q,) each
-        gain = ask(agents, others[missing, copies, agents]) - rewards[copies, agents]
-        np.add.at(out, (copies, without[missing]), gain * stride[missing, copies, 0])
+        stride = np.maximum((num_affected + _NUM_SAMPLED - 1) // _NUM_SAMPLED, 1)  # rounded up
+        turn = differ.cumsum(axis=2) + step.state.time + env_index + without[:, None, None]
+        missing, env_indices, agents = np.nonzero(differ & (turn % stride == 0))  # (Q,) each
+        gain = query(agents, others[missing, env_indices, agents]) - rewards[env_indices, agents]
+        np.add.at(out, (env_indices, without[missing]), gain * stride[missing, env_indices, 0])
     return out
 
 
-def _absences(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
+def _counterfactual_requests(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
     """Yield chunks of agents (C,), and requests (C * B, N, R) with each one's request zeroed in turn."""
     agents = requests.shape[1]
     chunk = max(1, _CHUNK_CELLS // requests.size)
@@ -101,7 +115,7 @@ def _absences(requests: np.ndarray) -> Iterator[tuple[np.ndarray, np.ndarray]]:
 
 
 def _closed_form(
-    step: Step, played: Played, useful: np.ndarray, objective: Objective, by_resource: bool
+    step: Step, step_outcome: Played, useful: np.ndarray, objective: Objective, by_resource: bool
 ) -> np.ndarray:
     """Return `others_gain` in closed form, for proportional sharing, disjoint groups and linear dynamics.
 
@@ -110,67 +124,73 @@ def _closed_form(
     a share of 1 and is never passed. The cost is O(N log N) per environment and resource. ``useful`` (B, N,
     R) comes from `Dynamics.useful`.
     """
-    now = played.resolution
-    lost = played.outcome.lost
-    requests = played.intended
-    groups = step.contest.groups
+    resolution = step_outcome.resolution
+    lost = step_outcome.outcome.lost
+    requests = step_outcome.intended
+    groups = step.contention_model.groups
     price = step.state.price
-    if not np.count_nonzero(now.overload):
+    if not np.count_nonzero(resolution.overload):
         return np.zeros(requests.shape if by_resource else requests.shape[:2])  # no overload
-    more = _more_without(step, requests, now)  # (B, N, R)
+    increase = _share_increase(step, requests, resolution)  # (B, N, R)
     # Value per unit of share (B, N, R)
     slope = objective.served_over_waiting * useful
     slope -= price * objective.price * requests
     gain = groups.least_or(groups.load(slope), 0.0) - slope  # (B, N, R)
-    gain *= more
+    gain *= increase
     if not (objective.losing_matters and np.count_nonzero(lost)):
         return gain if by_resource else objective.total(gain)
     saved = objective.lost_over_waiting * useful  # (B, N, R) value per unit of share while something is lost
     kink = lost / np.maximum(useful, SMALLEST)  # (B, N, R) increase in share at which losses stop
-    gain -= saved * np.minimum(more, kink)
+    gain -= saved * np.minimum(increase, kink)
     if groups.single and requests.shape[1] <= _DENSE_AGENTS and not by_resource:
-        return objective.total(gain) + _saved_by_pairs(saved, kink, more)
-    gain += _saved_by_sorting(saved, kink, more, groups)
+        return objective.total(gain) + _saved_by_pairs(saved, kink, increase)
+    gain += _saved_by_sorting(saved, kink, increase, groups)
     return gain if by_resource else objective.total(gain)
 
 
-def _more_without(step: Step, requests: np.ndarray, now: Resolution) -> np.ndarray:
+def _share_increase(step: Step, requests: np.ndarray, resolution: Resolution) -> np.ndarray:
     """Return the increase (B, N, R) in the share granted to each agent's group without its request."""
-    contest = step.contest
-    groups = step.contest.groups
-    without = requests * groups.least_or(contest.inverse(step.state.offer.capacity), 0.0)  # (B, N, R)
-    np.subtract(groups.least_or(now.load, 0.0), without, out=without)
-    more = contest.share_under(without)
-    more -= groups.least_or(now.share, 1.0)
-    return more
+    contention_model = step.contention_model
+    groups = step.contention_model.groups
+    without = requests * groups.least_or(
+        contention_model.inverse(step.state.offer.capacity), 0.0
+    )  # (B, N, R)
+    np.subtract(groups.least_or(resolution.load, 0.0), without, out=without)
+    increase = contention_model.share_under(without)
+    increase -= groups.least_or(resolution.share, 1.0)
+    return increase
 
 
-def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, more: np.ndarray) -> np.ndarray:
+def _saved_by_pairs(saved: np.ndarray, kink: np.ndarray, increase: np.ndarray) -> np.ndarray:
     """Return ``sum over j and r of saved_jr min(more_ir, kink_jr)`` (B, N) for every agent i.
 
     All arguments are (B, N, R).
     """
-    copies, agents, _ = saved.shape
+    num_envs, agents, _ = saved.shape
     others = np.ascontiguousarray(kink.transpose(0, 2, 1))  # (B, R, N)
-    grown = np.minimum(more[..., None], others[:, None])  # (B, N, R, N)
-    worth = saved.transpose(0, 2, 1).reshape(copies, -1, 1)  # (B, R N, 1)
-    return (grown.reshape(copies, agents, -1) @ worth)[..., 0]
+    grown = np.minimum(increase[..., None], others[:, None])  # (B, N, R, N)
+    rates = saved.transpose(0, 2, 1).reshape(num_envs, -1, 1)  # (B, R N, 1)
+    return (grown.reshape(num_envs, agents, -1) @ rates)[..., 0]
 
 
-def _saved_by_sorting(saved: np.ndarray, kink: np.ndarray, more: np.ndarray, groups: Groups) -> np.ndarray:
+def _saved_by_sorting(
+    saved: np.ndarray, kink: np.ndarray, increase: np.ndarray, groups: Groups
+) -> np.ndarray:
     """Return ``sum over j of the same group of saved_j min(more_i, kink_j)`` (B, N, R) for every agent i.
 
     All arguments are (B, N, R). Only agents that lose something matter: their kinks are sorted once, and
     binary search then answers all sums.
     """
-    copies, agents, resources = saved.shape
-    count = copies * groups.num_groups * resources  # rows, one per (copy, group, resource)
+    num_envs, agents, resources = saved.shape
+    count = num_envs * groups.num_groups * resources  # rows, one per (copy, group, resource)
     group = np.full(agents, -1)  # (N,)
     group[groups.pair_agents] = groups.pair_groups
     loses = kink > 0.0 if groups.covered else (kink > 0.0) & (group >= 0)[:, None]  # (B, N, R)
-    copy, agent, resource = np.nonzero(loses)  # (J,) each
+    env_index, agent, resource = np.nonzero(loses)  # (J,) each
     # Every row starts with a zero-rate sentinel, which an increase of zero will find. Shapes: (count + J,).
-    row = np.concatenate([np.arange(count), (copy * groups.num_groups + group[agent]) * resources + resource])
+    row = np.concatenate(
+        [np.arange(count), (env_index * groups.num_groups + group[agent]) * resources + resource]
+    )
     rate = np.concatenate([np.zeros(count), saved[loses]])
     until = np.concatenate([np.full(count, -0.5), np.minimum(kink[loses], 1.0)])  # shares grow by 1 at most
     # One key orders rows first and kinks within a row second; queries find their place in their own row.
@@ -179,12 +199,12 @@ def _saved_by_sorting(saved: np.ndarray, kink: np.ndarray, more: np.ndarray, gro
     row = row[order]
     rate = rate[order]
     until = until[order]
-    mark = np.flatnonzero(order < count)  # (count,) where rows begin
+    sentinels = np.flatnonzero(order < count)  # (count,) where rows begin
     whole = np.cumsum(rate * until)
     growing = np.cumsum(rate)
-    whole -= whole[mark][row]
-    growing = growing[np.append(mark[1:], len(row)) - 1][row] - growing
-    first = np.arange(0.0, 2.0 * count, 2.0).reshape(copies, groups.num_groups, resources)
+    whole -= whole[sentinels][row]
+    growing = growing[np.append(sentinels[1:], len(row)) - 1][row] - growing
+    first = np.arange(0.0, 2.0 * count, 2.0).reshape(num_envs, groups.num_groups, resources)
     first = groups.least_or(first, 0.0)  # (B, N or 1, R) nothing grows for an agent in no group
-    place = np.searchsorted(key[order], first + more) - 1  # (B, N, R)
-    return whole[place] + growing[place] * more
+    position = np.searchsorted(key[order], first + increase) - 1  # (B, N, R)
+    return whole[position] + growing[position] * increase

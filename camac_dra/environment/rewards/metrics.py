@@ -23,10 +23,10 @@ def service_ratios(
 
     Resources are added in their units of value (R,), see `Constraints`.
     """
-    asked = (demanded / unit).sum(axis=2)  # (B, N)
-    had = asked > 0.0
-    got = (served / unit).sum(axis=2)
-    return np.divide(got, asked, out=np.ones_like(asked), where=had), had
+    total_demand = (demanded / unit).sum(axis=2)  # (B, N)
+    has_demand = total_demand > 0.0
+    total_served = (served / unit).sum(axis=2)
+    return np.divide(total_served, total_demand, out=np.ones_like(total_demand), where=has_demand), has_demand
 
 
 def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
@@ -35,34 +35,35 @@ def jain_index(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
     The index is also 1 if no agent is counted or all ratios are zero. See Jain, Chiu and Hawe (1984).
     """
     kept = ratios * counted
-    number = counted.sum(axis=1)
+    count = counted.sum(axis=1)
     squares = (kept * kept).sum(axis=1)
-    return np.divide(kept.sum(axis=1) ** 2, number * squares, out=np.ones(len(kept)), where=squares > 0.0)
+    return np.divide(kept.sum(axis=1) ** 2, count * squares, out=np.ones(len(kept)), where=squares > 0.0)
 
 
 def jain_without_one(ratios: np.ndarray, counted: np.ndarray) -> np.ndarray:
     """Return the leave-one-out `jain_index` (B, N) of the counted ``ratios`` (B, N)."""
     kept = ratios * counted
     total = kept.sum(axis=1, keepdims=True) - kept
-    number = counted.sum(axis=1, keepdims=True) - counted
+    count = counted.sum(axis=1, keepdims=True) - counted
     # Subtracting one square from the total would suffer from cancellation when the rest is nearly zero.
     others = ~np.eye(ratios.shape[1], dtype=bool)  # (N, N)
     squares = (kept * kept) @ others
-    return np.divide(total**2, number * squares, out=np.ones_like(kept), where=squares > 0.0)
+    return np.divide(total**2, count * squares, out=np.ones_like(kept), where=squares > 0.0)
 
 
 def fair_service(served: np.ndarray, demanded: np.ndarray, unit: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return total service times Jain's index of the service ratios (B,), and its leave-one-out values (B,
-    N).
+    """Return total service times Jain's index (B,), and its leave-one-out values (B, N).
 
     Service is in units of value, averaged over resources and summed over agents. The arguments are as in
     `service_ratios`. The result is 0 if nothing is served, and the total demand if everything is. Serving
     half of each of two agents scores twice as much as serving only one of them in full.
     """
-    ratios, had = service_ratios(served, demanded, unit)
+    ratios, has_demand = service_ratios(served, demanded, unit)
     service = (served / unit).mean(axis=2)  # (B, N)
     total = service.sum(axis=1)  # (B,)
-    return total * jain_index(ratios, had), (total[:, None] - service) * jain_without_one(ratios, had)
+    return total * jain_index(ratios, has_demand), (total[:, None] - service) * jain_without_one(
+        ratios, has_demand
+    )
 
 
 class Totals:
@@ -70,37 +71,37 @@ class Totals:
 
     def __init__(self, cells: tuple[int, int, int], num_groups: int) -> None:
         """Start all sums at zero; ``cells`` is the shape (B, N, R)."""
-        copies, agents, resources = cells
+        num_envs, agents, resources = cells
         self.demanded, self.served, self.lost, self.granted, self.paid, self.waiting = np.zeros((6, *cells))
-        self.asked = np.zeros(cells)  # requests before any agreement; for bids, the cleared quantities
-        self.capacity, self.conflicts = np.zeros((2, copies, num_groups, resources))
-        self.efficiency = np.zeros((copies, agents))
-        self.reward = np.zeros(copies)  # rewards, summed over agents
-        self.earned = np.zeros(copies)  # the sum of a custom reward function, before credit assignment
+        self.requested = np.zeros(cells)  # requests before any agreement; for bids, the cleared quantities
+        self.capacity, self.conflicts = np.zeros((2, num_envs, num_groups, resources))
+        self.efficiency = np.zeros((num_envs, agents))
+        self.reward = np.zeros(num_envs)  # rewards, summed over agents
+        self.earned = np.zeros(num_envs)  # the sum of a custom reward function, before credit assignment
 
-    def add(self, state: EnvironmentState, played: Played, values: np.ndarray) -> None:
+    def add(self, state: EnvironmentState, step_outcome: Played, values: np.ndarray) -> None:
         """Add one step and its ``values`` (B, N) to the sums."""
-        outcome = played.outcome
-        now = played.resolution
+        outcome = step_outcome.outcome
+        resolution = step_outcome.resolution
         self.demanded += outcome.demanded
         self.served += outcome.served
         self.lost += outcome.lost
         self.waiting += outcome.waiting
-        self.granted += now.grants
-        self.asked += played.intended if played.intended.ndim == 3 else played.requests
-        self.paid += state.price * now.grants
+        self.granted += resolution.grants
+        self.requested += step_outcome.intended if step_outcome.intended.ndim == 3 else step_outcome.requests
+        self.paid += state.price * resolution.grants
         self.capacity += state.capacity
-        self.conflicts += now.overload > CONFLICT_TOLERANCE
+        self.conflicts += resolution.overload > CONFLICT_TOLERANCE
         self.efficiency += values
 
     def gave_way(self, unit: np.ndarray) -> np.ndarray:
         """Return the share (B, N) of each agent's requests that was not granted, in ``unit`` (R,)."""
-        asked = (self.asked / unit).sum(axis=2)  # (B, N)
+        requested = (self.requested / unit).sum(axis=2)  # (B, N)
         granted = (self.granted / unit).sum(axis=2)  # (B, N)
-        return 1.0 - np.divide(granted, asked, out=np.ones_like(asked), where=asked > 0.0)
+        return 1.0 - np.divide(granted, requested, out=np.ones_like(requested), where=requested > 0.0)
 
 
-def episode_measures(totals: Totals, constraints: Constraints, steps: int) -> list[dict[str, float]]:
+def compute_episode_metrics(totals: Totals, constraints: Constraints, steps: int) -> list[dict[str, float]]:
     """Return the metrics of each environment's episode after ``steps`` steps.
 
     - ``reward``, ``efficiency``: sums over steps and agents. Efficiency is the undiscounted team objective in
@@ -119,7 +120,7 @@ def episode_measures(totals: Totals, constraints: Constraints, steps: int) -> li
       the last is `fair_service`.
     """
     resources = len(constraints.unit)
-    ratios, had = service_ratios(totals.served, totals.demanded, constraints.unit)
+    ratios, has_demand = service_ratios(totals.served, totals.demanded, constraints.unit)
     sums = {
         name: (getattr(totals, name) / constraints.unit).sum(axis=(1, 2))
         for name in ("demanded", "served", "granted", "lost", "paid", "waiting")
@@ -127,18 +128,18 @@ def episode_measures(totals: Totals, constraints: Constraints, steps: int) -> li
     cost = sums.pop("paid")
     waiting = sums.pop("waiting")
     demand = np.where(sums["demanded"] > 0.0, sums["demanded"], np.inf)  # (B,) no demand gives shares of 0
-    reached = (had & (ratios >= SERVED - _ROUNDING)).sum(axis=1)  # (B,)
-    asked = had.sum(axis=1)  # (B,)
+    reached = (has_demand & (ratios >= SERVED - _ROUNDING)).sum(axis=1)  # (B,)
+    num_demanding = has_demand.sum(axis=1)  # (B,)
     binds = np.isfinite(totals.capacity)  # (B, K, R)
     binding = binds.sum(axis=(1, 2))  # (B,)
     used = constraints.groups.load(totals.granted) / np.maximum(totals.capacity, 1e-12)  # (B, K, R)
     efficiency = totals.efficiency.sum(axis=1)
-    jain = jain_index(ratios, had)
+    jain = jain_index(ratios, has_demand)
     objective_cost = -cost / resources
     columns = {
         "reward": totals.reward,
         "efficiency": efficiency,
-        "success_rate": np.where(asked > 0, reached / np.maximum(asked, 1), 1.0),
+        "success_rate": np.where(num_demanding > 0, reached / np.maximum(num_demanding, 1), 1.0),
         "jain": jain,
         "utilisation": np.where(binds, used, 0.0).sum(axis=(1, 2)) / np.maximum(binding, 1),
         "conflict_rate": totals.conflicts.sum(axis=(1, 2)) / np.maximum(binding * steps, 1),

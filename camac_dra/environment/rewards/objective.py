@@ -30,8 +30,8 @@ class Objective:
         """Build the objective for agents with these ``weights`` (B, N), averaged over resources."""
         per_unit = 1.0 / (constraints.unit * len(constraints.unit))  # (R,)
         scale = np.tile(per_unit, (1, weights.shape[1], 1))  # (1, N, R) multiplies faster than (R,)
-        worth = weights[..., None] * scale  # (B, N, R)
-        return cls(worth, worth * config.holding_cost, worth * config.loss_cost, scale)
+        unit_value = weights[..., None] * scale  # (B, N, R)
+        return cls(unit_value, unit_value * config.holding_cost, unit_value * config.loss_cost, scale)
 
     def deferring(self, weights: np.ndarray, price: float) -> Objective:
         """Return a shaped objective that assumes waiting demand is served later, at ``price`` per fair share.
@@ -52,8 +52,8 @@ class Objective:
 
     def cost(self) -> Objective:
         """Return the cost part of the objective: only the price of grants."""
-        nothing = np.zeros_like(self.served)
-        return replace(self, served=nothing, waiting=nothing, lost=nothing)
+        zeros = np.zeros_like(self.served)
+        return replace(self, served=zeros, waiting=zeros, lost=zeros)
 
     def values(self, price: np.ndarray, grants: np.ndarray, outcome: Outcome) -> np.ndarray:
         """Return each agent's value (B, N) of grants (B, N, R) at the ``price`` of `Offer`."""
@@ -102,10 +102,10 @@ class Objective:
         return np.ones(self.price.shape[2])
 
 
-def drawn_weights(config: EnvironmentConfig, rng: np.random.Generator, copies: int) -> np.ndarray:
+def drawn_weights(config: EnvironmentConfig, rng: np.random.Generator, num_envs: int) -> np.ndarray:
     """Return the agents' weights (B, N) for new episodes, either configured or sampled."""
     if config.weights is not None:
-        return np.tile(np.asarray(config.weights, float), (copies, 1))
-    size = (copies, config.num_agents)
-    values, likely = config.drawn_weights
-    return rng.choice(values, p=likely, size=size)
+        return np.tile(np.asarray(config.weights, float), (num_envs, 1))
+    size = (num_envs, config.num_agents)
+    values, probabilities = config.drawn_weights
+    return rng.choice(values, p=probabilities, size=size)

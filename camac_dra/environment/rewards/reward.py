@@ -25,7 +25,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints, pool_of
-from camac_dra.environment.rewards.credit import others_gain, others_gain_by_asking
+from camac_dra.environment.rewards.credit import others_gain, sample_others_gain
 from camac_dra.environment.rewards.metrics import Totals, fair_service
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.state import Outcome, Played
@@ -60,14 +60,14 @@ def user_rewards(
 ) -> np.ndarray:
     """Return the user's reward (B, N) for grants (B, N, R) out of the pool's nominal capacities (R,).
 
-    The function is called once per agent and environment, see `rewards_of`.
+    The function is called once per agent and environment, see `call_reward_fn`.
     """
     agents = np.tile(np.arange(len(agent_ids)), len(grants))  # (B * N,)
     rows = grants.reshape(len(agents), -1)
-    return rewards_of(reward_fn, agent_ids, capacity, agents, rows).reshape(grants.shape[:2])
+    return call_reward_fn(reward_fn, agent_ids, capacity, agents, rows).reshape(grants.shape[:2])
 
 
-def rewards_of(
+def call_reward_fn(
     reward_fn: RewardFn, agent_ids: list[str], capacity: np.ndarray, agents: np.ndarray, grants: np.ndarray
 ) -> np.ndarray:
     """Return the user's rewards (Q,) for the agent indices ``agents`` (Q,) and their ``grants`` (Q, R).
@@ -81,13 +81,13 @@ def rewards_of(
         ConfigurationError: the function raised, or returned anything but a finite number or an array of them.
     """
     rewards = np.empty(len(agents))  # (Q,)
-    fair_part = np.ones_like(capacity)  # (R,)
+    equal_share = np.ones_like(capacity)  # (R,)
     shares = grants * len(agent_ids) / capacity  # (Q, R)
     for row, (agent, allocation) in enumerate(zip(agents.tolist(), shares, strict=True)):
         agent_id = agent_ids[agent]
         # Pass copies, because the function may modify its arguments.
         try:
-            returned = reward_fn(agent_id, allocation.copy(), fair_part.copy())
+            returned = reward_fn(agent_id, allocation.copy(), equal_share.copy())
         except Exception as error:  # user code may raise anything
             name = getattr(reward_fn, "__qualname__", type(reward_fn).__qualname__)
             raise ConfigurationError(
@@ -113,7 +113,7 @@ def _mean(returned: Any) -> float:
     return float(numbers.mean()) if numbers.size else math.nan
 
 
-def _shares(served: np.ndarray) -> np.ndarray:
+def _resource_shares(served: np.ndarray) -> np.ndarray:
     """Return each resource's share (B, N, R) of an agent's service; equal shares if nothing was served."""
     total = served.sum(axis=2, keepdims=True)
     return np.divide(served, total, out=np.full_like(served, 1.0 / served.shape[2]), where=total > 0.0)
@@ -124,9 +124,9 @@ def share_among_team(rewards: np.ndarray, present: np.ndarray | None) -> np.ndar
     if present is None:
         mean = rewards.mean(axis=1, keepdims=True)  # (B, 1) or (B, 1, R)
     else:
-        here = present if rewards.ndim == 2 else present[..., None]
-        count = np.maximum(here.sum(axis=1, keepdims=True), 1)  # (B, 1) or (B, 1, 1)
-        mean = (rewards * here).sum(axis=1, keepdims=True) / count
+        mask = present if rewards.ndim == 2 else present[..., None]
+        count = np.maximum(mask.sum(axis=1, keepdims=True), 1)  # (B, 1) or (B, 1, 1)
+        mean = (rewards * mask).sum(axis=1, keepdims=True) / count
     return np.repeat(mean, rewards.shape[1], axis=1)
 
 
@@ -148,7 +148,7 @@ class Preferences:
         self.fixed: np.ndarray | None = None  # (O,) overrides sampling in all environments
         self._concentration = config.objective_concentration
         self.shown = config.objective_weights == SAMPLED
-        weights = _configured(config)
+        weights = _configured_weights(config)
         self.now: np.ndarray | None = None if weights is None else np.tile(weights, (num_envs, 1))
 
     @property
@@ -179,7 +179,7 @@ class Preferences:
         self.now = rng.dirichlet([self._concentration] * len(OBJECTIVES), size=self._num_envs)
 
 
-def _configured(config: EnvironmentConfig) -> np.ndarray | None:
+def _configured_weights(config: EnvironmentConfig) -> np.ndarray | None:
     """Return the fixed weights (O,) of a configuration, or None if it has none."""
     if isinstance(config.objective_weights, ObjectiveWeights):
         return np.array([getattr(config.objective_weights, name) for name in OBJECTIVES])
@@ -197,8 +197,8 @@ def checked_weights(weights: Mapping[str, float] | Sequence[float], name: str = 
         if len(weights) != len(OBJECTIVES):
             raise ConfigurationError(f"{name}: must be {len(OBJECTIVES)} numbers, got {len(weights)}")
         weights = dict(zip(OBJECTIVES, weights, strict=True))
-    found = checked(ObjectiveWeights, weights, name)
-    return [getattr(found, objective) for objective in OBJECTIVES]
+    validated = checked(ObjectiveWeights, weights, name)
+    return [getattr(validated, objective) for objective in OBJECTIVES]
 
 
 class Rewarder:
@@ -227,7 +227,7 @@ class Rewarder:
         self._preferences = preferences
 
     def rewards(
-        self, step: Step, played: Played, objective: Objective, earned: np.ndarray, totals: Totals
+        self, step: Step, step_outcome: Played, objective: Objective, earned: np.ndarray, totals: Totals
     ) -> tuple[np.ndarray, np.ndarray | None, dict[str, np.ndarray]]:
         """Return the rewards (B, N), the per-resource rewards (B, N, R) or None, and extra ``info`` arrays.
 
@@ -237,46 +237,50 @@ class Rewarder:
         present = step.state.offer.present
         info: dict[str, np.ndarray] = {}
         if self._reward_fn is not None:
-            grants = played.resolution.grants
+            grants = step_outcome.resolution.grants
             earned = user_rewards(self._reward_fn, self._agent_ids, grants, self._pool)
             totals.earned += (earned if present is None else earned * present).sum(axis=1)
         if self._reward_fn is None and self._preferences.now is not None:
-            credited, info = self._weighted(step, played, objective, totals, earned.ndim == 3)
+            credited, info = self._weighted_rewards(step, step_outcome, objective, totals, earned.ndim == 3)
         else:
-            credited = self._credited(step, played, objective, earned)
+            credited = self._assign_credit(step, step_outcome, objective, earned)
         if present is not None:
             credited *= present if credited.ndim == 2 else present[..., None]
         return (credited, None, info) if credited.ndim == 2 else (credited.sum(axis=2), credited, info)
 
-    def _credited(self, step: Step, played: Played, objective: Objective, earned: np.ndarray) -> np.ndarray:
+    def _assign_credit(
+        self, step: Step, step_outcome: Played, objective: Objective, earned: np.ndarray
+    ) -> np.ndarray:
         """Apply credit assignment to the values ``earned`` under one objective, (B, N) or (B, N, R)."""
         if self.credit == "marginal" and self._reward_fn is not None:
-            ask = partial(rewards_of, self._reward_fn, self._agent_ids, self._pool)
-            return earned - others_gain_by_asking(step, played, earned, ask)
+            query = partial(call_reward_fn, self._reward_fn, self._agent_ids, self._pool)
+            return earned - sample_others_gain(step, step_outcome, earned, query)
         if self.credit == "marginal":
-            return earned - others_gain(step, played, objective, earned)
+            return earned - others_gain(step, step_outcome, objective, earned)
         if self.credit == "team":
             return share_among_team(earned, step.state.offer.present)
         # Copy, because the totals keep ``earned`` and callers may scale the rewards in place.
         return earned.copy()
 
-    def _weighted(
-        self, step: Step, played: Played, objective: Objective, totals: Totals, by_resource: bool
+    def _weighted_rewards(
+        self, step: Step, step_outcome: Played, objective: Objective, totals: Totals, by_resource: bool
     ) -> tuple[np.ndarray, dict[str, np.ndarray]]:
         """Return the weighted rewards (B, N) or (B, N, R), and the per-objective ``info`` arrays."""
-        seen = (step.state.price, played.resolution.grants, played.outcome)
+        inputs = (step.state.price, step_outcome.resolution.grants, step_outcome.outcome)
         parts = (objective.service(), objective.cost())
-        earned = [part.by_resource(*seen) if by_resource else part.values(*seen) for part in parts]
-        credited = [self._credited(step, played, *both) for both in zip(parts, earned, strict=True)]
+        earned = [part.by_resource(*inputs) if by_resource else part.values(*inputs) for part in parts]
+        credited = [
+            self._assign_credit(step, step_outcome, *both) for both in zip(parts, earned, strict=True)
+        ]
         # (B,), (B, N)
-        change, change_without = self._growth(played.outcome, totals, objective.defers)
+        change, change_without = self._fair_service_increase(step_outcome.outcome, totals, objective.defers)
         present = step.state.offer.present
-        here = np.ones(change_without.shape) if present is None else present.astype(np.float64)  # (B, N)
-        fairness = change[:, None] * here / np.maximum(here.sum(axis=1, keepdims=True), 1.0)
-        due = (change[:, None] - change_without) * here if self.credit == "marginal" else fairness
+        mask = np.ones(change_without.shape) if present is None else present.astype(np.float64)  # (B, N)
+        fairness = change[:, None] * mask / np.maximum(mask.sum(axis=1, keepdims=True), 1.0)
+        due = (change[:, None] - change_without) * mask if self.credit == "marginal" else fairness
         if by_resource:
-            moved = played.outcome.lost if objective.defers else played.outcome.served
-            shares = _shares(moved / self._unit)  # (B, N, R)
+            moved = step_outcome.outcome.lost if objective.defers else step_outcome.outcome.served
+            shares = _resource_shares(moved / self._unit)  # (B, N, R)
             fairness = fairness[..., None] * shares
             due = due[..., None] * shares
         objectives = np.stack([*earned, fairness], axis=2)  # (B, N, O) or (B, N, O, R)
@@ -287,10 +291,12 @@ class Rewarder:
         if by_resource:
             objectives = objectives.sum(axis=3)
             rewards = rewards.sum(axis=3)
-        rewards *= here[..., None]
+        rewards *= mask[..., None]
         return weighted, {"objectives": objectives, "objective_rewards": rewards, "preferences": now}
 
-    def _growth(self, outcome: Outcome, totals: Totals, defers: bool) -> tuple[np.ndarray, np.ndarray]:
+    def _fair_service_increase(
+        self, outcome: Outcome, totals: Totals, defers: bool
+    ) -> tuple[np.ndarray, np.ndarray]:
         """Return this step's increase in `fair_service` (B,), and its leave-one-out values (B, N).
 
         If waiting demand counts as already served, only the step's losses change it.
