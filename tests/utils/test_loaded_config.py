@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import ast
 import copy
 import json
 import pickle
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
-from camac_dra.environment import Environment
-from camac_dra.utils import ConfigLoader, ConfigurationError
+from camac_dra.environment import Environment, VectorEnvironment
+from camac_dra.utils import ConfigLoader, ConfigurationError, FileHandler
+from camac_dra.utils.config.config_loader import build_config
 
 
 @pytest.fixture
@@ -158,3 +161,128 @@ def test_a_file_that_was_written_and_edited_means_what_it_says(
     text = yaml.safe_dump(dict(config)).replace("protocol: distributed_consensus", "protocol: none")
     (tmp_path / "edited.yaml").write_text(text)
     assert ConfigLoader.load_config(tmp_path / "edited.yaml")["environment"]["agreement"] is None
+
+
+# The observation size is computed lazily
+
+FULL_SIZE = 45 * (1 + 7)  # an agent's own 45 features, plus those of all 7 agents
+
+
+@pytest.fixture
+def builds(monkeypatch: pytest.MonkeyPatch) -> list[int]:
+    """The number of agents in each environment that a loaded configuration builds."""
+    counts: list[int] = []
+
+    def build(problem: Any) -> VectorEnvironment:
+        counts.append(problem.num_agents)
+        return VectorEnvironment(problem)
+
+    monkeypatch.setattr("camac_dra.environment.VectorEnvironment", build)
+    return counts
+
+
+@pytest.fixture
+def resized(builds: list[int]) -> dict[str, Any]:
+    """A configuration whose observation size has changed and has not been read yet."""
+    config = ConfigLoader.get_default_config()
+    config["environment"]["observation_type"] = "full"
+    config["environment"]["num_agents"] = 7
+    return config
+
+
+def test_an_environment_is_built_only_when_the_size_is_read(
+    resized: dict[str, Any], builds: list[int]
+) -> None:
+    environment = resized["environment"]
+    resized["num_agents"] = 9
+    environment.update(num_agents=7)
+    assert (environment["num_agents"], resized["model"].get("action_size")) == (7, 10)
+    assert "observation_size" in list(environment)
+    assert builds == []
+    assert resized["model"]["state_size"] == environment["observation_size"] == FULL_SIZE
+    resized["training"]["seed"] = 1
+    assert resized["model"]["state_size"] == FULL_SIZE
+    assert builds == [7]
+
+
+READERS: dict[str, Callable[[dict[str, Any], str], Any]] = {
+    "item": lambda section, name: section[name],
+    "get": lambda section, name: section.get(name),
+    "items": lambda section, name: dict(section.items())[name],
+    "reversed items": lambda section, name: dict(reversed(section.items()))[name],
+    "values": lambda section, name: list(section.values())[list(section).index(name)],
+    "reversed values": lambda section, name: list(reversed(section.values()))[~list(section).index(name)],
+    "iteration": lambda section, name: {key: section[key] for key in section}[name],
+    "dict": lambda section, name: dict(section)[name],
+    "unpacking": lambda section, name: {**section}[name],
+    "keywords": lambda section, name: (lambda **settings: settings)(**section)[name],
+    "left union": lambda section, name: (section | {})[name],
+    "right union": lambda section, name: ({} | section)[name],
+    "copy method": lambda section, name: section.copy()[name],
+    "copy": lambda section, name: copy.copy(section)[name],
+    "deepcopy": lambda section, name: copy.deepcopy(section)[name],
+    "pickle": lambda section, name: pickle.loads(pickle.dumps(section))[name],
+    "pop": lambda section, name: section.pop(name),
+    "setdefault": lambda section, name: section.setdefault(name, 1),
+}
+
+
+@pytest.mark.parametrize("reader", READERS)
+@pytest.mark.parametrize(("section", "name"), [("model", "state_size"), ("environment", "observation_size")])
+def test_every_read_of_a_section_returns_the_current_size(
+    resized: dict[str, Any], section: str, name: str, reader: str
+) -> None:
+    size = READERS[reader](resized[section], name)
+    assert (size, type(size)) == (FULL_SIZE, int)
+
+
+COPIERS: dict[str, Callable[[dict[str, Any]], Any]] = {
+    "dict": dict,
+    "copy": copy.copy,
+    "deepcopy": copy.deepcopy,
+    "pickle": lambda config: pickle.loads(pickle.dumps(config)),
+    "json": lambda config: json.loads(json.dumps(config)),
+    "indented json": lambda config: json.loads(json.dumps(config, indent=2, sort_keys=True)),
+    "yaml": lambda config: yaml.safe_load(yaml.dump(config)),
+    "safe yaml": lambda config: yaml.safe_load(yaml.safe_dump(config)),
+    "repr": lambda config: ast.literal_eval(repr(config)),
+    "merge": lambda config: ConfigLoader.merge_configs(config, {}),
+    "typed": lambda config: build_config(config).model_dump(),
+}
+
+
+@pytest.mark.parametrize("copier", COPIERS)
+def test_every_copy_of_a_configuration_has_the_current_size(resized: dict[str, Any], copier: str) -> None:
+    copied = COPIERS[copier](resized)
+    for size in (copied["model"]["state_size"], copied["environment"]["observation_size"]):
+        assert (size, type(size)) == (FULL_SIZE, int)
+
+
+def test_a_saved_file_has_the_current_size(resized: dict[str, Any], tmp_path: Path) -> None:
+    FileHandler.save(resized, tmp_path / "config.json")
+    assert json.loads((tmp_path / "config.json").read_text())["model"]["state_size"] == FULL_SIZE
+
+
+def test_equality_uses_the_current_size(resized: dict[str, Any]) -> None:
+    model = resized["model"]
+    expected = {name: FULL_SIZE if name == "state_size" else model[name] for name in model}
+    assert model == expected
+    assert expected == model
+    assert model != {**expected, "state_size": 64}
+
+
+def test_a_view_taken_before_a_change_shows_the_new_size(resized: dict[str, Any]) -> None:
+    items = resized["model"].items()
+    resized["num_agents"] = 3
+    assert json.loads(json.dumps(dict(items)))["state_size"] == 45 * (1 + 3)
+
+
+def test_the_size_stays_that_of_the_last_valid_settings(resized: dict[str, Any]) -> None:
+    resized["environment"]["num_agents"] = -1
+    assert resized["model"]["state_size"] == FULL_SIZE
+
+
+def test_assigning_the_current_size_does_not_pin_it(resized: dict[str, Any]) -> None:
+    resized["model"]["state_size"] = FULL_SIZE
+    resized["environment"]["observation_type"] = "partial"
+    assert resized["model"]["state_size"] == 64

@@ -1,12 +1,11 @@
-"""The dict that ``ConfigLoader.load_config`` returns, which keeps up with changes."""
+"""The dict that ``ConfigLoader.load_config`` returns, which keeps derived settings up to date."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from contextlib import suppress
-from functools import wraps
-from importlib import import_module
+from functools import cached_property, wraps
 from typing import Any
 
 from yaml.representer import Representer, SafeRepresenter
@@ -19,99 +18,175 @@ from camac_dra.utils.schema import TWO_NAMES, Config, EnvironmentConfig
 AGENTS = "num_agents"
 
 
-class _Followed(dict[str, Any]):
-    """A dict that calls ``follow`` after each change."""
+class _LazySize:  # noqa: PLW1641 (never used as a key)
+    """A placeholder for the observation size, which is computed on first use.
 
-    def follow(self) -> None:
-        """Bring up to date what follows from the change."""
+    The size depends on the topology, the scenario and its data files, so computing it means building the
+    environment. The placeholder compares and prints like the number, and so do the dicts that hold it.
+    """
+
+    def __init__(self, problem: EnvironmentConfig) -> None:
+        self.problem = problem
+
+    @cached_property
+    def value(self) -> int:
+        """The number of values in one agent's observation.
+
+        If the environment cannot be built, this is the configured size. The error is raised later, when the
+        environment is built for use.
+        """
+        from camac_dra.environment import VectorEnvironment  # a higher layer, which imports this one
+
+        try:
+            return math.prod(VectorEnvironment(self.problem).single_observation_space.shape)
+        except CamacError:
+            return self.problem.observation_size
+
+    def __eq__(self, other: object) -> bool:
+        return other is self or bool(self.value == _resolve(other))
+
+    def __repr__(self) -> str:
+        return repr(self.value)
 
 
-def _then_follow(name: str) -> Callable[..., Any]:
-    """Return the method of dict with that name, and ``follow`` after it."""
-    change = getattr(dict, name)
+def _resolve(value: Any) -> Any:
+    """Return the number that a `_LazySize` stands for, and any other value unchanged."""
+    return value.value if isinstance(value, _LazySize) else value
 
-    @wraps(change)
-    def changed(self: _Followed, *args: Any, **kwargs: Any) -> Any:
-        result = change(self, *args, **kwargs)
-        self.follow()
-        return result
 
-    return changed
+class _ObservedDict(dict[str, Any]):
+    """A dict that calls ``refresh`` after each change."""
+
+    def refresh(self) -> None:
+        """Update the derived settings."""
+
+
+def _with_refresh(name: str) -> Callable[..., Any]:
+    """Return a wrapper that calls the named ``dict`` method and then ``refresh``."""
+    method = getattr(dict, name)
+
+    @wraps(method)
+    def wrapper(self: _ObservedDict, *args: Any, **kwargs: Any) -> Any:
+        result = method(self, *args, **kwargs)
+        self.refresh()
+        return (result[0], _resolve(result[1])) if name == "popitem" else _resolve(result)
+
+    return wrapper
 
 
 for _name in ("__setitem__", "__delitem__", "__ior__", "clear", "pop", "popitem", "setdefault", "update"):
-    setattr(_Followed, _name, _then_follow(_name))
+    setattr(_ObservedDict, _name, _with_refresh(_name))
 for _representer in (SafeRepresenter, Representer):
-    _representer.add_multi_representer(_Followed, SafeRepresenter.represent_dict)
+    _representer.add_multi_representer(_ObservedDict, SafeRepresenter.represent_dict)
 
 
-class _Part(_Followed):
-    """A section of a loaded configuration, or a mapping in it; a copy of it is a plain dict."""
+class _Items(ItemsView[str, Any]):
+    """A live view that reads through ``__getitem__``, and is reversible like that of a dict."""
 
-    def __init__(self, whole: LoadedConfig, content: Mapping[str, Any]) -> None:
-        super().__init__({name: _followed(whole, value) for name, value in content.items()})
-        self._whole = whole
+    def __reversed__(self) -> Iterator[tuple[str, Any]]:
+        return reversed(list(self))
 
-    def follow(self) -> None:
-        self._whole.follow()
+
+class _Values(ValuesView[Any]):
+    """The same as `_Items`, for values."""
+
+    def __reversed__(self) -> Iterator[Any]:
+        return reversed(list(self))
+
+
+class _SectionDict(_ObservedDict):
+    """A section of a loaded configuration, or a mapping inside one. Its copies are plain dicts.
+
+    It may hold a `_LazySize`, which every read replaces with the number.
+    """
+
+    def __init__(self, root: LoadedConfig, content: Mapping[str, Any]) -> None:
+        super().__init__({name: _wrap(root, value) for name, value in content.items()})
+        self._root = root
+
+    def refresh(self) -> None:
+        self._root.refresh()
+
+    def __getitem__(self, name: str) -> Any:
+        return _resolve(super().__getitem__(name))
+
+    def get(self, name: str, default: Any = None, /) -> Any:
+        return _resolve(super().get(name, default))
+
+    def items(self) -> _Items:  # type: ignore[override]
+        return _Items(self)
+
+    def values(self) -> _Values:  # type: ignore[override]
+        return _Values(self)
+
+    def __iter__(self) -> Iterator[str]:
+        # Unless this is overridden, dict(), copy(), update(), ** and | bypass __getitem__ in CPython.
+        return super().__iter__()
 
     def __reduce__(self) -> tuple[Any, ...]:
         return dict, (dict(self),)
 
 
-def _followed(whole: LoadedConfig, value: Any) -> Any:
-    """Return a value as it stands in a configuration, which is told of changes inside of it."""
-    return _Part(whole, value) if isinstance(value, dict) else value
+def _wrap(root: LoadedConfig, value: Any) -> Any:
+    """Wrap a dict so that it reports its changes to ``root``; return any other value unchanged."""
+    return _SectionDict(root, value) if isinstance(value, dict) else value
 
 
-class LoadedConfig(_Followed):
-    """A configuration as a dict of its sections, in which every setting has its value.
+class LoadedConfig(_ObservedDict):
+    """A configuration as a dict of sections, with a value for every setting.
 
-    Some settings follow from others unless somebody chooses them: with a protocol agents may ask for all that
-    waits, for example, and one setting has two names. They are up to date after every change, in whichever
-    section. While settings contradict each other, as halfway through a change of several, nothing follows;
-    whoever uses the configuration says what is wrong.
+    Some settings are derived from others unless you set them: for example, a protocol lifts the limit on
+    requests, and some settings have an alias. Derived settings are updated after every change, in any
+    section. While settings contradict each other, such as halfway through a series of changes, nothing is
+    updated; the contradiction is reported when the configuration is used.
 
-    ``model.state_size`` is how many numbers an agent sees, also where fewer were chosen. The number of agents
-    can also be read and set at the top level, as the specification does.
+    ``model.state_size`` and ``environment.observation_size`` hold the actual observation size, even if a
+    smaller one was set. Computing it builds an environment, so that is put off until one of the two is read
+    or set. Copying, comparing or saving their sections reads them.
+
+    The number of agents can also be read and set at the top level, as in the specification.
     """
 
-    def __init__(self, content: Mapping[str, Any], chosen: Mapping[str, Any]) -> None:
-        """Hold ``content``, in which somebody chose the values ``chosen``, by dotted path."""
-        super().__init__({name: _followed(self, section) for name, section in content.items()})
-        self._chosen = dict(chosen)
-        self._seen = _by_path(self)
-        self._observed: tuple[EnvironmentConfig | None, int] = (None, 0)  # how many numbers agents see there
+    def __init__(self, content: Mapping[str, Any], explicit: Mapping[str, Any]) -> None:
+        """Wrap ``content``; ``explicit`` holds the values that the user set, by dotted path."""
+        super().__init__({name: _wrap(self, section) for name, section in content.items()})
+        self._explicit = dict(explicit)
+        self._snapshot = _flatten(self)
+        self._size: _LazySize | None = None
 
     @classmethod
     def of(cls, data: Mapping[str, Any]) -> LoadedConfig:
-        """Return the whole configuration of what a file holds, which must be valid."""
-        loaded = cls({name: {} for name in Config.model_fields}, _by_path(migrated(plain(data))[0]))
-        loaded._show(*loaded._settled())
+        """Return the complete configuration for the contents of a valid configuration file."""
+        loaded = cls({name: {} for name in Config.model_fields}, _flatten(migrated(plain(data))[0]))
+        loaded._write_back(*loaded._derive())
         return loaded
 
-    def follow(self) -> None:
-        """Take in what was changed since the last time, and bring up to date what follows from it."""
+    def refresh(self) -> None:
+        """Record the changes since the last call, and update the derived settings."""
         if AGENTS in self.keys() and isinstance(self.get("environment"), dict):
             dict.__setitem__(self["environment"], AGENTS, dict.pop(self, AGENTS))
         for name in Config.model_fields:
-            if isinstance(section := self.get(name), dict) and not isinstance(section, _Part):
-                dict.__setitem__(self, name, _Part(self, section))
-        before = self._seen
-        now = _by_path(self)
-        changed = {path: now[path] for path in now if path not in before or now[path] != before[path]}
-        gone = before.keys() - now.keys()
-        if not changed and not gone:
+            if isinstance(section := self.get(name), dict) and not isinstance(section, _SectionDict):
+                dict.__setitem__(self, name, _SectionDict(self, section))
+        before = self._snapshot
+        now = _flatten(self)
+        changed = {
+            path: _resolve(value)
+            for path, value in now.items()
+            if path not in before or value != before[path]
+        }
+        removed = before.keys() - now.keys()
+        if not changed and not removed:
             return
-        for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
-            if name in changed and other not in changed:
-                gone.add(other)
-        kept = {path: value for path, value in self._chosen.items() if path not in gone}
-        self._chosen = kept | changed
-        self._seen = now
+        for name, alias in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
+            if name in changed and alias not in changed:
+                removed.add(alias)
+        kept = {path: value for path, value in self._explicit.items() if path not in removed}
+        self._explicit = kept | changed
+        self._snapshot = now
         with suppress(ConfigurationError):
-            config, ignored = self._settled()
-            for path in self._show(config, ignored):
+            config, ignored = self._derive()
+            for path in self._write_back(config, ignored):
                 say_once(f"{path}: {ignored[path]}")
 
     def __missing__(self, name: str) -> Any:
@@ -120,56 +195,52 @@ class LoadedConfig(_Followed):
         raise KeyError(name)
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return LoadedConfig, (dict(self), self._chosen)
+        return LoadedConfig, (dict(self), self._explicit)
 
-    def _settled(self) -> tuple[Config, dict[str, str]]:
-        """Return what holds, and by path why some of what was chosen has no effect."""
-        chosen = dict(self._chosen)
-        if chosen.get("model.type") == "dqn":  # a `DQNAgent` has one value for all that an agent asks for
-            chosen["training.factored_credit"] = False
+    def _derive(self) -> tuple[Config, dict[str, str]]:
+        """Return the effective configuration, and the reason for each ignored setting by its path."""
+        explicit = dict(self._explicit)
+        if explicit.get("model.type") == "dqn":  # a `DQNAgent` has one Q-value for an agent's whole request
+            explicit["training.factored_credit"] = False
         sections: dict[str, dict[str, Any]] = {}
-        for path, value in chosen.items():
+        for path, value in explicit.items():
             section, _, name = path.partition(".")
             sections.setdefault(section, {})[name] = value
         return settled(sections)
 
-    def _show(self, config: Config, ignored: Mapping[str, str]) -> Iterable[str]:
-        """Have all sections say what holds; return which settings gave way to what the model needs.
+    def _write_back(self, config: Config, ignored: Mapping[str, str]) -> Iterable[str]:
+        """Write the effective values into the sections; return the paths that the model type overrode.
 
-        Others that were chosen and have no effect stay: whoever uses the configuration is told of them.
+        Other ignored settings keep the user's values. They are reported when the configuration is used.
         """
-        holds = _by_path(config.model_dump())
+        effective = _flatten(config.model_dump())
         if config.environment.factory is None:
-            size = self._observed_in(config.environment)
-            holds |= {"model.state_size": size, "environment.observation_size": size}
-            holds["environment.agreement"] = config.agreement
-        idle = {path for path in ignored if config.value_at(path) == config.default_at(path)}
-        stay = {".".join(path.split(".")[:2]) for path in idle}
-        for path, value in holds.items():
-            section, _, name = path.partition(".")
-            if not isinstance(part := self.get(section), _Part):
-                continue  # somebody took it out
-            if name not in part or (path not in stay and plain(part[name]) != value):
-                dict.__setitem__(part, name, _followed(self, value))
-        self._seen = _by_path(self)
-        return ignored.keys() - idle
-
-    def _observed_in(self, problem: EnvironmentConfig) -> int:
-        """Return how many numbers an agent sees, which depends on the topology, the field and its files.
-
-        Only the environment knows. Where it cannot be made, whoever makes it is told why.
-        """
-        if problem != self._observed[0]:
-            size = problem.observation_size
-            with suppress(CamacError):
-                # It is above this layer, so it is looked up when it is needed.
-                environment = import_module("camac_dra.environment").VectorEnvironment(problem)
-                size = math.prod(environment.single_observation_space.shape)
-            self._observed = problem, size
-        return self._observed[1]
+            if self._size is None or self._size.problem != config.environment:
+                self._size = _LazySize(config.environment)
+            effective |= {"model.state_size": self._size, "environment.observation_size": self._size}
+            effective["environment.agreement"] = config.agreement
+        inactive = {path for path in ignored if config.value_at(path) == config.default_at(path)}
+        preserved = {".".join(path.split(".")[:2]) for path in inactive}
+        for path, value in effective.items():
+            section_name, _, name = path.partition(".")
+            if not isinstance(section := self.get(section_name), _SectionDict):
+                continue  # the user removed the section
+            if name not in section or (path not in preserved and _is_stale(dict.get(section, name), value)):
+                dict.__setitem__(section, name, _wrap(self, value))
+        self._snapshot = _flatten(self)
+        return ignored.keys() - inactive
 
 
-def _by_path(config: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the settings of all sections by dotted path, as plain data."""
-    sections = ((name, section) for name, section in config.items() if isinstance(section, Mapping))
-    return {f"{name}.{one}": plain(value) for name, section in sections for one, value in section.items()}
+def _is_stale(stored: Any, effective: Any) -> bool:
+    """Return whether a stored value should be replaced, without computing the observation size."""
+    return isinstance(stored, _LazySize) or isinstance(effective, _LazySize) or plain(stored) != effective
+
+
+def _flatten(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the settings of all sections as plain data by dotted path; a `_LazySize` stays unresolved."""
+    settings: dict[str, Any] = {}
+    for prefix, section in config.items():
+        if isinstance(section, Mapping):
+            items = dict.items(section) if isinstance(section, _SectionDict) else section.items()
+            settings |= {f"{prefix}.{name}": plain(value) for name, value in items}
+    return settings
