@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# The default problem where agents see a row for each neighbour and attend to them (Vaswani et al. 2017). All else has
-# its default (docs/settings.md).
+# The default problem where agents see a row for each neighbour and attend to them (Vaswani et al. 2017). Other settings keep their
+# defaults (docs/settings.md).
 
 model:
   type: attention

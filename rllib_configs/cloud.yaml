@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# A cluster that shares its GPUs: 32 hosts bid for every pod that arrives, and the highest bid that fits gets it. What
-# is learned here plays clusters of any size. See docs/scenarios/cloud.md.
+# A cluster that shares its GPUs: 32 hosts bid for every pod that arrives, and the highest bid that fits gets it. The
+# trained policy works on clusters of any size. See docs/scenarios/cloud.md.
 
 about:
   problem: Hosts bid for every pod that arrives, so that the cluster's GPUs do not become fragmented.
@@ -19,7 +19,7 @@ environment:
   dynamics:
     kind: cloud
     options:
-      variety: 1.0  # every episode of the training has a mix of pods of its own
+      variety: 1.0  # each training episode has a different mix of pods
       evaluation: {variety: 0.0}
   mechanism: highest_bid  # bids are levels from 0 to 9
   contention: 0.0
@@ -29,7 +29,7 @@ environment:
   max_multiple: null
 
 model:
-  type: evolution  # a pod in the wrong place shows much later: whole episodes judge
+  type: evolution  # a bad placement only costs much later, so whole episodes are scored
   hidden_sizes: []  # a bid is a weighted sum of what a host sees
   learning_rate: 0.1
 
@@ -47,7 +47,7 @@ sizes:
       num_agents: 1213
       resource_limits: {cpu: 107018, memory: 492020, gpu: 6212}
       max_episode_length: 8800
-  # Hosts learn what winning a pod is worth to them: nearly as good, in a quarter of the time. The spread is that
+  # Hosts learn the value of winning a pod: nearly as good, in a quarter of the time. The spread is that
   # of evolution, back at its default.
   auction:
     model: {type: auction, hidden_sizes: [32], learning_rate: 0.001, gamma: 1.0}

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with agents that agree before they ask: each hears what all would take at which price,
-# and takes what fits. All else has its default (docs/settings.md).
+# The default problem with agents that agree on their requests: each learns the total demand at each price,
+# and requests an amount that fits. Other settings keep their defaults (docs/settings.md).
 
 environment:
   action_type: multi_discrete  # patience and priority differ from resource to resource
@@ -14,7 +14,7 @@ model:
   gamma: 0.95
 
 training:
-  factored_credit: true  # what is asked of one resource is not credited with the noise of the others
+  factored_credit: true  # keeps the noise of other resources out of each resource's reward
   gae_lambda: 0.95
   entropy_coeff: 0.01
   entropy_coeff_end: 0.005

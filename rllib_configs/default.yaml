@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# The defaults, as far as people change them. A file of your own needs only what differs from them.
+# The most commonly changed settings, at their defaults. Your own file needs only the ones that differ.
 # docs/settings.md has every setting, with its default and the values it takes.
 
 about:
@@ -7,10 +7,10 @@ about:
   data: drawn
   minutes: 2  # of training, on one core
 
-environment:  # who asks for what, and what is there to share
+environment:  # the agents and the resources that they share
   num_agents: 10
   num_resources: 5
-  resource_limits:  # what there is of each resource per step, in any unit; resources without a name here have 1000
+  resource_limits:  # capacity per step, in any unit; resources not listed here get 1000
     cpu: 1000.0
     memory: 500.0
     bandwidth: 10000.0
@@ -21,14 +21,14 @@ environment:  # who asks for what, and what is there to share
   dynamics:
     kind: synthetic
     synthetic:
-      load: 0.85  # mean demand as a share of what there is
+      load: 0.85  # mean demand as a fraction of capacity
 
-  mechanism: proportional  # who gets how much where it is not enough; also max_min, priority, whole, ...
-  contention: 1.0  # how much is lost where agents ask for too much together; 0: nothing
+  mechanism: proportional  # how scarce capacity is divided; also max_min, priority, whole, ...
+  contention: 1.0  # capacity lost per unit of overload; 0: none
   reward_function: efficiency  # or fairness, hybrid, weighted (several objectives)
 
-  observation_type: partial  # what an agent sees: itself and sums over its neighbours; graph: each neighbour; full: everybody
-  topology: fully_connected  # who are neighbours; also ring, grid, random, star, tree, ...
+  observation_type: partial  # own state plus sums over neighbours; graph: each neighbour; full: all agents
+  topology: fully_connected  # the communication graph; also ring, grid, random, star, tree, ...
   action_type: discrete  # one level for all resources; multi_discrete: one for each; continuous: any amount
 
 model:
@@ -37,7 +37,7 @@ model:
   type: actor_critic
   hidden_sizes: [128, 128]  # units per layer
   learning_rate: 0.001
-  gamma: 0.95  # what a reward is worth one step later
+  gamma: 0.95  # discount factor per step
 
 training:
   num_episodes: 1600
@@ -52,6 +52,6 @@ training:
   name: null  # of the run's folder; null: date, time and seed
 
 coordination:
-  # How agents agree before they ask: distributed_consensus, gossip or centralized; none: they do not.
+  # How agents agree on their requests: distributed_consensus, gossip or centralized; none: they do not.
   protocol: none
   message_timeout: 5.0  # seconds that a decision may take where agents are deployed

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The default problem by Q-learning with replay (Mnih et al. 2015; double, dueling). What is left out has the defaults of
-# this algorithm; all else has its default (docs/settings.md).
+# this algorithm; other settings keep their defaults (docs/settings.md).
 
 model:
   type: dqn

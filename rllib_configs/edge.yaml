@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# Edge computing: in every second each user sends its tasks to one of the servers in reach. The field, its data and
-# what trained users reach: docs/scenarios/edge.md. This is a small part of a city; --size full is Melbourne's centre.
+# Edge computing: in every second each user sends its tasks to one of the servers in reach. Scenario, data and
+# results: docs/scenarios/edge.md. This is a small part of a city; --size full is Melbourne's centre.
 
 about:
   problem: Users who move through a city choose servers that are close and not overloaded.
@@ -17,11 +17,11 @@ environment:
   dynamics:
     kind: edge
     options:
-      load: 0.8  # mean demand as a share of what all servers can do
+      load: 0.8  # mean demand as a share of total server capacity
       reach: 200.0  # metres
-      upload_cost: 0.3  # of a task's worth, from as far as the reach
-  contention: 0.5  # what a server loses by switching between too many tasks, per share of overload
-  holding_cost: 0.0  # nothing waits: what is not done within the second is worthless
+      upload_cost: 0.3  # fraction of a task's value, at the maximum distance
+  contention: 0.5  # capacity lost to task switching, per unit of overload
+  holding_cost: 0.0  # there are no queues: tasks not finished within the second are dropped
   loss_cost: 0.0
   observation_type: field
   action_size: 6  # the nearest servers, of which a user chooses one
@@ -30,7 +30,7 @@ model:
   type: choice
   hidden_sizes: [32, 32]
   learning_rate: 0.004
-  gamma: 0.0  # what a user does now changes little later
+  gamma: 0.0  # actions have little effect on later steps
 
 training:
   num_episodes: 80

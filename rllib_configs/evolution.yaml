@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with evolution strategies: 32 variants of a small policy play the same episodes, and its weights
-# follow those that earned more. Fields in which an action shows its worth late train so: cloud, manufacturing and
-# supply_chain. All else has its default (docs/settings.md).
+# The default problem with evolution strategies: 32 variants of a small policy run the same episodes, and its weights
+# move towards the best ones. Scenarios with long-delayed rewards use this method: cloud, manufacturing and
+# supply_chain. Other settings keep their defaults (docs/settings.md).
 
 model:
   type: evolution

@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=schema.json
-# The default problem where agents see a row for each neighbour and hear them through a graph attention network (GATv2,
-# Brody et al. 2022). Its weights know no number of agents. All else has its default (rllib_configs/default.yaml says
-# what there is).
+# The default problem where agents see a row for each neighbour and aggregate them through a graph attention network (GATv2,
+# Brody et al. 2022). Its weights work for any number of agents. Other settings keep their defaults
+# (docs/settings.md).
 
 model:
   type: gnn

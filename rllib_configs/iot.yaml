@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Radio channels: in every quarter of an hour each node of a sensor network chooses a channel and how much of its time
-# to ask for. The field, its data and what trained nodes reach: docs/scenarios/iot.md. --size full is the testbed.
+# to ask for. Scenario, data and results: docs/scenarios/iot.md. --size full is the testbed.
 
 about:
   problem: Battery-powered sensors choose radio channels on which their packets neither collide nor fade.
@@ -19,7 +19,7 @@ environment:
     options:
       load: 0.7  # mean demand as a share of all channels' time
       battery: 30.0  # quarters of an hour that a full battery lasts
-  contention: 1.0  # what collisions take of a channel's time, per share of overload
+  contention: 1.0  # channel time lost to collisions, per unit of overload
   holding_cost: 0.0
   loss_cost: 0.0
   observation_type: field
@@ -29,7 +29,7 @@ model:
   type: choice
   hidden_sizes: [32, 32]
   learning_rate: 0.004
-  gamma: 0.6  # what waits is soon sent; the further ahead, the more of it is others' luck
+  gamma: 0.6  # queued packets are sent soon; later rewards are mostly noise from other nodes
 
 training:
   num_episodes: 960

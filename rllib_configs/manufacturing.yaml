@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=schema.json
 # A job shop: 15 orders go through 10 machines, each on a route of its own, and bid for the next machine on it.
-# Routes and times are drawn anew in every episode; what was learned is judged on published instances with known
-# optima. The field, its rules and what agents reach: docs/scenarios/manufacturing.md.
+# Routes and times are redrawn in every episode; the trained policy is evaluated on published instances with known
+# optima. Scenario, baselines and results: docs/scenarios/manufacturing.md.
 
 about:
   problem: Orders bid for the machines on their routes, to minimise the makespan.
@@ -36,13 +36,13 @@ environment:
           ]
   mechanism: highest_bid
   contention: 0.0
-  holding_cost: 0.0  # waiting costs nothing but the time by which the last order is done later
+  holding_cost: 0.0  # waiting only matters if it increases the makespan
   observation_type: field
   action_type: share  # a bid
   max_multiple: null
 
 model:
-  type: evolution  # a schedule shows its worth when the last order is done: whole episodes judge
+  type: evolution  # the makespan is known only at the end, so whole episodes are scored
   hidden_sizes: []  # a bid is a weighted sum of what an order sees
   learning_rate: 0.1
 

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
-# The default problem with agents that learn what waiting is worth, and trade: docs/market.md. All else has its
-# default (docs/settings.md).
+# The default problem with agents that learn what waiting is worth, and trade: docs/market.md. Other settings keep their
+# defaults (docs/settings.md).
 
 model:
   type: market

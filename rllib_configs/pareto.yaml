@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # The default problem with three objectives: service, cost and fairness. Agents see how much each counts, which is
-# drawn anew for every episode, so that one policy learns all compromises. All else has its default
+# redrawn for every episode, so that one policy learns all compromises. Other settings keep their defaults
 # (docs/settings.md). Run it with experiments/pareto.py, which can also train one
 # policy per compromise (--sweep) and plots the front.
 

@@ -1,12 +1,12 @@
 # yaml-language-server: $schema=schema.json
-# Somebody else's environment: simple_spread of mpe2, the multi-particle environments, where three agents
+# A third-party environment: simple_spread of mpe2, the multi-particle environments, where three agents
 # have 25 steps to cover three landmarks without running into each other. About three minutes on one core.
 #
 #     pip install mpe2
 #     python -m camac_dra.run --config rllib_configs/simple_spread.yaml
 #
 # Returns per agent (mean of 200 episodes): random actions -26, a central assignment -8.
-# All else has its default (docs/settings.md).
+# Other settings keep their defaults (docs/settings.md).
 
 environment:
   # Any PettingZoo ParallelEnv by its dotted path. It is imported: name only what you trust.

@@ -1,7 +1,7 @@
 # yaml-language-server: $schema=schema.json
 # Charging stations share a site's power: a transformer, and two panels behind it. Real charging sessions of Caltech and
 # the real marginal emission rate of their grid: trained on May to August 2019, tested on the same months of 2021. The
-# field and what trained stations reach: docs/scenarios/smart_grid.md. Here power is short; --size full is the site as
+# scenario and its results: docs/scenarios/smart_grid.md. Here power is short; --size full is the site as
 # it was built, --size tariff has time-of-use prices beside the emissions.
 
 about:
@@ -39,9 +39,9 @@ environment:
       price: builtin:ev_acn/emissions_2019.csv.gz
       slot_minutes: 5.0
       price_scale: 4.0
-      # Every station plans by itself where before its announced departure the forecasts promise least emissions,
-      # sees what that says about this slot, and chooses how likely it takes its session to stay for another one:
-      # the less, the less is put off.
+      # Each station plans to charge in the slots with the lowest forecast emissions before its announced departure,
+      # and observes its plan for the current slot. Its action is the assumed probability that the car stays for
+      # another slot: the lower that is, the less charging is deferred.
       plan:
         stay: 0.994  # how often sessions of 2019 did stay
         worth: 16.0
@@ -55,12 +55,12 @@ environment:
         price: builtin:ev_acn/emissions_2021.csv.gz
         capacity_range: [0.35, 0.35]  # fewer cars came: 14 kW, and 5.8 kW for each panel
   contention: 0.0
-  # Where power is short, who has the least slack goes first. Announced departures are corrected by how long sessions of
+  # When power is short, the session with the least slack goes first. Announced departures are corrected by how long sessions of
   # the last two weeks stayed: in 2019 longer than announced, in 2021 less.
   mechanism: first_come
   backlog_limit: null
-  # What waits costs in every slot about what it may be expected to lose by a sudden departure. A large cost of the
-  # loss itself has the same mean, but a variance that hides from training what waiting for cleaner hours saves.
+  # The holding cost per slot is roughly the expected loss from a sudden departure. A large cost of the
+  # loss itself has the same mean, but a variance that drowns out the savings from waiting for cleaner hours.
   holding_cost: 0.04
   loss_cost: 1.0
   credit: individual

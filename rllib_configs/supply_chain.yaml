@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=schema.json
 # Three stages of a supply chain order from each other, and the last one has the product made: or-gym's published problem
-# InvManagement-v1, in which what is not in stock is not sold. See docs/scenarios/supply_chain.md.
+# InvManagement-v1, in which unmet demand is lost. See docs/scenarios/supply_chain.md.
 
 about:
   problem: Stages of a supply chain order from each other, long before they know what customers will buy.
@@ -35,7 +35,7 @@ environment:
   max_multiple: null
 
 model:
-  type: evolution  # what is ordered now is sold weeks later: whole episodes judge
+  type: evolution  # orders are sold weeks later, so whole episodes are scored
   hidden_sizes: [16]
   learning_rate: 0.03
 
@@ -48,5 +48,5 @@ training:
   evaluation_episodes: 64
 
 sizes:
-  backlog:  # InvManagement-v0: what is missing is owed to the customers
+  backlog:  # InvManagement-v0: unmet demand is backlogged
     environment: {dynamics: {options: {lost_sales: false}}}

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=schema.json
-# A small problem for tests and first experiments: a few seconds on one core. All else has its default
+# A small problem for tests and first experiments: a few seconds on one core. Other settings keep their defaults
 # (docs/settings.md).
 
 environment:

@@ -1,5 +1,6 @@
-"""Old versions of what people wrote and stored, turned into today's.
+"""Convert configurations and stored files from earlier versions to the current formats.
 
-Everything here maps plain data to plain data (mappings, tensors, rows of a table) and imports nothing of the
-package, so that no later change of the code can break it. What it has to know of a problem is handed to it.
+Migrations map plain data (mappings, tensors, table rows) to plain data. They import nothing else from
+the package, so later code changes cannot break them. Any facts about a problem are passed in as
+arguments.
 """

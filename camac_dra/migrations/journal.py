@@ -1,9 +1,9 @@
-"""Journals of earlier message buses, as rows of today's tables ``marks`` and ``runs``.
+"""Convert journals of earlier message buses to rows of the current ``marks`` and ``runs`` tables.
 
-Each sender used to have a stream of its own to a recipient, where now a process has one for all of its
-senders. Such a stream goes on under the name of a life of its own, see `life_of`.
+Old journals have one stream per sender and recipient, while current ones have one per process and
+recipient. Each old stream continues as a separate sender session; see `life_of`.
 
-Reading runs no code: whatever is more than plain data raises `pickle.UnpicklingError`.
+Reading a journal runs no code: anything other than plain data raises `pickle.UnpicklingError`.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from io import BytesIO
 from itertools import chain
 from typing import Any, NamedTuple, TypeAlias
 
-Letter: TypeAlias = tuple[str, bytes]  # sender, and message pickled
+Envelope: TypeAlias = tuple[str, bytes]  # (sender, pickled message)
 Marks: TypeAlias = list[tuple[str, str, int]]
-"""(recipient, life, up to which message the stream is settled)"""
+"""(recipient, sender session, last acknowledged sequence number)"""
 Runs: TypeAlias = list[tuple[str, str, int, int, bytes]]
-"""(recipient, life, number of the first message, how many, their letters pickled)"""
+"""(recipient, sender session, first sequence number, message count, pickled envelopes)"""
 
 TABLES = {
     ("id", "length", "block"): (
@@ -33,7 +33,7 @@ TABLES = {
         "FROM streams JOIN runs ON stream = streams.id ORDER BY stream, last"
     ),
 }
-"""By the columns that ``runs`` had: what selects the rows that `from_tables` takes."""
+"""The query that selects rows for `from_tables`, keyed by the columns of the old ``runs`` table."""
 
 _HEADER = struct.Struct("<II")  # length and CRC-32 of the record that follows
 _PICKLE = b"\x80\x05"  # how each record begins
@@ -51,7 +51,7 @@ _DATA = {
 
 
 class _Parcel(NamedTuple):
-    """A message with its large arrays beside it, or with a time at which it expires."""
+    """A message with out-of-band arrays, an expiry time, or both."""
 
     head: bytes
     arrays: tuple[Any, ...]
@@ -66,14 +66,14 @@ def _tensor(numbers: Any, dtype: str, shape: tuple[int, ...]) -> Any:
 
 class _DataOnly(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
-        if module == _BUS and name in _OF_THE_BUS:
-            return _OF_THE_BUS[name]
+        if module == _BUS and name in _BUS_TYPES:
+            return _BUS_TYPES[name]
         if (module, name) not in _DATA:
             raise pickle.UnpicklingError(f"{module}.{name} is no plain data")
         return super().find_class(module, name)
 
 
-_OF_THE_BUS = {"Parcel": _Parcel, "Blob": memoryview, "_rebuild_tensor": _tensor}
+_BUS_TYPES = {"Parcel": _Parcel, "Blob": memoryview, "_rebuild_tensor": _tensor}
 
 
 def _read(data: bytes, arrays: Iterable[Any] = ()) -> Any:
@@ -81,12 +81,12 @@ def _read(data: bytes, arrays: Iterable[Any] = ()) -> Any:
 
 
 def life_of(sender: str, client: str) -> str:
-    """Return the name under which the stream of a sender goes on; ``client`` was its process on the bus."""
+    """Return the session name for an old stream; ``client`` identifies the sender's process."""
     return f"{client}/{sender}"
 
 
 def marks_of(marks: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what a recipient has kept of how far it had come as it is kept today."""
+    """Convert a recipient's saved acknowledged offsets to the current format."""
     handed: dict[str, Any] = {}
     for name, mark in marks["handed"].items():
         if isinstance(mark, Mapping):  # of a sender, by client
@@ -98,17 +98,17 @@ def marks_of(marks: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
-    """Return what dead processes have left in files of records; files by name.
+    """Return the offsets and pending messages in the journal files of dead processes, given by name.
 
-    Pass all of them: what a process admitted may be in one, and up to where it is settled in another. What
-    has expired by ``now`` (as of ``time.time``) becomes an empty message, which no recipient can read: it
-    goes back to its sender.
+    Pass all files together, because a message and its acknowledgement may be in different ones. A message
+    that has expired by ``now`` (from ``time.time``) is emptied, so it cannot be read and returns to its
+    sender.
 
     Raises:
         ValueError: a file is damaged, or holds something else; the message begins with its name.
     """
     settled: dict[tuple[str, str], int] = defaultdict(int)
-    said: dict[tuple[str, str], dict[int, Letter]] = defaultdict(dict)
+    pending: dict[tuple[str, str], dict[int, Envelope]] = defaultdict(dict)
     name = ""
     try:
         for name in files:
@@ -120,41 +120,41 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
                 added for added, _ in _records(files[name])
             ):
                 stream = recipient, life_of(*key)
-                said[stream].update(_letters(key[0], block, first, settled[stream], now))
+                pending[stream].update(_pending_envelopes(key[0], block, first, settled[stream], now))
     except Exception as error:
         raise ValueError(f"{name}: {error}") from error
-    for stream, letters in said.items():
-        if missing := set(range(min(letters, default=0), max(letters, default=0))) - letters.keys():
+    for stream, envelopes in pending.items():
+        if missing := set(range(min(envelopes, default=0), max(envelopes, default=0))) - envelopes.keys():
             settled[stream] = max(missing)  # their file is gone, so they and all before them were settled
     runs = [
-        (*stream, number, 1, pickle.dumps([letter], 5))
-        for stream, letters in sorted(said.items(), key=_age)
-        for number, letter in sorted(letters.items())
+        (*stream, number, 1, pickle.dumps([envelope], 5))
+        for stream, envelopes in sorted(pending.items(), key=_age)
+        for number, envelope in sorted(envelopes.items())
         if number > settled[stream]
     ]
     return [(*stream, mark) for stream, mark in settled.items()], runs
 
 
 def _age(stream: tuple[tuple[str, str], Any]) -> str:
-    """Return what sorts streams by age: names of clients began with the time at which they were made."""
+    """Return a key that sorts streams by age; client names start with their creation time."""
     return stream[0][1]
 
 
 def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
-    """Return what a dead process has left in tables, from the rows that `TABLES` selects."""
+    """Return the offsets and pending messages of a dead process, from the rows that `TABLES` selects."""
     marks = []
     runs = []
     for recipient, sender, client, settled, last, length, block in rows:
         stream = recipient, life_of(sender, client)
-        letters = dict(_letters(sender, block, last - length + 1, settled))
+        envelopes = dict(_pending_envelopes(sender, block, last - length + 1, settled))
         marks.append((*stream, settled))
-        if letters:
-            runs.append((*stream, min(letters), len(letters), pickle.dumps(list(letters.values()), 5)))
+        if envelopes:
+            runs.append((*stream, min(envelopes), len(envelopes), pickle.dumps(list(envelopes.values()), 5)))
     return marks, runs
 
 
 def _records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
-    """Yield the records of a file. The last may be cut off: nobody was told that it is there."""
+    """Yield the records of a file, ignoring a truncated last record, which was never confirmed."""
     position = 0
     data = data.rstrip(b"\0")
     while position < len(data):
@@ -168,17 +168,17 @@ def _records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
             raise ValueError(f"byte {start} begins no record of a message bus")
 
 
-def _letters(
+def _pending_envelopes(
     sender: str, block: Any, first: int, settled: int, now: float = 0.0
-) -> Iterator[tuple[int, Letter]]:
-    """Yield number, sender and pickled message of what is not settled in a block."""
+) -> Iterator[tuple[int, Envelope]]:
+    """Yield the sequence number and envelope of each unacknowledged message in a block."""
     for number, payload in enumerate(_read(block) if isinstance(block, bytes) else block, first):
         if number > settled:
             yield number, (sender, _message(payload, now))
 
 
 def _message(payload: Any, now: float) -> bytes:
-    """Return a message as it is pickled today."""
+    """Return a message pickled in the current format."""
     if isinstance(payload, _Parcel):
         if payload.expiry is not None and payload.expiry <= now:
             return b""

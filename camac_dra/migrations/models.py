@@ -1,4 +1,4 @@
-"""Files of single models of version 1, which commit 05a069e wrote, as those of version 2."""
+"""Convert version 1 model files, written by commit 05a069e, to version 2."""
 
 from __future__ import annotations
 
@@ -6,44 +6,45 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-VERSION, COMMIT = 1, "05a069e"  # the version, and who writes and reads it
+VERSION = 1
+COMMIT = "05a069e"  # the commit that writes and reads this version
 
-_PLACES = {
+_MOVED_MODULES = {
     "attention_network": "networks.attention",
     "communication_network": "networks.communication",
     "graph_neural_network": "networks.graph",
     "q_network": "value_networks",
     "value_network": "value_networks",
 }
-# Arguments of constructors that are gone, and the value with which a model is still the same.
-_WITHOUT = {"recurrent_size": None, "shared_torso": False, "message_bits": None}
-# Those that say how a DQNAgent learns by itself; what it has learned does not depend on them.
-_OF_LEARNING = ("n_step", "epsilon_start", "epsilon_end", "epsilon_decay", "grad_clip")
+# Removed constructor arguments, each with the value that matches the current behaviour.
+_REMOVED_ARGUMENTS = {"recurrent_size": None, "shared_torso": False, "message_bits": None}
+# Removed arguments that only control a DQNAgent's training; its trained policy does not depend on them.
+_LEARNING_ARGUMENTS = ("n_step", "epsilon_start", "epsilon_end", "epsilon_decay", "grad_clip")
 
 
 class InexactError(Exception):
-    """What was saved cannot be done exactly today; the message says why."""
+    """Saved data cannot be converted without changing its behaviour; the message gives the reason."""
 
 
 def described(model: Mapping[str, Any]) -> dict[str, Any]:
-    """Return ``class`` and ``config`` of a model as today.
+    """Return a model's ``class`` and ``config`` in the current format.
 
     Raises:
-        InexactError: there are no such models any more.
+        InexactError: the model uses an option that has been removed.
     """
     package, _, rest = str(model["class"]).partition("models.")
     if package != "camac_dra.":
         return {"class": model["class"], "config": model["config"]}
     module, _, name = rest.partition(".")
-    config = {key: value for key, value in model["config"].items() if key not in _OF_LEARNING}
-    for argument, usual in _WITHOUT.items():
-        if config.pop(argument, usual) != usual:
+    config = {key: value for key, value in model["config"].items() if key not in _LEARNING_ARGUMENTS}
+    for argument, default in _REMOVED_ARGUMENTS.items():
+        if config.pop(argument, default) != default:
             raise InexactError(f"a {name} has no {argument} any more, got {model['config'][argument]}")
-    return {"class": f"camac_dra.models.{_PLACES.get(module, module)}.{name}", "config": config}
+    return {"class": f"camac_dra.models.{_MOVED_MODULES.get(module, module)}.{name}", "config": config}
 
 
 def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
-    """Return what the file of a model holds as today, or raise as `described` does."""
+    """Return a model file's contents in the current format; raises like `described`."""
     found = described(record)
     weights = dict(record["weights"])
     training = record["training"]
@@ -68,5 +69,5 @@ def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def renumbered(name: str) -> str:
-    """Return the name of a weight today, where activations count as layers."""
+    """Return a weight's current name, in which activations count as layers."""
     return re.sub(r"\blayers\.(\d+)\.(?=weight|bias)", lambda found: f"{2 * int(found[1])}.", name)

@@ -13,7 +13,7 @@ _ERRORS = (
     "ActionError AllocationError CapabilityError CheckpointError ExperienceError OracleError OutputError "
     "ResourceError StatisticsError TopologyError TraceError TrainingDivergedError"
 )
-MOVED = {  # module from which programs import them: {module that has them: names}
+MOVED = {  # {old module: {new module: names}}
     "camac_dra.coordination.plants": {
         "camac_dra.deployment.plants": "PLANTS CgroupPlant KubernetesPlant WebPlant clean"
     },
@@ -68,7 +68,7 @@ MOVED = {  # module from which programs import them: {module that has them: name
 
 
 def moved_from(module: str) -> Callable[[str], Any]:
-    """Return the ``__getattr__`` of a module whose names have moved; whoever asks is told where to."""
+    """Return a module ``__getattr__`` that resolves moved names and warns about their new location."""
     places = {name: place for place, names in MOVED[module].items() for name in names.split()}
 
     def __getattr__(name: str) -> Any:  # noqa: N807 (a module's own, PEP 562)
@@ -77,14 +77,14 @@ def moved_from(module: str) -> Callable[[str], Any]:
         new = f"{places[name]}.{name}"
         warnings.warn(f"{module}.{name} is {new} now: import it from there", DeprecationWarning, stacklevel=2)
         found = getattr(import_module(places[name]), name)
-        setattr(sys.modules[module], name, found)  # so that it is said once
+        setattr(sys.modules[module], name, found)  # so that the warning appears once
         return found
 
     return __getattr__
 
 
 def keep_importable(module: str) -> None:
-    """Let a module that is gone be imported for its names in `MOVED`; called by its package."""
+    """Keep a removed module importable for its names in `MOVED`; its package calls this."""
     old = ModuleType(module)
     old.__getattr__ = moved_from(module)  # type: ignore[method-assign]
     sys.modules[module] = old

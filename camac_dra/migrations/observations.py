@@ -1,6 +1,6 @@
-"""What agents saw when checkpoints of version 1 were written, and where and in which unit they see it now.
+"""Map the observations of version 1 checkpoints to their current positions and units.
 
-Axes: N agents, R resources, K capacity groups, F numbers that an agent sees.
+Axes: N agents, R resources, K capacity groups, F observation features.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from camac_dra.migrations.models import InexactError
 
 _PER_RESOURCE = ("new", "waiting", "last request", "last grant", "load", "overload", "price", "capacity")
 _HEARD = ("demand above", "demand alike", "demand below")  # of neighbours, by their weight
-_Column = tuple[str, int, int | None]  # what, of which resource, and of which agent; None: of who sees it
+_Column = tuple[str, int, int | None]  # (feature, resource, agent); agent None is the observer
 
 
 @dataclass(frozen=True)
 class Problem:
-    """An allocation problem as its agents see it, in plain values."""
+    """The facts about an allocation problem that determine its observations, as plain values."""
 
-    settings: Mapping[str, Any]  # the section ``environment`` as it was written then
+    settings: Mapping[str, Any]  # the section ``environment`` as saved in version 1
     rows: int  # of a graph observation, the own one included
-    objectives: int  # whose weights are shown
+    objectives: int  # number of objective weights in the observation
     days: bool  # whether a trace that is replayed has times of day
-    neighbours: np.ndarray  # (N,) how many agents each hears
-    membership: np.ndarray  # (K, N) 0/1, who is in which group
+    neighbours: np.ndarray  # (N,) number of neighbours
+    membership: np.ndarray  # (K, N) 0/1, group membership
     sizes: np.ndarray  # (K, R) how many members may use a resource
     capacity: np.ndarray  # (K, R) infinite where a group does not bind
     agent_limit: np.ndarray  # (N, R)
@@ -37,7 +37,9 @@ class Problem:
     def __post_init__(self) -> None:
         dynamics = self.settings["dynamics"]
         if dynamics["kind"] == "sessions":
-            raise InexactError("agents saw the whole slot since which a session is there, and see the minute")
+            raise InexactError(
+                "agents saw the whole slot since which a session is there, but now see minutes"
+            )
         if dynamics["kind"] == "synthetic" and dynamics["synthetic"]["yield_low"] < 1.0:
             raise InexactError("agents could not ask for what is lost on the way (yield_low), and now can")
 
@@ -53,8 +55,8 @@ class Problem:
         return (self.rows, size + 1) if self.shows == "graph" else (size,)
 
     def alike(self, agents: Sequence[int]) -> list[list[int]]:
-        """Return these agents by the units in which they see: one policy can be told of one kind only."""
-        if self.shows == "graph":  # where rows may be anybody's
+        """Group agents by the units of their observations; each group needs its own converted policy."""
+        if self.shows == "graph":  # a row may describe any agent
             return [[*agents]]
         units = np.stack([*self._units().values()], axis=1)[[*agents]]  # (n, ...)
         kind = np.unique(np.round(units, 9), axis=0, return_inverse=True)[1].ravel()  # (n,)
@@ -64,33 +66,35 @@ class Problem:
         ]
 
     def layout(self, agents: Sequence[int], *, by_row: bool) -> Layout:
-        """Return where agents that are `alike` see today what they saw then, in an observation or in a row.
+        """Return the mapping from old to current features for a group from `alike`, whole or per row.
 
         Raises:
-            InexactError: rows are of agents that see in other units.
+            InexactError: the rows of a graph observation would need different units.
         """
         then, now = (self._columns(today=today, by_row=by_row) for today in (False, True))
         units = self._units()
         factors = []
-        for what, resource, whose in now:
-            found = units.get((what, resource), np.ones(len(self.neighbours)))
-            if self.shows == "graph" and np.ptp(found) > 1e-9:
-                raise InexactError(f"agents see each other's {what} in units that differ from agent to agent")
-            factors.append(float(found[whose if whose is not None and self.shows == "full" else agents[0]]))
+        for feature, resource, owner in now:
+            scale = units.get((feature, resource), np.ones(len(self.neighbours)))
+            if self.shows == "graph" and np.ptp(scale) > 1e-9:
+                raise InexactError(f"the observed {feature} would use different units for different agents")
+            factors.append(float(scale[owner if owner is not None and self.shows == "full" else agents[0]]))
         places = {column: place for place, column in enumerate(then)}
         return Layout(len(then), [places.get(column, len(then)) for column in now], factors)
 
     def _columns(self, *, today: bool, by_row: bool) -> list[_Column]:
-        """Return what each number is that an agent sees."""
+        """Return a label for each feature of an observation."""
         resources = range(self.capacity.shape[1])
-        own = [(what, resource) for what in _PER_RESOURCE for resource in resources]
-        heard = [(what, resource) for what in _HEARD for resource in resources if self.shows == "partial"]
+        own = [(feature, resource) for feature in _PER_RESOURCE for resource in resources]
+        heard = [
+            (feature, resource) for feature in _HEARD for resource in resources if self.shows == "partial"
+        ]
         day = [("day", 0), ("day", 1)]
         rest = [("over", 0), ("weight", 0), ("present", 0)]
         objectives = [("objective", number) for number in range(self.objectives)]
         if today:
             own += [*heard, *day, *rest, *objectives]
-        elif self.days:  # the trace showed them, and nothing stood where others have the time of day
+        elif self.days:  # the trace appended the time of day, and its usual columns were empty
             own += [("nothing", 0), ("nothing", 1), *rest, *day, *objectives, *heard]
         else:
             own += [*day, *rest, *objectives, *heard]
@@ -99,11 +103,11 @@ class Problem:
             return [(*column, row) for row in range(self.rows) for column in [*own, ("mask", 0)]]
         if self.shows == "full":
             columns += [(*column, agent) for agent in range(len(self.neighbours)) for column in own]
-        least = 0 if self.shows == "graph" else self.settings["observation_size"]
-        return columns + [("padding", number, None) for number in range(least - len(columns))]
+        min_size = 0 if self.shows == "graph" else self.settings["observation_size"]
+        return columns + [("padding", number, None) for number in range(min_size - len(columns))]
 
     def _units(self) -> dict[tuple[str, int], np.ndarray]:
-        """Return what the numbers of each agent (N,) are multiplied by today, where that may not be 1."""
+        """Return each agent's conversion factor (N,) for the features whose unit may have changed."""
         sizes = np.broadcast_to(np.maximum(self.sizes, 1.0), self.capacity.shape)  # (K, R)
         inside = self.membership[:, :, None] > 0
         shares = np.where(inside, (self.capacity / sizes)[:, None], np.inf)  # (K, N, R)
@@ -116,43 +120,45 @@ class Problem:
         largest = np.where(share.max(axis=0) > 0.0, share.max(axis=0), 1.0)  # (R,)
         then = np.where(share > 0.0, share, 1.0)
         now = np.where(share > 0.0, share, largest)
-        found = {("weight", 0): np.full(len(share), self._mean_weight_then() / self.mean_weight)}
-        found |= {("capacity", resource): part for resource, part in enumerate((now / largest).T)}
+        scale = {("weight", 0): np.full(len(share), self._mean_weight_then() / self.mean_weight)}
+        scale |= {("capacity", resource): part for resource, part in enumerate((now / largest).T)}
         if (
             self.shows == "partial"
         ):  # demand was in shares of the whole capacity, and is in fair shares of each
             demand = then * members / (now * np.maximum(self.neighbours, 1)[:, None])
-            found |= {(what, resource): part for what in _HEARD for resource, part in enumerate(demand.T)}
-        return found
+            scale |= {
+                (feature, resource): part for feature in _HEARD for resource, part in enumerate(demand.T)
+            }
+        return scale
 
     def _mean_weight_then(self) -> float:
         if (fixed := self.settings["weights"]) is not None:
             return sum(fixed) / len(fixed)
         drawn = zip(self.settings["weight_values"], self.settings["weight_probabilities"], strict=True)
-        return sum(value * likely for value, likely in drawn)
+        return sum(value * probability for value, probability in drawn)
 
 
 @dataclass(frozen=True)
 class Layout:
-    """Where each of F numbers that an agent sees stood then, and what it is multiplied by today."""
+    """The old position and the unit conversion factor of each of the F current features."""
 
-    size: int  # how many there were
-    source: list[int]  # (F,) the place then; ``size``: there was none
+    size: int  # number of old features
+    source: list[int]  # (F,) old index; ``size`` for a new feature
     factors: list[float]  # (F,)
 
     def moved(self, values: torch.Tensor, power: float = 0.0) -> torch.Tensor:
-        """Return values (..., size) as (..., F) in today's order, times the factors to a power."""
+        """Reorder values (..., size) to (..., F), and multiply them by the factors raised to ``power``."""
         moved = torch.nn.functional.pad(values, (0, 1))[..., self.source]
         return moved * torch.tensor(self.factors, dtype=values.dtype) ** power
 
     @property
     def in_place(self) -> bool:
-        """Whether everything stands where it stood."""
+        """Whether every feature has kept its position."""
         return self.source == list(range(self.size))
 
     @property
     def places(self) -> torch.Tensor:
-        """Where each number of then (size,) stands today; what is gone was 0, as what is new."""
+        """The current index of each old feature (size,). Removed ones map to new ones; both are always 0."""
         new = [place for place, source in enumerate(self.source) if source == self.size]
         return torch.tensor(
             [self.source.index(old) if old in self.source else new.pop() for old in range(self.size)]

@@ -1,4 +1,4 @@
-"""What travels with a run to the other nodes of a cluster: this package, the user's modules, and data files.
+"""Ship this package, the user's modules and data files to the other nodes of a cluster.
 
 All of it goes as ``py_modules`` of Ray's runtime environment, so nodes need no shared folder.
 """
@@ -31,32 +31,32 @@ def packed(files: Iterable[str] = ()) -> Iterator[list[str]]:
     """Yield the ``py_modules`` of a run that reads these files; they exist until the block ends."""
     with tempfile.TemporaryDirectory() as folder:
         data = Path(folder) / DATA
-        room = MOST_BYTES
+        remaining = MOST_BYTES
         for file in sorted(set(files), key=os.path.getsize):
-            room -= os.path.getsize(file)
-            if room < 0:
+            remaining -= os.path.getsize(file)
+            if remaining < 0:
                 rule = f"only {MOST_BYTES // 2**20} MiB of data travel with a run"
                 logger.warning("%s must be at this path on every node: %s (gzip helps)", file, rule)
                 continue
             with output_errors(data):
                 data.mkdir(exist_ok=True)
                 shutil.copyfile(file, data / shipped_name(file))
-        yield [*code_here(), *([str(data)] if data.exists() else [])]
+        yield [*find_local_code(), *([str(data)] if data.exists() else [])]
 
 
 def data_files(config: Config) -> list[str]:
     """Return the paths of the files that a configuration's problem is read from."""
 
-    def among(value: Any) -> list[str]:
+    def find_files(value: Any) -> list[str]:
         if isinstance(value, Mapping):
-            return [file for part in value.values() for file in among(part)]
+            return [file for part in value.values() for file in find_files(part)]
         return [value] if isinstance(value, str) and os.path.isfile(value) else []
 
-    return among(config.environment.model_dump(include={"dynamics", "topology_options"}))
+    return find_files(config.environment.model_dump(include={"dynamics", "topology_options"}))
 
 
 def data_digests(config: Config) -> dict[str, str]:
-    """Return the SHA-256 of each of those files, by path."""
+    """Return the SHA-256 digest of each data file of a configuration, by path."""
     digests = {}
     for path in data_files(config):
         with open(path, "rb") as file:
@@ -65,23 +65,21 @@ def data_digests(config: Config) -> dict[str, str]:
 
 
 def replaced(settings: Any, paths: Mapping[str, str]) -> Any:
-    """Return nested settings with other values in place of these paths."""
+    """Return a copy of nested settings with file paths replaced according to ``paths``."""
     if isinstance(settings, Mapping):
         return {name: replaced(value, paths) for name, value in settings.items()}
     return paths.get(settings, settings) if isinstance(settings, str) else settings
 
 
-def code_here() -> list[str]:
-    """Return the folder of this package, and the modules that were imported from the user's own folders:
-    the current one and that of the running script.
-    """
-    found = {str(Path(__file__).parents[1])}
-    own = {Path.cwd(), Path(sys.path[0]).absolute()}
+def find_local_code() -> list[str]:
+    """Return the paths of this package and of modules imported from the current or the script's folder."""
+    paths_to_ship = {str(Path(__file__).parents[1])}
+    user_folders = {Path.cwd(), Path(sys.path[0]).absolute()}
     for name, module in sys.modules.copy().items():
         file = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", ())), None)
         if file is not None and "." not in name and name not in ("__main__", "__mp_main__"):
             path = Path(file)
             path = path.parent if path.name == "__init__.py" else path
-            if path.parent in own and (path.suffix == ".py" or path.is_dir()):
-                found.add(str(path))
-    return sorted(found)
+            if path.parent in user_folders and (path.suffix == ".py" or path.is_dir()):
+                paths_to_ship.add(str(path))
+    return sorted(paths_to_ship)

@@ -1,4 +1,4 @@
-"""Retired settings: their defaults are accepted, other values refused with what replaced them."""
+"""Retired settings accept their old defaults, and reject other values with advice on the replacement."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def nested(path: str, value: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("path", RETIRED)
-def test_defaults_and_null_are_left_out_silently(path: str) -> None:
+def test_old_defaults_and_null_are_dropped_silently(path: str) -> None:
     for value in (RETIRED[path][0], None):
         found, retired = migrated(nested(path, value))
         assert (retired.refused, retired.ignored) == ({}, {})
@@ -34,23 +34,23 @@ def test_defaults_and_null_are_left_out_silently(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", RETIRED)
-def test_what_is_retired_is_no_setting(path: str) -> None:
+def test_retired_settings_are_not_in_the_schema(path: str) -> None:
     assert path not in settings()
 
 
 @pytest.mark.parametrize("path", sorted(REPLACED.keys() - {"environment.dynamics.sessions.stations"}))
-def test_other_values_are_refused_with_what_replaced_them(path: str, tmp_path: Path) -> None:
+def test_other_values_are_rejected_with_the_replacement(path: str, tmp_path: Path) -> None:
     file = tmp_path / "old.json"
     file.write_text(json.dumps(nested(path, 7.5)))
     for source, overrides in ((nested(path, 7.5), {}), (file, {}), (None, {path: 7.5})):
-        said = (
+        pattern = (
             f"{re.escape(path)}: is gone, and must be .* or left out, got 7.5: {re.escape(REPLACED[path][1])}"
         )
-        with pytest.raises(ConfigurationError, match=said):
+        with pytest.raises(ConfigurationError, match=pattern):
             build_config(source, overrides)
 
 
-def test_refused_settings_join_the_other_problems(tmp_path: Path) -> None:
+def test_rejected_settings_are_listed_with_other_errors(tmp_path: Path) -> None:
     file = tmp_path / "old.yaml"
     file.write_text("training:\n  value_clip: 0.2\n  learner_threads: many\n  seed: -1\n")
     with pytest.raises(ConfigurationError, match=r"\(3 problems\)") as caught:
@@ -71,7 +71,7 @@ def test_refused_settings_join_the_other_problems(tmp_path: Path) -> None:
         ("coordination.rounds", 6),
     ],
 )
-def test_what_changed_no_result_is_accepted_and_said(
+def test_settings_without_effect_are_accepted_with_a_warning(
     path: str, value: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     say_once.cache_clear()
@@ -83,12 +83,12 @@ def test_what_changed_no_result_is_accepted_and_said(
 
 
 @pytest.mark.parametrize("path", RENAMED_CHOICES)
-def test_renamed_choices_are_taken_for_what_they_are_today(path: str) -> None:
+def test_renamed_choices_map_to_their_new_names(path: str) -> None:
     assert build_config(nested(path, "auction")) == build_config(nested(path, "priority"))
     assert build_config(None, {path: "auction"}).environment.mechanism == "priority"
 
 
-def test_stations_become_names() -> None:
+def test_stations_become_agent_names() -> None:
     sessions = {"sessions": "builtin:ev_acn/sessions_2019.csv.gz", "stations": ["CA-148", "CA-212"]}
     dynamics = {"kind": "sessions", "sessions": sessions}
     section = {"num_resources": 1, "resource_limits": {"power": 40.0}, "max_episode_length": 288}
@@ -97,13 +97,13 @@ def test_stations_become_names() -> None:
     assert len(Environment(config).reset(seed=0)) <= config.environment.num_agents == 2
 
 
-def test_a_limit_for_all_resources_becomes_one_for_each() -> None:
+def test_default_resource_limit_expands_to_each_resource() -> None:
     old = {"num_resources": 3, "resource_limits": {"cpu": 8.0}, "default_resource_limit": 5.0}
     capacities = build_config({"environment": old}).environment.capacities
     assert capacities == {"cpu": 8.0, "resource_1": 5.0, "resource_2": 5.0}
 
 
-def test_drawn_weights_may_be_written_where_they_say_nothing_new() -> None:
+def test_redundant_weight_distributions_are_accepted() -> None:
     alike = {"weight_values": [1.0], "weight_probabilities": [1.0]}
     trace = {"kind": "replay", "replay": {"demand": __file__}}
     assert build_config({"environment": {**alike, "dynamics": trace}}).environment.weights is None
@@ -118,13 +118,13 @@ def test_drawn_weights_may_be_written_where_they_say_nothing_new() -> None:
 @pytest.mark.parametrize(
     "wrong", [{}, {"training": 3}, {"training": {"curriculum": 3}}, {"environment": None}]
 )
-def test_whatever_else_is_there_stays(wrong: dict[str, Any]) -> None:
+def test_migration_does_not_modify_its_input(wrong: dict[str, Any]) -> None:
     before = json.dumps(wrong)
     migrated(wrong)
     assert json.dumps(wrong) == before
 
 
-def test_null_stands_for_the_default_where_a_setting_does_not_take_it() -> None:
+def test_null_selects_the_default_of_non_nullable_settings() -> None:
     nothing = {"num_agents": None, "topology": None, "constraints": None, "resource_limits": None}
     assert build_config({"environment": nothing, "model": {"num_heads": None}}) == Config()
     assert build_config({"environment": {"backlog_limit": None}}).environment.backlog_limit is None

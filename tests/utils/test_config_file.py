@@ -57,14 +57,14 @@ def write(folder: Path, text: str | bytes, name: str = "config.yaml") -> Path:
         ("{cpu: 8}", {"cpu": 8}),
     ],
 )
-def test_plain_values_are_what_they_look_like(text: str, value: Any) -> None:
+def test_scalars_follow_yaml_1_2(text: str, value: Any) -> None:
     read = parse_yaml(text, "here")
     assert read == value
     assert type(read) is type(value)
 
 
 @given(PLAIN)
-def test_what_is_written_is_read_back(data: Any) -> None:
+def test_yaml_round_trips(data: Any) -> None:
     read = parse_yaml(dump_yaml(data), "here")
     assert read == data
     assert json.dumps(read) == json.dumps(data)  # tells 1 from 1.0 and from true
@@ -76,19 +76,19 @@ def test_inline_values_are_on_one_line_and_are_read_back(data: Any) -> None:
     assert parse_yaml(inline_yaml(data), "here") == data
 
 
-def test_inline_values() -> None:
+def test_inline_values_use_flow_style() -> None:
     assert inline_yaml({"a": [1, "b"], "c": None}) == "{a: [1, b], c: null}"
     assert inline_yaml("text") == "text"
     assert inline_yaml("two\nlines") == '"two\\nlines"'
 
 
-def test_strings_that_other_readers_take_for_something_else_are_quoted() -> None:
+def test_ambiguous_strings_are_quoted() -> None:
     assert dump_yaml({"start": "2019-05-01", "name": "1e3", "word": "no"}) == (
         "start: '2019-05-01'\nname: '1e3'\nword: 'no'\n"
     )
 
 
-def test_places_name_the_lines(tmp_path: Path) -> None:
+def test_origin_records_line_numbers(tmp_path: Path) -> None:
     path = write(tmp_path, "# top\nmodel:\n  hidden_sizes:\n  - 3\n  - 4\n  gamma: 1\n")
     data, origin = read_config_file(path)
     assert data == {"model": {"hidden_sizes": [3, 4], "gamma": 1}}
@@ -103,7 +103,7 @@ def test_json_is_read_by_its_extension(tmp_path: Path) -> None:
     assert read_config_file(path)[0] == {"model": {"gamma": 0.5}}
 
 
-def test_byte_order_mark_is_no_part_of_the_text(tmp_path: Path) -> None:
+def test_byte_order_mark_is_stripped(tmp_path: Path) -> None:
     for name, text in (("a.yaml", b"model: {gamma: 1}"), ("a.json", b'{"model": {"gamma": 1}}')):
         assert read_config_file(write(tmp_path, b"\xef\xbb\xbf" + text, name))[0] == {"model": {"gamma": 1}}
 

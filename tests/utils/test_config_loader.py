@@ -1,4 +1,4 @@
-"""``ConfigLoader`` speaks plain dicts; what is saved loads to the same configuration."""
+"""``ConfigLoader`` works with plain dicts, and saved configurations round-trip."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_defaults_are_filled_in(tmp_path: Path) -> None:
     assert ConfigLoader.load_config(str(path)) == expected
 
 
-def test_python_overrides_of_the_specification() -> None:
+def test_edits_to_a_loaded_dict_are_validated() -> None:
     config = ConfigLoader.get_default_config()
     config["environment"]["num_agents"] = 20
     config["training"]["num_episodes"] = 200
@@ -81,7 +81,7 @@ def test_default_config_is_a_fresh_copy() -> None:
     assert ConfigLoader.get_default_config()["environment"]["resource_limits"]["cpu"] == 1000.0
 
 
-def test_merging_by_hand() -> None:
+def test_merge_combines_mappings_and_replaces_other_values() -> None:
     base = {"a": {"x": 1, "y": {"z": 2}}, "b": [1, 2], "c": 3}
     override = {"a": {"y": {"w": 4}}, "b": [5], "c": {"d": 6}, "e": None}
     assert ConfigLoader.merge_configs(base, override) == {
@@ -123,8 +123,8 @@ def test_saved_configuration_loads_to_an_equal_one() -> None:
     assert build_config(as_dict(config)) == config
 
 
-def test_an_agreement_without_a_protocol_is_saved_and_changed_with_the_rest() -> None:
-    """As a run has it whose file holds the section of the environment of a loaded configuration."""
+def test_agreement_without_a_protocol_survives_saving_and_overrides() -> None:
+    """This occurs when a file holds only the environment section of a loaded configuration."""
     config = build_config({"environment": {"agreement": "weighted"}})
     for kept in (parse_yaml(as_yaml(config), "saved"), as_dict(config)):
         assert build_config(kept) == config
@@ -139,7 +139,7 @@ def test_callable_is_saved_as_its_dotted_path() -> None:
     assert build_config(parse_yaml(as_yaml(config), "saved")).environment.reward_fn == "copy.deepcopy"
 
 
-def test_function_of_a_module_is_importable_and_of_a_function_is_not() -> None:
+def test_only_module_level_functions_are_importable() -> None:
     config = build_config({"environment": {"reward_fn": module_level_reward}})
     path = as_portable_dict(config)["environment"]["reward_fn"]
     assert path == f"{__name__}.module_level_reward"
@@ -155,7 +155,7 @@ def test_function_of_a_module_is_importable_and_of_a_function_is_not() -> None:
             build_config(parse_yaml(text, "saved"))
 
 
-def test_nothing_and_configurations_are_sources_too() -> None:
+def test_build_config_accepts_none_and_config_objects() -> None:
     assert build_config() == Config()
     assert build_config(Config()) == Config()
     assert build_config(Config(), {"training.seed": 3}).training.seed == 3
@@ -177,7 +177,7 @@ def test_a_file_may_describe_other_sizes_of_its_problem(tmp_path: Path) -> None:
         build_config(file, size="wrong")
 
 
-def test_ours_go_by_name_and_say_what_they_are_about(root: Path, tmp_path: Path) -> None:
+def test_built_in_files_load_by_name_and_about_is_validated(root: Path, tmp_path: Path) -> None:
     assert build_config("edge") == build_config(root / "rllib_configs" / "edge.yaml")
     with pytest.raises(ConfigurationError, match=r"must end in \.yaml.* got 'egde'\. Did you mean 'edge'\?"):
         build_config("egde")
@@ -187,7 +187,7 @@ def test_ours_go_by_name_and_say_what_they_are_about(root: Path, tmp_path: Path)
         build_config(file)
 
 
-def test_files_beside_a_configuration_are_found_from_anywhere(
+def test_relative_paths_resolve_against_the_configuration_file(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     project = tmp_path / "project"
@@ -225,9 +225,7 @@ def test_a_tilde_is_the_home_folder(
     assert build_config(None, {path: "~/mine", **beside}).value_at(path) == str(tmp_path / "mine")
 
 
-def test_a_tilde_is_the_home_folder_in_files_of_a_field_too(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_tilde_is_expanded_in_scenario_options(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
     for field, name in ((Edge, "sites"), (Iot, "links"), (Manufacturing, "orders"), (Cloud, "pods")):
         (tmp_path / name).touch()
@@ -235,7 +233,7 @@ def test_a_tilde_is_the_home_folder_in_files_of_a_field_too(
         assert section.value_at(name) == str(tmp_path / name)
 
 
-def test_a_file_is_found_that_moved_with_its_project(
+def test_data_file_is_found_after_the_project_moves(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     (tmp_path / "old" / "data").mkdir(parents=True)
@@ -248,13 +246,13 @@ def test_a_file_is_found_that_moved_with_its_project(
     monkeypatch.chdir(tmp_path / "new")
     found = build_config(saved).environment.topology_options.file
     assert found == str(tmp_path / "new" / "data" / "net.graphml")
-    assert "is taken in its place" in caplog.text
+    assert f"no longer exists; using {found} instead" in caplog.text
 
 
 @pytest.mark.parametrize("credited", [None, True, False])
 @pytest.mark.parametrize("kind", ["dqn", "market", "evolution", "sac", "actor_critic"])
-def test_what_is_settled_stays_so(kind: str, credited: bool | None) -> None:
-    """Else a run could not be loaded again."""
+def test_derived_settings_round_trip(kind: str, credited: bool | None) -> None:
+    """Otherwise a saved run could not be reloaded."""
     options = {"model": {"type": kind}, "coordination": {"protocol": "gossip"}}
     config = build_config({**options, "training": {"factored_credit": credited}})
     assert build_config(parse_yaml(as_yaml(config), "saved")) == config
@@ -265,21 +263,21 @@ class Outer:
         pass
 
 
-def test_a_class_inside_a_class_is_named_and_imported() -> None:
+def test_nested_class_is_importable_by_path() -> None:
     assert import_callable(import_path(Outer.Inner), "model.type") is Outer.Inner
 
 
-def test_a_name_that_only_a_script_has_says_what_to_do() -> None:
+def test_missing_script_name_is_rejected_with_advice() -> None:
     with pytest.raises(ConfigurationError, match=r"environment\.factory: .* script .* move it into a module"):
         import_callable("__main__.Elsewhere", "environment.factory")
 
 
-def test_a_class_in_the_place_of_its_path_says_what_to_do() -> None:
+def test_class_given_instead_of_a_path_is_rejected_with_advice() -> None:
     with pytest.raises(ConfigurationError, match=r"dynamics\.kind: .* give its dotted path"):
         build_config({"environment": {"dynamics": {"kind": Outer}}})
 
 
-def test_options_that_no_file_can_hold_are_named() -> None:
+def test_unserializable_option_is_reported_by_path() -> None:
     config = build_config({"environment": {"dynamics": {"kind": "my.Field", "options": {"rules": [len]}}}})
     with pytest.raises(
         ConfigurationError, match=r"environment\.dynamics\.options\.rules\.0: must be a number"
@@ -287,7 +285,7 @@ def test_options_that_no_file_can_hold_are_named() -> None:
         as_yaml(config)
 
 
-def test_a_stand_in_loads_and_refuses_to_be_called() -> None:
+def test_placeholder_function_loads_but_raises_when_called() -> None:
     saved = as_portable_dict(build_config({"environment": {"reward_fn": lambda a, b, c: 1.0}}))
     config = build_config(with_stand_ins(saved))
     assert as_portable_dict(config) == saved
@@ -296,6 +294,6 @@ def test_a_stand_in_loads_and_refuses_to_be_called() -> None:
 
 
 @pytest.mark.parametrize(("section", "name"), FUNCTIONS)
-def test_a_function_that_was_not_saved_is_asked_for_again(section: str, name: str) -> None:
+def test_unimportable_saved_function_is_rejected(section: str, name: str) -> None:
     with pytest.raises(ConfigurationError, match=rf"{name}: was __main__\.rule, .* top level of a module"):
         build_config({section: {name: "unimportable:__main__.rule"}})

@@ -1,4 +1,4 @@
-"""A section that names somebody else's environment holds what acts there, and nothing else."""
+"""The ``environment`` section for a third-party environment holds only the settings that apply to it."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def foreign(section: dict[str, Any] | None = None, **sections: Any) -> Config:
     return build_config({"environment": {**FACTORY, **(section or {})}, **sections})
 
 
-def test_it_is_written_without_the_allocation_problem_and_read_back(tmp_path: Path) -> None:
+def test_factory_section_round_trips_without_allocation_settings(tmp_path: Path) -> None:
     config = foreign({"factory_options": {"n": 3, "nested": {"list": [1, 2.5, None]}}})
     assert set(as_dict(config)["environment"]) == {
         "factory",
@@ -46,12 +46,12 @@ def test_options_can_be_given_on_the_command_line() -> None:
         ({"factory": "package.module.make()"}, r"must be a dotted path"),
         ({"factory": ""}, r"environment\.factory: must be a dotted path such as .* got ''"),
         ({"baselines": ["best"]}, r"environment\.baselines\.0: must be a dotted path"),
-        ({"baselines": ["a.best", "b.best"]}, r"environment\.baselines\.1: must have .* name of its own"),
+        ({"baselines": ["a.best", "b.best"]}, r"environment\.baselines\.1: must have a unique function name"),
         ({"baselines": ["a.random"]}, r"environment\.baselines\.0: must have .* got 'random'"),
         ({"factory_options": [1]}, r"environment\.factory_options: must be a mapping by name"),
     ],
 )
-def test_what_is_wrong_there_is_refused(section: dict[str, Any], message: str) -> None:
+def test_invalid_factory_settings_are_rejected(section: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         foreign(section)
 
@@ -65,7 +65,7 @@ def test_what_is_wrong_there_is_refused(section: dict[str, Any], message: str) -
         {"model": {"state_size": 18, "action_size": 5}},
     ],
 )
-def test_what_is_about_the_allocation_problem_is_ignored(
+def test_allocation_settings_are_ignored_with_a_factory(
     sections: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     say_once.cache_clear()
@@ -74,8 +74,8 @@ def test_what_is_about_the_allocation_problem_is_ignored(
     assert all("has no effect with environment.factory 'package.module.make'" in m for m in caplog.messages)
 
 
-def test_a_model_that_sees_others_row_by_row_is_refused() -> None:
-    with pytest.raises(ConfigurationError, match=r"model\.type: must be one that takes rows of numbers"):
+def test_graph_model_is_rejected_with_a_factory() -> None:
+    with pytest.raises(ConfigurationError, match=r"model\.type: must accept flat observations"):
         foreign(model={"type": "gnn"})
 
 

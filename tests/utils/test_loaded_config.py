@@ -1,4 +1,4 @@
-"""A loaded configuration keeps up with changes, and stays a dict that can be written, copied and cut up."""
+"""A loaded configuration updates its derived settings, and otherwise behaves like a plain dict."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from camac_dra.utils.config.config_loader import build_config
 
 @pytest.fixture
 def config(root: Path) -> dict[str, Any]:
-    """The default.yaml of the specification, whose agents agree."""
+    """The specification's configuration, which uses a protocol."""
     return ConfigLoader.load_config(root / "rllib_configs" / "specification.yaml")
 
 
-def test_what_follows_from_a_setting_follows_its_changes(config: dict[str, Any]) -> None:
+def test_derived_settings_update_after_a_change(config: dict[str, Any]) -> None:
     environment = config["environment"]
     training = config["training"]
     with_protocol = (environment["agreement"], environment["max_multiple"], training["deferral_price"])
@@ -42,16 +42,16 @@ def test_what_follows_from_a_setting_follows_its_changes(config: dict[str, Any])
     ) == with_protocol
     environment["max_multiple"] = 2.0
     config["coordination"].update(protocol="none")
-    assert environment["max_multiple"] == 2.0  # somebody chose it
+    assert environment["max_multiple"] == 2.0  # it was set explicitly
 
 
-def test_a_section_that_was_replaced_by_its_copy_is_followed_too(config: dict[str, Any]) -> None:
+def test_changes_to_a_replaced_section_are_tracked(config: dict[str, Any]) -> None:
     config["coordination"] = dict(config["coordination"])
     config["coordination"]["protocol"] = "none"
     assert config["environment"]["agreement"] is None
 
 
-def test_of_two_names_the_one_that_was_changed_last_counts(config: dict[str, Any]) -> None:
+def test_the_most_recently_set_alias_wins(config: dict[str, Any]) -> None:
     config["coordination"]["conflict_resolver"] = "priority"
     assert config["environment"]["mechanism"] == "priority"
     config["environment"]["mechanism"] = "max_min"
@@ -72,7 +72,7 @@ def test_of_two_names_the_one_that_was_changed_last_counts(config: dict[str, Any
         {"reward_function": "weighted", "objective_weights": "sampled", "num_resources": 6},
     ],
 )
-def test_the_size_of_a_state_is_what_agents_see(config: dict[str, Any], changes: dict[str, Any]) -> None:
+def test_state_size_matches_the_observation(config: dict[str, Any], changes: dict[str, Any]) -> None:
     environment = config["environment"]
     model = config["model"]
     before = model["state_size"]
@@ -83,7 +83,7 @@ def test_the_size_of_a_state_is_what_agents_see(config: dict[str, Any], changes:
     assert Environment(environment).reset()["agent_0"].size == seen
 
 
-def test_halfway_through_a_change_nothing_follows_and_whoever_uses_it_complains(
+def test_contradictory_settings_pause_updates_and_raise_on_use(
     config: dict[str, Any],
 ) -> None:
     config["environment"]["num_resources"] = 2
@@ -95,7 +95,7 @@ def test_halfway_through_a_change_nothing_follows_and_whoever_uses_it_complains(
     assert config["model"]["state_size"] == Environment(config["environment"]).reset()["agent_0"].size == 27
 
 
-def test_what_has_no_effect_stays_until_it_has(
+def test_inactive_settings_keep_their_values(
     config: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     config["model"]["type"] = "actor_critic"
@@ -103,7 +103,7 @@ def test_what_has_no_effect_stays_until_it_has(
     assert config["training"]["epsilon_start"] == 0.5
     assert not caplog.messages
     config["model"]["type"] = "attention"
-    config["environment"]["observation_type"] = "full"  # it cannot do with that
+    config["environment"]["observation_type"] = "full"  # attention needs graph observations
     assert config["environment"]["observation_type"] == "graph"
     assert caplog.messages == [
         "environment.observation_type: 'full' has no effect with model.type 'attention'"
@@ -112,7 +112,7 @@ def test_what_has_no_effect_stays_until_it_has(
     assert (config["training"]["epsilon_start"], config["environment"]["observation_type"]) == (0.5, "full")
 
 
-def test_what_is_taken_out_has_its_default_and_sections_stay_away(config: dict[str, Any]) -> None:
+def test_removed_settings_reset_but_removed_sections_stay_removed(config: dict[str, Any]) -> None:
     assert config["training"].pop("batch_size") == 32
     assert config["training"]["batch_size"] == 2048
     del config["environment"]
@@ -130,7 +130,7 @@ def test_the_number_of_agents_can_be_set_at_the_top(config: dict[str, Any]) -> N
     assert config["environment"]["num_agents"] == 6
 
 
-def test_copies_go_their_own_way(config: dict[str, Any]) -> None:
+def test_copies_are_independent(config: dict[str, Any]) -> None:
     merged = ConfigLoader.merge_configs(config, {"coordination": {"protocol": "none"}})
     for other in (copy.deepcopy(config), pickle.loads(pickle.dumps(config)), merged):
         other["coordination"]["protocol"] = "none"
@@ -138,14 +138,14 @@ def test_copies_go_their_own_way(config: dict[str, Any]) -> None:
         assert config["environment"]["agreement"] == "proportional"
 
 
-def test_it_is_written_as_any_dict(config: dict[str, Any]) -> None:
+def test_configuration_serializes_like_a_plain_dict(config: dict[str, Any]) -> None:
     for text in (yaml.dump(config), yaml.safe_dump(config), json.dumps(config)):
         assert yaml.safe_load(text) == config
     assert repr(config) == repr(yaml.safe_load(yaml.safe_dump(config, sort_keys=False)))
 
 
-def test_a_written_section_is_complete_by_itself(config: dict[str, Any]) -> None:
-    """Wherever it goes: into a file, to RLlib, into a dict with other values."""
+def test_saved_environment_section_is_self_contained(config: dict[str, Any]) -> None:
+    """The section may be saved to a file, passed to RLlib or merged into another dict."""
     written = yaml.safe_load(yaml.safe_dump(config["environment"]))
     env = Environment({**written, "num_agents": 5})
     env.reset(seed=0)
@@ -154,10 +154,8 @@ def test_a_written_section_is_complete_by_itself(config: dict[str, Any]) -> None
     assert env.core.measures()[0]["conflict_rate"] == 0.0
 
 
-def test_a_file_that_was_written_and_edited_means_what_it_says(
-    config: dict[str, Any], tmp_path: Path
-) -> None:
-    """The protocol is what counts, though the section of the environment still says that agents agree."""
+def test_editing_the_protocol_in_a_saved_file_takes_effect(config: dict[str, Any], tmp_path: Path) -> None:
+    """The protocol takes precedence over the stale ``environment.agreement`` in the file."""
     text = yaml.safe_dump(dict(config)).replace("protocol: distributed_consensus", "protocol: none")
     (tmp_path / "edited.yaml").write_text(text)
     assert ConfigLoader.load_config(tmp_path / "edited.yaml")["environment"]["agreement"] is None

@@ -1,4 +1,4 @@
-"""What a configuration needs is estimated as one whole, and the setting that is to blame is named."""
+"""Memory and time are estimated for the whole configuration, and errors name the responsible setting."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ GIB = 2**30
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def refusal(monkeypatch: pytest.MonkeyPatch, memory: int | None, **settings: Any) -> str:
-    """Return why a machine with so much memory cannot train with these settings, or an empty string."""
+def rejection_message(monkeypatch: pytest.MonkeyPatch, memory: int | None, **settings: Any) -> str:
+    """Return the error for training with these settings and this much memory, or an empty string."""
     monkeypatch.setattr(needs, "memory_bytes", lambda: memory)
     try:
         prove(build_config(None, {name.replace("__", "."): value for name, value in settings.items()}))
@@ -31,17 +31,17 @@ def refusal(monkeypatch: pytest.MonkeyPatch, memory: int | None, **settings: Any
 
 
 def test_the_default_problem_fits_a_small_machine(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert refusal(monkeypatch, GIB // 2) == ""
+    assert rejection_message(monkeypatch, GIB // 2) == ""
 
 
 @pytest.mark.parametrize("file", sorted((ROOT / "rllib_configs").glob("*.yaml")), ids=lambda file: file.stem)
-def test_what_we_ship_fits_an_ordinary_machine(monkeypatch: pytest.MonkeyPatch, file: Path) -> None:
+def test_built_in_configurations_fit_in_4_gib(monkeypatch: pytest.MonkeyPatch, file: Path) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 4 * GIB)
     refuse_excess(build_config(file), to_train)
 
 
 @pytest.mark.parametrize("agents", [100, 1000, 10_000, 100_000])
-def test_many_agents_fit_a_large_one(monkeypatch: pytest.MonkeyPatch, agents: int) -> None:
+def test_many_agents_fit_in_32_gib(monkeypatch: pytest.MonkeyPatch, agents: int) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 32 * GIB)
     refuse_excess(build_config(None, {"environment.num_agents": agents}), to_train)
 
@@ -49,9 +49,9 @@ def test_many_agents_fit_a_large_one(monkeypatch: pytest.MonkeyPatch, agents: in
 def test_settings_that_fit_one_by_one_need_not_fit_together(monkeypatch: pytest.MonkeyPatch) -> None:
     many = {"training__num_envs": 5000}
     long = {"training__fragment_length": 2000}
-    assert refusal(monkeypatch, 4 * GIB, **many) == ""
-    assert refusal(monkeypatch, 4 * GIB, **long) == ""
-    both = refusal(monkeypatch, 4 * GIB, **many, **long)
+    assert rejection_message(monkeypatch, 4 * GIB, **many) == ""
+    assert rejection_message(monkeypatch, 4 * GIB, **long) == ""
+    both = rejection_message(monkeypatch, 4 * GIB, **many, **long)
     assert "would need about" in both
     assert "must be at most 80% of this machine's 4.0 GiB" in both
 
@@ -66,37 +66,39 @@ def test_settings_that_fit_one_by_one_need_not_fit_together(monkeypatch: pytest.
 def test_the_setting_to_blame_is_named(
     monkeypatch: pytest.MonkeyPatch, settings: dict[str, Any], blamed: str
 ) -> None:
-    assert refusal(monkeypatch, 8 * GIB, **settings).startswith(f"{blamed}")
+    assert rejection_message(monkeypatch, 8 * GIB, **settings).startswith(f"{blamed}")
 
 
-def test_replay_counts_as_far_as_a_training_fills_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replay_memory_grows_with_training_length(monkeypatch: pytest.MonkeyPatch) -> None:
     chosen = {"model__type": "dqn", "training__policies": "per_agent", "training__replay_buffer_size": 10**6}
-    assert refusal(monkeypatch, 2 * GIB, **chosen, training__num_episodes=10) == ""
-    assert "replay_buffer_size" in refusal(monkeypatch, 2 * GIB, **chosen, training__num_episodes=10**5)
+    assert rejection_message(monkeypatch, 2 * GIB, **chosen, training__num_episodes=10) == ""
+    assert "replay_buffer_size" in rejection_message(
+        monkeypatch, 2 * GIB, **chosen, training__num_episodes=10**5
+    )
 
 
-def test_where_nobody_knows_the_memory_only_time_counts(monkeypatch: pytest.MonkeyPatch) -> None:
-    assert refusal(monkeypatch, None, training__num_envs=20_000) == ""
-    assert "hours until" in refusal(monkeypatch, None, training__num_epochs=10**6)
+def test_only_time_is_checked_if_memory_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert rejection_message(monkeypatch, None, training__num_envs=20_000) == ""
+    assert "hours until" in rejection_message(monkeypatch, None, training__num_epochs=10**6)
 
 
-def test_an_environment_by_itself_is_refused_too() -> None:
+def test_oversized_standalone_environment_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"environment\.num_agents 1000000000: would need about"):
         Environment({"num_agents": 10**9})
 
 
 @pytest.mark.parametrize(("agents", "copies", "steps"), [(10, 32, 50), (1000, 4, 50), (20_000, 1, 10)])
-def test_copies_and_fragments_shrink_with_many_agents(agents: int, copies: int, steps: int) -> None:
+def test_num_envs_and_fragment_length_shrink_with_many_agents(agents: int, copies: int, steps: int) -> None:
     assert sampled(build_config(None, {"environment.num_agents": agents})) == (copies, steps)
     chosen = {"environment.num_agents": agents, "training.num_envs": 7, "training.fragment_length": 9}
     assert sampled(build_config(None, chosen)) == (7, 9)
 
 
-# Somebody else's environment
+# Third-party environments
 
 
 class Pictures:
-    """Has the spaces of agents that see pictures, the last one the largest; it cannot be played."""
+    """A stub with image observation spaces, of which the last agent's is the largest. It cannot step."""
 
     def __init__(self, agents: int = 4, side: int = 100, actions: int = 3, nested: bool = False) -> None:
         self.possible_agents = [f"camera_{index}" for index in range(agents)]
@@ -148,12 +150,12 @@ def test_pictures_that_fit_keep_the_defaults(monkeypatch: pytest.MonkeyPatch) ->
         ({"model.type": "dqn"}, 200_000 * 2 * PICTURE),
     ],
 )
-def test_every_large_part_counts(settings: dict[str, Any], least: int) -> None:
+def test_estimate_includes_fragments_weights_and_replay(settings: dict[str, Any], least: int) -> None:
     assert to_train(pictures(ONE_ROW)).memory < least < to_train(pictures(ONE_ROW | settings)).memory
     assert to_train(pictures(ONE_ROW | settings)).memory < 5 * least
 
 
-def test_many_actions_count() -> None:
+def test_estimate_includes_the_action_space() -> None:
     assert to_train(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
 
 
@@ -171,7 +173,7 @@ def test_a_short_training_needs_only_the_replay_that_it_fills(monkeypatch: pytes
     assert to_train(config).memory > 16 * GIB
 
 
-def test_evaluation_counts_the_copies_that_play_at_a_time() -> None:
+def test_evaluation_estimate_counts_concurrent_environments() -> None:
     one, many = (to_judge(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200))
     assert many == 32 * one > 32 * 4 * PICTURE
 

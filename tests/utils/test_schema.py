@@ -1,4 +1,4 @@
-"""The schema, its comments and the configurations that come with the package say the same."""
+"""The schema, the files generated from it and the built-in configurations are consistent."""
 
 from __future__ import annotations
 
@@ -45,17 +45,17 @@ def test_default_file_has_the_defaults(root: Path) -> None:
     assert settings == {name: Config().value_at(name) for name in settings}
 
 
-def test_values_are_found_in_mappings_too() -> None:
+def test_value_at_reads_mapping_entries() -> None:
     config = Config().with_value("environment.resource_limits", {"cpu": 50.0})
     assert config.value_at("environment.resource_limits.cpu") == 50.0
     assert config.value_at("environment.resource_limits.gpu") is None
 
 
-def test_page_of_settings_is_what_the_schema_writes(root: Path) -> None:
+def test_settings_page_is_up_to_date(root: Path) -> None:
     assert (root / "docs" / "settings.md").read_text() == f"{settings_page()}\n", "run: make configs"
 
 
-def test_schema_file_is_what_the_schema_writes(root: Path) -> None:
+def test_json_schema_file_is_up_to_date(root: Path) -> None:
     written = parse_yaml((root / "rllib_configs" / "schema.json").read_text(), "schema.json")
     assert written == file_schema(), "run: make configs"
 
@@ -94,13 +94,13 @@ def test_every_setting_has_a_description() -> None:
         assert re.fullmatch(r"[A-Z].*\.", setting["description"]), path
 
 
-def test_every_option_of_the_guide_is_there() -> None:
+def test_every_specified_setting_exists() -> None:
     for section, names in GUIDE.items():
         for name in names.split():
             assert f"{section}.{name}" in settings()
 
 
-def test_rules_read_well() -> None:
+def test_accepted_values_are_described_in_words() -> None:
     known = {path: rule_of(setting) for path, setting in settings().items()}
     assert known["environment.num_agents"] == "a whole number of at least 1"
     assert known["environment.backlog_limit"] == "a number above 0 or null"
@@ -132,7 +132,7 @@ def test_unknown_names_get_the_nearest_known_path(path: str, answer: str) -> Non
     assert bool(found) == bool(answer)
 
 
-def test_whole_numbers_may_be_written_as_floats_and_nothing_else() -> None:
+def test_integer_settings_accept_only_integral_numbers() -> None:
     config = EnvironmentConfig.model_validate({"num_agents": 2e1, "weights": None})
     assert config.num_agents == 20
     assert type(config.num_agents) is int
@@ -169,7 +169,7 @@ def test_conflict_resolver_is_another_name_of_the_mechanism() -> None:
         )
 
 
-def test_names_of_agents_and_resources() -> None:
+def test_agents_and_resources_get_default_names() -> None:
     config = EnvironmentConfig(num_agents=2, agent_prefix="iot_node", num_resources=5)
     assert config.agent_ids == ["iot_node_0", "iot_node_1"]
     assert config.resource_ids == ["cpu", "memory", "bandwidth", "resource_3", "resource_4"]

@@ -58,6 +58,6 @@ def test_lists_become_tuples_and_sets(kind: Any, given: Any, expected: Any) -> N
         (set[int], [True], "options.x.0: must be a whole number"),
     ],
 )
-def test_wrong_entries_are_named(kind: Any, given: Any, message: str) -> None:
+def test_invalid_entries_are_reported_by_path(kind: Any, given: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=re.escape(message)):
         value_of(kind, given)

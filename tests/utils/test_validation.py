@@ -74,7 +74,7 @@ def test_message_names_path_rule_and_value(path: str, value: Any, message: str) 
         ),
         (
             {"training": {"early_stopping": True, "evaluation_interval": None}},
-            r"training\.evaluation_interval: must be a number where early_stopping is true, got null",
+            r"training\.evaluation_interval: must be a number when early_stopping is true, got null",
         ),
         (
             {"environment": {"mechanism": "equal"}, "coordination": {"conflict_resolver": "drf"}},
@@ -110,7 +110,7 @@ def test_message_names_path_rule_and_value(path: str, value: Any, message: str) 
         ),
         (
             {"environment": {"action_size": 5}, "model": {"action_size": 12}},
-            r"model\.action_size: 12 contradicts environment\.action_size 5: set one, or both alike",
+            r"model\.action_size: 12 contradicts environment\.action_size 5: set only one of them",
         ),
     ],
 )
@@ -146,7 +146,7 @@ def test_settings_that_contradict_each_other_are_refused(data: dict[str, Any], m
         ("environment.baselines", ["a.b"], {}),
     ],
 )
-def test_what_has_no_effect_is_said_once_and_ignored(
+def test_setting_without_effect_is_ignored_with_one_warning(
     path: str, value: Any, beside: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     say_once.cache_clear()
@@ -158,7 +158,7 @@ def test_what_has_no_effect_is_said_once_and_ignored(
     assert config == validated(apply_overrides({}, beside)), "it is as if it had not been given"
 
 
-def test_settings_of_dqn_act_on_every_network_that_it_learns(caplog: pytest.LogCaptureFixture) -> None:
+def test_dqn_settings_apply_to_any_network_trained_by_rllib_dqn(caplog: pytest.LogCaptureFixture) -> None:
     wanted = {"training.n_step": 3, "training.epsilon_end": 0.1, "model.dueling": False}
     by_rllib = {"training.trainer": "rllib", "training.algorithm": "DQN", "model.type": "gnn"}
     config = validated(apply_overrides({}, wanted | by_rllib))
@@ -166,13 +166,13 @@ def test_settings_of_dqn_act_on_every_network_that_it_learns(caplog: pytest.LogC
     assert not caplog.messages
 
 
-def test_a_wrong_value_is_refused_also_where_it_has_no_effect() -> None:
+def test_invalid_value_is_rejected_even_if_the_setting_is_unused() -> None:
     with pytest.raises(ConfigurationError, match=r"replay_buffer_size: must be a whole number .* got -5"):
         validated({"training": {"replay_buffer_size": -5}})
 
 
 @pytest.mark.parametrize("kind", KNOWN_MODELS)
-def test_any_model_goes_with_a_file_that_spells_out_all_defaults(
+def test_explicit_defaults_are_valid_for_every_model_type(
     kind: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = validated(apply_overrides(ConfigLoader.get_default_config(), {"model.type": kind}))
@@ -180,7 +180,7 @@ def test_any_model_goes_with_a_file_that_spells_out_all_defaults(
     assert not caplog.messages
 
 
-def test_sizes_hold_for_the_network_and_the_environment() -> None:
+def test_size_aliases_stay_in_sync() -> None:
     for name, other in (("model.action_size", "environment.action_size"), ("model.state_size",) * 2):
         config = validated(nested(name, 80))
         assert config.value_at(name) == config.value_at(other) == 80
@@ -188,7 +188,7 @@ def test_sizes_hold_for_the_network_and_the_environment() -> None:
     assert validated({"model": {"state_size": 80}}).environment.observation_size == 80
 
 
-def test_heads_need_not_divide_what_they_do_not_share() -> None:
+def test_num_heads_need_not_divide_layers_without_attention() -> None:
     validated({**GRAPH, "model": {"type": "gnn", "hidden_sizes": [10], "aggregation": "mean"}})
     validated({**GRAPH, "model": {"type": "attention", "hidden_sizes": [10]}})
     validated({"model": {"hidden_sizes": [10]}})
@@ -222,14 +222,14 @@ def test_only_mappings_are_configurations(wrong: Any) -> None:
         validated(wrong)
 
 
-def test_names_that_are_no_strings_are_refused() -> None:
-    with pytest.raises(ConfigurationError, match="must be a name, so a string, got 3: put it in quotes"):
+def test_non_string_keys_are_rejected() -> None:
+    with pytest.raises(ConfigurationError, match="must be a string, got 3: put it in quotes"):
         validated({"environment": {"resource_limits": {3: 1.0}}})
-    with pytest.raises(ConfigurationError, match="must be a name, so a string, got 3: put it in quotes"):
+    with pytest.raises(ConfigurationError, match="must be a string, got 3: put it in quotes"):
         validated({"environment": {3: 1.0}})
 
 
-def test_numpy_values_and_tuples_are_taken_for_what_they_stand_for() -> None:
+def test_numpy_values_and_tuples_become_plain_data() -> None:
     data = {
         "environment": {
             "num_agents": np.int64(2),
@@ -266,7 +266,7 @@ def test_long_values_are_cut() -> None:
     assert shown(False) == "false"
 
 
-def test_plain_data_shares_nothing_with_what_it_was_made_of() -> None:
+def test_plain_returns_a_deep_copy() -> None:
     given_data = {"a": [1, {"b": 2}]}
     copy = plain(given_data)
     copy["a"][1]["b"] = 3
@@ -286,7 +286,7 @@ JUNK = st.recursive(
 @example("coordination", {-1: None})
 @example("model.state_size", 10**12)
 @example("model.action_size", 10**12)
-def test_whatever_is_given_is_accepted_or_refused_with_the_path(path: str, value: Any) -> None:
+def test_arbitrary_values_are_accepted_or_rejected_by_path(path: str, value: Any) -> None:
     try:
         config = validated(nested(path, value))
     except ConfigurationError as error:

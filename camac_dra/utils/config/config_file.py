@@ -20,32 +20,32 @@ MOST_BYTES = 4 * 2**20
 
 _PACKAGE = Path(__file__).resolve().parents[2]
 _FOLDERS = (_PACKAGE / "configs", _PACKAGE.parent / "rllib_configs")  # as installed, and in the repository
-SHIPPED = {file.stem: file for folder in _FOLDERS for file in sorted(folder.glob("*.yaml"))}  # ours, by name
+SHIPPED = {file.stem: file for folder in _FOLDERS for file in sorted(folder.glob("*.yaml"))}  # built-in files
 
 
 @dataclass(frozen=True)
 class Origin:
-    """Where data came from: the file's name, and the place (line 4, command line) of settings by path."""
+    """The source of a configuration: the file name, and each setting's location, such as ``line 4``."""
 
     name: str = ""
     places: Mapping[str, str] = field(default_factory=dict)
 
     def place_of(self, path: str) -> str:
-        """Return where a setting stands, or the innermost section around it, as `` (line 4)``, if known."""
+        """Return the location of a setting or its nearest known section, as `` (line 4)``; else ``""``."""
         while path and path not in self.places:
             path = path.rpartition(".")[0]
         return f" ({self.places[path]})" if path else ""
 
 
 def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
-    """Return the mapping in a ``.yaml``, ``.yml`` or ``.json`` file, and where in it each setting stands.
+    """Return the mapping in a ``.yaml``, ``.yml`` or ``.json`` file, and the location of each setting.
 
-    Text such as ``./demand.csv``, except in ``training``, is a file beside this one: a configuration works
-    from any folder.
+    Outside ``training``, paths such as ``./demand.csv`` are resolved relative to the file, so a
+    configuration works from any folder.
 
     Raises:
-        ConfigurationError: the file cannot be read, is empty, malformed (file and line are named), has a key
-            twice, or holds something else than a mapping.
+        ConfigurationError: the file cannot be read, is empty or malformed, has a duplicate key, or does not
+            hold a mapping. The message names the file, and the line if known.
     """
     path = Path(path)
     if path.suffix.lower() not in (".yaml", ".yml", ".json"):
@@ -69,17 +69,18 @@ def read_config_file(path: str | Path) -> tuple[dict[str, Any], Origin]:
         raise ConfigurationError(
             f"{path}: must hold a mapping of sections at its top level, got {shown(data)}"
         )
-    return _with_paths(data, path.absolute().parent), Origin(str(path), places)
+    return _resolve_paths(data, path.absolute().parent), Origin(str(path), places)
 
 
-def _with_paths(data: Any, folder: Path) -> Any:
-    """Return data in which ``./NAME`` is the whole path of the file of that name in ``folder``."""
+def _resolve_paths(data: Any, folder: Path) -> Any:
+    """Return the data with ``./`` and ``../`` paths resolved against ``folder``."""
     if isinstance(data, dict):
         return {
-            name: value if name == "training" else _with_paths(value, folder) for name, value in data.items()
+            name: value if name == "training" else _resolve_paths(value, folder)
+            for name, value in data.items()
         }
     if isinstance(data, list):
-        return [_with_paths(value, folder) for value in data]
+        return [_resolve_paths(value, folder) for value in data]
     if isinstance(data, str) and data.startswith(("./", "../", f".{os.sep}", f"..{os.sep}")):
         file = folder / data
         return str(file.parent.resolve() / file.name)
@@ -94,7 +95,7 @@ def _read_text(path: Path) -> str:
         others = [str(folder / other.name) for other in folder.iterdir()] if folder.is_dir() else []
         others += [str(here) for here in [Path("rllib_configs") / path.name] if here.is_file()]
         raise ConfigurationError(f"{path}: no such file.{did_you_mean(str(path), others)}") from None
-    except (OSError, ValueError) as error:  # a ValueError for names that no file can have
+    except (OSError, ValueError) as error:  # an invalid file name raises ValueError
         reason = error.strerror if isinstance(error, OSError) else error
         raise ConfigurationError(f"{path}: cannot be read: {reason}") from None
     try:
@@ -111,8 +112,8 @@ def _parse_json(text: str, name: str) -> Any:
         mapping = dict(pairs)
         if len(mapping) < len(pairs):
             keys = [key for key, _ in pairs]
-            twice = next(key for key in keys if keys.count(key) > 1)
-            raise ConfigurationError(f"{name}: not valid JSON: {twice!r} is given twice in one mapping")
+            duplicate = next(key for key in keys if keys.count(key) > 1)
+            raise ConfigurationError(f"{name}: not valid JSON: {duplicate!r} is given twice in one mapping")
         return mapping
 
     try:

@@ -1,4 +1,4 @@
-"""``ConfigLoader``: configuration files and dicts; and the typed configuration made of them."""
+"""Load, merge, override and save configurations, as plain dicts or as a typed `Config`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
 from camac_dra.utils.schema.catalog import MOST_LISTED, settings
 
 COMMAND_LINE = "command line"
-# Settings that may be a function itself, in the place of its dotted path.
+# Settings that accept a callable instead of a dotted path.
 FUNCTIONS = (
     ("environment", "reward_fn"),
     ("environment", "mechanism"),
@@ -33,14 +33,14 @@ Source = str | os.PathLike[str] | Mapping[str, Any] | Config | None
 
 
 class ConfigLoader:
-    """Configuration file handling; speaks plain dicts."""
+    """Loads, validates and merges configurations as plain dicts."""
 
     @staticmethod
     def load_config(path: str | os.PathLike[str]) -> dict[str, Any]:
         """Return the configuration in a YAML or JSON file (by its extension), defaults filled in.
 
-        Change what you like: what follows from a setting changes with it, see `LoadedConfig`. The
-        ``environment`` section is complete by itself; an `Environment` of it is that of the whole.
+        You can edit the result, and derived settings update automatically (see `LoadedConfig`). The
+        ``environment`` section is self-contained: it builds the same `Environment` as the whole dict.
 
         Raises:
             ConfigurationError: the file cannot be read or is malformed, or a setting is wrong.
@@ -73,7 +73,7 @@ class ConfigLoader:
 
     @staticmethod
     def get_default_config() -> dict[str, Any]:
-        """Return the default configuration, every setting of it, as `load_config` does."""
+        """Return the default configuration with every setting, in the same form as `load_config`."""
         return LoadedConfig.of({})
 
 
@@ -95,13 +95,13 @@ class EnvironmentValidator:
 def build_config(
     source: Source = None, overrides: Mapping[str, Any] | None = None, size: str | None = None
 ) -> Config:
-    """Return the typed, checked configuration of a file, a dict or nothing, with overrides.
+    """Return a validated `Config` from a file, a dict or the defaults, with overrides applied.
 
     Args:
         source: path of a YAML or JSON file, the name of one that comes with the package (``cloud``), a dict,
             or a ``Config``.
         overrides: values by dotted path, as on the command line.
-        size: one of those that a file describes under ``sizes``, by what differs; None: as it is.
+        size: name of an entry under ``sizes`` whose overrides are applied; None applies none.
 
     Raises:
         ConfigurationError: the file cannot be read or is malformed, or settings are wrong; all are listed,
@@ -127,7 +127,7 @@ def _merge_into(merged: dict[str, Any], override: Mapping[str, Any]) -> None:
 
 
 def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
-    """Return the settings that a source holds, unchecked, and where they stand; a ``Config`` as it is."""
+    """Return the unvalidated settings of a source, and their origin. A ``Config`` is returned unchanged."""
     data = source
     origin = Origin()
     if isinstance(source, str | os.PathLike):
@@ -138,30 +138,36 @@ def _read(source: Source, size: str | None = None) -> tuple[Any, Origin]:
         return data, origin
     if "about" in data:
         checked(About, data["about"], "about", origin)
-    return _of_size(data, origin, size)
+    return _apply_size(data, origin, size)
 
 
-def _of_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
-    """Return the settings in one of their ``sizes``, and where they stand."""
-    plainly = {name: section for name, section in data.items() if name not in ("about", "sizes")}
+def _apply_size(data: Mapping[str, Any], origin: Origin, size: str | None) -> tuple[dict[str, Any], Origin]:
+    """Return the settings with the overrides of one of the ``sizes`` applied, and their origin."""
+    unsized = {name: section for name, section in data.items() if name not in ("about", "sizes")}
     if size is None:
-        return plainly, origin
-    given = data.get("sizes")
-    sizes = {str(name): settings for name, settings in given.items()} if isinstance(given, Mapping) else {}
+        return unsized, origin
+    declared = data.get("sizes")
+    sizes = (
+        {str(name): settings for name, settings in declared.items()} if isinstance(declared, Mapping) else {}
+    )
     if not isinstance(sizes.get(size), Mapping):
         known = ", ".join(sizes) or "it has none"
         raise ConfigurationError(
             f"--size: must be one of the `sizes` in {origin.name or 'a --config'} ({known}), got {size!r}"
         )
-    begin = f"sizes.{size}."
-    own = {path.removeprefix(begin): place for path, place in origin.places.items() if path.startswith(begin)}
-    return ConfigLoader.merge_configs(plainly, sizes[size]), Origin(origin.name, {**origin.places, **own})
+    prefix = f"sizes.{size}."
+    size_places = {
+        path.removeprefix(prefix): place for path, place in origin.places.items() if path.startswith(prefix)
+    }
+    return ConfigLoader.merge_configs(unsized, sizes[size]), Origin(
+        origin.name, {**origin.places, **size_places}
+    )
 
 
 def scenarios() -> dict[str, tuple[About, Config]]:
-    """Return, by name, the problems that come with the package: what their files say ``about`` them."""
-    found = {name: read_config_file(file)[0].get("about") for name, file in SHIPPED.items()}
-    return {name: (About(**about), build_config(name)) for name, about in found.items() if about}
+    """Return the ``about`` section and the configuration of each built-in scenario, by name."""
+    descriptions = {name: read_config_file(file)[0].get("about") for name, file in SHIPPED.items()}
+    return {name: (About(**about), build_config(name)) for name, about in descriptions.items() if about}
 
 
 def _is_overridden(path: str, overrides: Mapping[str, Any]) -> bool:
@@ -169,18 +175,18 @@ def _is_overridden(path: str, overrides: Mapping[str, Any]) -> bool:
 
 
 def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a copy of ``data`` in which each dotted path has the value given for it.
+    """Return a copy of ``data`` with the overrides, given by dotted path, applied.
 
-    A value replaces what was there, mappings too; ``environment.resource_limits.cpu`` changes one entry and
-    keeps the others, which are the defaults where ``data`` has none. Where a setting has two names, as
-    ``environment.mechanism`` and ``coordination.conflict_resolver``, overriding one takes the other along.
+    An override replaces the old value, even a mapping; ``environment.resource_limits.cpu`` changes one entry
+    and keeps the others, or the defaults if ``data`` has none. Overriding a setting also overrides its
+    alias, as with ``environment.mechanism`` and ``coordination.conflict_resolver``.
 
     Raises:
         ConfigurationError: a path leads through something that is not a section.
     """
     result = plain(data)
     for path, value in overrides.items():
-        _put(result, path, value)
+        _set_path(result, path, value)
     for name, other in (*TWO_NAMES, *(pair[::-1] for pair in TWO_NAMES)):
         if overrides.get(name) is not None and other not in overrides:
             section, _, key = other.partition(".")
@@ -189,26 +195,26 @@ def apply_overrides(data: Mapping[str, Any], overrides: Mapping[str, Any]) -> di
     return result
 
 
-def _put(data: dict[str, Any], path: str, value: Any) -> None:
+def _set_path(data: dict[str, Any], path: str, value: Any) -> None:
     *parents, last = path.split(".")
-    place = data
+    section = data
     walked = ""
     for name in parents:
         walked = f"{walked}.{name}".lstrip(".")
-        if place.get(name) is None:
+        if section.get(name) is None:
             # Entries of a setting that maps names to values.
             default = settings().get(walked, {}).get("default")
-            place[name] = dict(default) if isinstance(default, dict) else {}
-        place = place[name]
-        if not isinstance(place, dict):
-            raise ConfigurationError(f"--{path}: {walked} must be a mapping, got {place!r}")
-    place[last] = value
+            section[name] = dict(default) if isinstance(default, dict) else {}
+        section = section[name]
+        if not isinstance(section, dict):
+            raise ConfigurationError(f"--{path}: {walked} must be a mapping, got {section!r}")
+    section[last] = value
 
 
 def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
     """Return the configuration as a plain dict, with every setting or only those that are not the default.
 
-    Where ``environment.agreement`` stands alone no protocol is named: even ``none`` would overrule it.
+    If ``environment.agreement`` is set, the protocol is omitted, because even ``none`` would override it.
     """
     data = plain(config.model_dump(exclude_defaults=changed_only))
     if config.environment.agreement is not None:
@@ -217,13 +223,13 @@ def as_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
 
 
 def as_portable_dict(config: Config, *, changed_only: bool = False) -> dict[str, Any]:
-    """Return what `as_dict` does as JSON can hold it: a callable becomes the dotted path to import it by.
+    """Return the result of `as_dict` in a JSON-compatible form, with callables as dotted paths.
 
-    One that cannot be imported (a lambda, say) becomes ``unimportable:NAME``, which loading refuses with a
-    request to pass the function again.
+    A callable that cannot be imported, such as a lambda, becomes ``unimportable:NAME``. Loading that value
+    raises an error that asks for the function to be passed again.
 
     Raises:
-        ConfigurationError: an option of the user's own class is a function, or another object.
+        ConfigurationError: an option for a custom class is not plain data.
     """
     data = as_dict(config, changed_only=changed_only)
     for section, name in FUNCTIONS:
@@ -246,16 +252,17 @@ def _check_plain(value: Any, path: str) -> None:
 
 
 def unimportable_functions(config: Config) -> list[str]:
-    """Return the settings of the environment that hold a function which a saved configuration cannot name."""
+    """Return the paths of the environment settings whose function cannot be saved as a dotted path."""
     paths = (f"{section}.{name}" for section, name in FUNCTIONS if section == "environment")
     functions = {path: config.value_at(path) for path in paths if callable(config.value_at(path))}
     return [path for path, function in functions.items() if import_path(function).startswith(UNIMPORTABLE)]
 
 
 def with_stand_ins(settings: Mapping[str, Any]) -> dict[str, Any]:
-    """Return saved settings that load although some of their functions cannot be imported.
+    """Return saved settings in which unimportable functions are replaced by placeholders.
 
-    A policy acts without the problem's functions. Their stand-ins raise `ConfigurationError` when called.
+    A policy can act without the environment's functions. Calling a placeholder raises
+    `ConfigurationError`.
     """
     data: dict[str, Any] = plain(settings)
     stand_in = cache(_StandIn)  # a setting with two names must have the same value under both
@@ -275,14 +282,12 @@ class _StandIn:
 
 
 def as_yaml(config: Config, *, changed_only: bool = False) -> str:
-    """Return the configuration as YAML text that loads to an equal configuration: every setting, or only
-    those that are not the default.
-    """
+    """Return YAML that loads to an equal configuration; ``changed_only`` omits the defaults."""
     return dump_yaml(as_portable_dict(config, changed_only=changed_only))
 
 
 def import_path(function: Callable[..., Any]) -> str:
-    """Return the dotted path of a function, or what `as_portable_dict` has in its place."""
+    """Return the dotted path of a function, or ``unimportable:NAME`` if it cannot be imported."""
     if isinstance(function, _StandIn):
         return function.saved
     module = getattr(function, "__module__", None) or "?"
@@ -304,15 +309,15 @@ class ScriptPath(str):
     @classmethod
     def of(cls, path: str, target: Callable[..., Any]) -> ScriptPath:
         """Return a path that `import_callable` resolves to ``target`` in any process."""
-        carrying = cls(path)
-        carrying.target = target
-        return carrying
+        script_path = cls(path)
+        script_path.target = target
+        return script_path
 
 
 def import_callable(path: str, setting: str) -> Callable[..., Any]:
     """Return the callable at a dotted path such as ``my_package.my_module.my_function``.
 
-    The module is imported: give it only what the user wrote.
+    This imports the module, so pass only paths from a trusted source.
 
     Raises:
         ConfigurationError: the path does not lead to a callable, or its module raises when it is imported;
@@ -321,8 +326,8 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
     if isinstance(path, ScriptPath):
         return path.target
     try:
-        found = _resolve(path)
-    except Exception as error:  # whatever somebody else's module raises, a SyntaxError of its own included
+        resolved = _resolve(path)
+    except Exception as error:  # importing third-party code can raise anything, even SyntaxError
         if path.startswith(SCRIPT):
             raise ConfigurationError(
                 f"{setting}: {path} belongs to a script or notebook, and this process has not defined it: "
@@ -333,15 +338,15 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
             f"{setting}: must be the dotted path of a function that can be imported, got {path!r} "
             f"({type(error).__name__}: {error})"
         ) from error
-    if isinstance(found, ModuleType):
-        inside = [key for key, value in vars(found).items() if callable(value) and key[0] != "_"]
+    if isinstance(resolved, ModuleType):
+        names = [key for key, value in vars(resolved).items() if callable(value) and key[0] != "_"]
         raise ConfigurationError(
             f"{setting}: must be the dotted path of a function or class, got the module {path!r}, which has "
-            f"{', '.join(inside[:MOST_LISTED])}"
+            f"{', '.join(names[:MOST_LISTED])}"
         )
-    if not callable(found):
-        raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(found).__name__}")
-    result: Callable[..., Any] = found
+    if not callable(resolved):
+        raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(resolved).__name__}")
+    result: Callable[..., Any] = resolved
     return result
 
 
@@ -349,7 +354,7 @@ def _resolve(path: str) -> Any:
     """Return the object at a dotted path: a module, a name in a module, or a name in a class."""
     parent, _, name = path.rpartition(".")
     try:
-        home = importlib.import_module(parent)
+        owner = importlib.import_module(parent)
     except ModuleNotFoundError:
         with suppress(ImportError, AttributeError, ValueError):
             if isinstance(outer := _resolve(parent), type):
@@ -357,4 +362,4 @@ def _resolve(path: str) -> Any:
         raise
     with suppress(ImportError):  # unless the whole path is a module
         importlib.import_module(path)
-    return getattr(home, name)
+    return getattr(owner, name)

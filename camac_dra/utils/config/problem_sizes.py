@@ -1,4 +1,4 @@
-"""How many agents a problem has, and how large their observations and actions are."""
+"""The number of agents in a problem, and the sizes of their observations and actions."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from camac_dra.utils.schema import EnvironmentConfig
 
 @dataclass(frozen=True)
 class ProblemSizes:
-    """Counts that decide how much memory a problem takes; sizes are of one agent, the largest.
+    """The dimensions that determine a problem's memory use. Sizes are those of the largest agent.
 
     Attributes:
-        agents: all that may appear.
-        groups: how many policies ``by_group`` makes, about.
-        observation: numbers in an observation.
-        row: numbers in one row of it, for networks that read it row by row.
-        own: numbers of it that a centralised critic reads.
+        agents: number of possible agents.
+        groups: approximate number of policies with ``by_group``.
+        observation: length of a flattened observation.
+        row: length of one observation row, for networks that read rows.
+        own: number of features per agent that a centralised critic reads.
         action: choices of a discrete action, or components of a continuous one.
     """
 
@@ -39,11 +39,11 @@ _measured: dict[tuple[Callable[..., Any], str], ProblemSizes] = {}  # by factory
 def sizes_of(problem: EnvironmentConfig) -> ProblemSizes:
     """Return the sizes of a problem.
 
-    An ``environment.factory`` is imported and called, once per process: it must be trusted. One that does not
-    work gets the sizes of the default problem; building it for use says what is wrong.
+    An ``environment.factory`` is imported and called, once per process: it must be trusted. If it fails, the
+    sizes of the default problem are returned; the error is raised when the environment is built for use.
     """
     if problem.factory is not None:
-        with suppress(Exception):  # whatever somebody else's code raises
+        with suppress(Exception):  # third-party code can raise anything
             return _measure(resolve_name(problem.factory), problem.factory_options)
     return allocation_sizes(problem)
 
@@ -52,14 +52,16 @@ def allocation_sizes(problem: EnvironmentConfig) -> ProblemSizes:
     """Return the sizes of the allocation problem that these settings describe."""
     own = 8 * problem.num_resources + 5
     groups = max(1, problem.constraints.num_groups)
-    return ProblemSizes(problem.num_agents, groups, _observed(problem, own), own, own, problem.action_size)
+    return ProblemSizes(
+        problem.num_agents, groups, _observation_size(problem, own), own, own, problem.action_size
+    )
 
 
-def _observed(problem: EnvironmentConfig, own: int) -> int:
+def _observation_size(problem: EnvironmentConfig, own: int) -> int:
     if problem.observation_type == "graph":
-        crowded = problem.topology in ("fully_connected", "star", "random")
-        heard = min(problem.num_agents if crowded else 8, problem.max_neighbors or problem.num_agents)
-        return (1 + heard) * (own + 1)
+        dense = problem.topology in ("fully_connected", "star", "random")
+        neighbours = min(problem.num_agents if dense else 8, problem.max_neighbors or problem.num_agents)
+        return (1 + neighbours) * (own + 1)
     full = problem.observation_type == "full"
     needed = own * (1 + problem.num_agents) if full else own + 3 * problem.num_resources
     return max(needed, problem.observation_size)

@@ -1,7 +1,7 @@
-"""What a configuration needs, estimated before anything is built: memory, and time until there is a result.
+"""Estimate a configuration's memory use and its time to a first result, before anything is built.
 
-The figures were measured on one core; they are right to a factor of two or three, which is enough to tell a
-wish from a mistake.
+The constants were measured on one core. They are accurate to a factor of two or three, which is
+enough to tell an ambitious configuration from a mistaken one.
 """
 
 from __future__ import annotations
@@ -19,22 +19,26 @@ from camac_dra.utils.schema.catalog import settings
 from camac_dra.utils.schema.model import ENTITY_MODELS, REPLAY_MODELS
 from camac_dra.utils.time_limit import duration
 
-SHARE = 0.8  # of the machine's memory; the rest is for everything else
-MOST_SECONDS = 3600.0  # for an episode, or an iteration of training
+MEMORY_FRACTION = 0.8  # of the machine's memory; the rest is for everything else
+MAX_SECONDS = 3600.0  # for an episode, or an iteration of training
 STACK = 8 * 2**20  # bytes that a thread reserves
 PROCESS = 200 * 2**20  # bytes of a process with torch and Ray that it shares with no other
-CELL, AGENT, ROW = 800, 600, 100  # bytes of a resource of an agent, of its name and links, of a sampled step
-STEP, LEARN, MULTIPLY = 4e-4, 4e-6, 3e-11  # seconds, the last for a multiplication
-# Agents' steps, and numbers they see, in an iteration of a process, where sizes are ours to choose.
-MOST_ROWS = 200_000
-MOST_NUMBERS = 2**27
-MAX_EVALUATION_ENVS = 32  # copies of somebody else's environment that an evaluation plays at a time
+CELL = 800  # bytes per agent and resource
+AGENT = 600  # bytes for an agent's name and links
+ROW = 100  # bytes per sampled agent step
+STEP = 4e-4  # seconds per environment step
+LEARN = 4e-6  # seconds to learn from one agent step
+MULTIPLY = 3e-11  # seconds per multiplication
+# Limits on agent steps and observed values per process and iteration, used to choose default sizes.
+MAX_ROWS = 200_000
+MAX_OBSERVED_VALUES = 2**27
+MAX_EVALUATION_ENVS = 32  # third-party environments that an evaluation runs at once
 MAX_OWN_INPUTS = 4096  # inputs that are assumed for the first dense layer of a user's network
 WEIGHT = 60  # bytes: a weight, its gradient and Adam's moments, and their copies to undo, to act and to save
 STEP_COPIES = 4  # of one step's observations: the environment's, the last, the next and the scaled ones
 LEARNED_COPIES = 3  # of a fragment in the learner: itself, scaled, and as a batch
 SAMPLED_COPIES = 3  # of a fragment in a sampling process: by step, stacked, and in Ray's object store
-LEAST: dict[str, object] = {  # the settings that a refusal may advise to lower, with their smallest values
+MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest lowering
     "training.num_envs": 1,
     "training.fragment_length": 1,
     "training.num_workers": 0,
@@ -47,33 +51,38 @@ LEAST: dict[str, object] = {  # the settings that a refusal may advise to lower,
 
 @dataclass(frozen=True)
 class Needs:
-    """Bytes of memory, and seconds."""
+    """An estimate of memory in bytes and of time in seconds."""
 
     memory: float
     seconds: float = 0.0
 
     def excess(self) -> float:
-        """Return how many times more this is than there is."""
+        """Return the larger of the ratios of memory and time to their limits; above 1 is too much."""
         memory = memory_bytes()
-        return max(0.0 if memory is None else self.memory / (SHARE * memory), self.seconds / MOST_SECONDS)
+        return max(
+            0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
+        )
 
     def refuse_excess(self, cause: str, to_lower: Sequence[str] = ()) -> None:
-        """Raise ``ConfigurationError`` beyond the limits, naming ``cause`` and the settings to lower."""
+        """Raise ``ConfigurationError`` above a limit, naming ``cause`` and the settings to lower."""
         if self.excess() > 1.0:
             memory = memory_bytes()
-            there = "" if memory is None else f"{SHARE:.0%} of this machine's {gib(memory)}, and "
+            memory_limit = (
+                "" if memory is None else f"{MEMORY_FRACTION:.0%} of this machine's {gib(memory)}, and "
+            )
             advice = f". Settings to lower: {', '.join(to_lower)}" if to_lower else ""
             raise ConfigurationError(
                 f"{cause}: would need about {gib(self.memory)} of memory, and {duration(self.seconds)} "
-                f"until there is a first result; must be at most {there}{duration(MOST_SECONDS)}{advice}"
+                f"until there is a first result; must be at most "
+                f"{memory_limit}{duration(MAX_SECONDS)}{advice}"
             )
 
 
 def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
-    """Refuse a configuration that needs more than there is, and name the setting that is to blame most.
+    """Reject a configuration that exceeds the memory or time limit, and name the main cause.
 
     Raises:
-        ConfigurationError: with that setting, what it all needs, what there is, and the settings to lower.
+        ConfigurationError: names that setting, the estimate, the limits and the settings to lower.
     """
     needs = estimate(config)
     if needs.excess() <= 1.0:
@@ -92,7 +101,7 @@ def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
             f"environment.factory {config.environment.factory}, with {found.agents} agents that observe "
             f"{found.observation:,} numbers each"
         )
-    lowered = {path: excess_with(path, least) for path, least in LEAST.items()}
+    lowered = {path: excess_with(path, minimum) for path, minimum in MINIMUM_VALUES.items()}
     helpful = [
         path for path in sorted(lowered, key=lowered.__getitem__) if lowered[path] < 0.9 * needs.excess()
     ]
@@ -100,10 +109,10 @@ def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
     needs.refuse_excess(cause, [*aliases, *helpful])
 
 
-def to_play(config: Config, copies: int = 1) -> Needs:
-    """Return the memory and time of an episode in so many copies of the allocation problem.
+def to_play(config: Config, num_envs: int = 1) -> Needs:
+    """Estimate the memory and time for one episode in ``num_envs`` environments.
 
-    An ``environment.factory`` counts as nothing: this is asked before its code is trusted.
+    An ``environment.factory`` counts as zero, because this runs before its code is trusted.
     """
     problem = config.environment
     if problem.factory is not None:
@@ -111,18 +120,20 @@ def to_play(config: Config, copies: int = 1) -> Needs:
     sizes = allocation_sizes(problem)
     resources = problem.num_resources
     agents = sizes.agents
-    cells = copies * agents * (resources * CELL + 8 * (sizes.observation + problem.message_delay * sizes.own))
+    cells = (
+        num_envs * agents * (resources * CELL + 8 * (sizes.observation + problem.message_delay * sizes.own))
+    )
     memory = cells + agents * (AGENT + problem.constraints.num_groups * 24)
-    return Needs(memory, problem.max_episode_length * (STEP + copies * agents * resources * 5e-8))
+    return Needs(memory, problem.max_episode_length * (STEP + num_envs * agents * resources * 5e-8))
 
 
 def to_judge(config: Config) -> Needs:
-    """Return the memory and time of the held-out episodes, played side by side; see also `sizes_of`."""
+    """Estimate the memory and time for running the held-out episodes in parallel; see also `sizes_of`."""
     episodes = config.training.evaluation_episodes
     if config.environment.factory is None:
         return to_play(config, episodes)
     rounds = math.ceil(episodes / MAX_EVALUATION_ENVS)
-    return _to_step(config, math.ceil(episodes / rounds))
+    return _estimate_environments(config, math.ceil(episodes / rounds))
 
 
 def to_train(
@@ -132,19 +143,19 @@ def to_train(
 
     Args:
         config: the whole configuration.
-        sizes: returns the copies and steps in which the algorithm samples; None: `sampled`.
+        sizes: returns the algorithm's number of environments and fragment length; None uses `sampled`.
         on_cluster: whether sampling processes may run on other machines, and so do not count.
     """
     problem = sizes_of(config.environment)
     training = config.training
-    copies, steps = (sizes or sampled)(config)
-    playing = _to_step(config, copies)
-    rows = copies * steps * problem.agents * max(1, training.num_workers)
-    weights, units = _network(config, problem)
+    num_envs, steps = (sizes or sampled)(config)
+    stepping = _estimate_environments(config, num_envs)
+    rows = num_envs * steps * problem.agents * max(1, training.num_workers)
+    weights, units = _network_size(config, problem)
     networks = {"shared": 1, "by_group": problem.groups, "per_agent": problem.agents}[training.policies]
-    fragment = (steps + 1) * copies * problem.agents * _row_bytes(problem)
+    fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(problem)
     memory = (
-        playing.memory
+        stepping.memory
         + to_judge(config).memory
         + _learning_bytes(config, problem, fragment, rows)
         + _replay_bytes(config, problem, networks)
@@ -153,31 +164,31 @@ def to_train(
         + training.torch_threads * STACK
     )
     if not on_cluster:
-        sampling = PROCESS + playing.memory + SAMPLED_COPIES * fragment + networks * weights * 8
+        sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
         memory += training.num_workers * sampling
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
-    return Needs(memory, max(playing.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying)))
+    return Needs(memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying)))
 
 
 def sampled(config: Config) -> tuple[int, int]:
-    """Return the copies of the environment in a sampling process, and the steps of each in an iteration.
+    """Return the number of environments per sampling process, and the fragment length.
 
-    They depend on the settings alone, so that a run learns the same, and resumes, on any machine.
+    Both depend only on the settings, so a run gives the same results, and can resume, on any machine.
     """
-    copies = config.training.num_envs
+    num_envs = config.training.num_envs
     length = config.training.fragment_length
     sizes = allocation_sizes(config.environment)
-    steps = min(MOST_ROWS, MOST_NUMBERS // sizes.observation) // sizes.agents
-    copies = copies or min(32, max(1, steps // (length or 50)))
-    return copies, length or min(50, max(10, steps // copies))
+    steps = min(MAX_ROWS, MAX_OBSERVED_VALUES // sizes.observation) // sizes.agents
+    num_envs = num_envs or min(32, max(1, steps // (length or 50)))
+    return num_envs, length or min(50, max(10, steps // num_envs))
 
 
-def _to_step(config: Config, copies: int) -> Needs:
-    """Return the memory and time of so many environments; of a third-party one, only our arrays count."""
+def _estimate_environments(config: Config, num_envs: int) -> Needs:
+    """Estimate the memory and time of ``num_envs`` environments, excluding third-party internals."""
     if config.environment.factory is None:
-        return to_play(config, copies)
+        return to_play(config, num_envs)
     problem = sizes_of(config.environment)
-    return Needs(STEP_COPIES * copies * problem.agents * _row_bytes(problem))
+    return Needs(STEP_COPIES * num_envs * problem.agents * _row_bytes(problem))
 
 
 def _row_bytes(problem: ProblemSizes) -> int:
@@ -194,7 +205,7 @@ def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: 
 
 
 def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float:
-    """Return the bytes of the replay buffers, as far as the training fills them."""
+    """Return the bytes of the replay buffers, counting only the part that training fills."""
     training = config.training
     size = training.replay_buffer_size
     steps = training.num_episodes * config.environment.max_episode_length
@@ -204,12 +215,12 @@ def _replay_bytes(config: Config, problem: ProblemSizes, networks: int) -> float
     # Pages are taken as they fill, but Linux refuses to reserve an array that exceeds the machine's memory.
     if size * _row_bytes(problem) > (physical_memory_bytes() or math.inf):
         rows = max(rows, size)
-    copies = 3 if training.checkpoint_replay else 1  # the buffer, its snapshot and the file's bytes
-    return copies * rows * (16 + 2 * _row_bytes(problem))
+    duplicates = 3 if training.checkpoint_replay else 1  # the buffer, its snapshot and the file's bytes
+    return duplicates * rows * (16 + 2 * _row_bytes(problem))
 
 
-def _network(config: Config, problem: ProblemSizes) -> tuple[float, int]:
-    """Return how many weights a policy and its critic have, and how many units their layers."""
+def _network_size(config: Config, problem: ProblemSizes) -> tuple[float, int]:
+    """Return the number of weights in a policy and its critic, and the number of units in their layers."""
     model = config.model
     extra = [model.recurrent_size] * 2 if model.recurrent_size else []
     if model.type in ENTITY_MODELS:

@@ -27,19 +27,18 @@ from camac_dra.utils.schema.catalog import Node, nearest, rule_of, section_of, s
 logger = logging.getLogger(__name__)
 
 _Section = TypeVar("_Section", bound=Section)
-_TAG = re.compile(r"[\[(]")  # in what pydantic calls an alternative of a union that has no plain name
+_TAG = re.compile(r"[\[(]")  # occurs in pydantic's tags for union members that have no simple name
 
 
 def validated(data: Any, origin: Origin | None = None) -> Config:
-    """Return the typed configuration of plain data, defaults filled in.
+    """Validate plain data and return the typed configuration, with defaults filled in.
 
-    Tuples, NumPy numbers and arrays are taken for the lists and numbers they stand for, and settings of
-    earlier versions for today's. A setting that has no effect, by itself or beside the others, is said once,
-    as a warning in the log, and has its default afterwards.
+    Tuples and NumPy values are converted to lists and Python numbers, and settings from earlier versions are
+    migrated. A setting that has no effect is reset to its default, with a one-time warning.
 
     Raises:
-        ConfigurationError: lists every unknown, mistyped, out-of-range or contradictory setting, or says what
-            an episode would need that is not there.
+        ConfigurationError: lists every unknown, mistyped, out-of-range or contradictory setting, or reports
+            that an episode would exceed the memory or time limit.
     """
     if isinstance(data, Config):
         return data
@@ -50,7 +49,7 @@ def validated(data: Any, origin: Origin | None = None) -> Config:
 
 
 def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, str]]:
-    """Return what `validated` does, and by path why settings have no effect, which nobody was told yet.
+    """Validate like `validated`, but return the reasons for ignored settings instead of logging them.
 
     Raises:
         ConfigurationError: as `validated` does.
@@ -74,7 +73,7 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
 def checked(
     kind: type[_Section], options: Mapping[str, Any], path: str, origin: Origin | None = None
 ) -> _Section:
-    """Return settings that the schema of the whole configuration does not know, at ``path`` in it.
+    """Validate options against a section class outside the main schema; errors are prefixed with ``path``.
 
     Raises:
         ConfigurationError: lists every setting that ``kind`` does not have, or whose value is wrong.
@@ -88,7 +87,7 @@ def checked(
 
 @cache
 def say_once(message: str) -> None:
-    """Log a warning, unless this process has had it."""
+    """Log a warning once per process."""
     logger.warning(message)
 
 
@@ -104,7 +103,7 @@ def plain(value: Any) -> Any:
 
 
 def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> ConfigurationError:
-    """Return one error for what is wrong, by the setting's path; an empty one is the whole."""
+    """Return one error that lists the problems by path; an empty path means the whole configuration."""
     origin = origin or Origin()
     lines = [
         (f"{path}: " if path else "") + message + origin.place_of(path) for path, message in problems.items()
@@ -116,17 +115,21 @@ def invalid(problems: Mapping[str, str], origin: Origin | None = None) -> Config
 
 
 def problems_of(error: ValidationError, kind: type[Section]) -> dict[str, str]:
-    """Translate what pydantic found in a section: what is wrong, by the setting's path.
+    """Convert pydantic's errors for a section into messages by path.
 
-    Several errors about one value (the kinds of a union) become one.
+    Several errors about the same value, one for each member of a union, are merged into one.
     """
-    found: dict[str, str] = {}
+    problems_by_path: dict[str, str] = {}
     for detail in error.errors(include_url=False):
         for path, message in _translate(detail, kind):
-            found.setdefault(path, message)
-    # Where a value may be a section or something else, what is wrong inside the section says it all.
-    inside = {path: any(other.startswith(f"{path}.") for other in found) for path in found if path}
-    return {path: message for path, message in found.items() if not inside.get(path)}
+            problems_by_path.setdefault(path, message)
+    # If a union includes a section, the errors inside that section make the outer error redundant.
+    has_nested = {
+        path: any(other.startswith(f"{path}.") for other in problems_by_path)
+        for path in problems_by_path
+        if path
+    }
+    return {path: message for path, message in problems_by_path.items() if not has_nested.get(path)}
 
 
 def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
@@ -145,7 +148,7 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
     elif detail["type"] == "missing" and node is not None:
         yield path, f"is missing; it must be {rule_of(node)}"
     elif detail["type"] == "invalid_key" or (detail["loc"] and detail["loc"][-1] == "[key]"):
-        yield path, f"must be a name, so a string, got {shown(value)}: put it in quotes"
+        yield path, f"must be a string, got {shown(value)}: put it in quotes"
     elif node is None:
         yield path, f"{detail['msg']}, got {shown(value)}"
     else:
@@ -153,7 +156,7 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
 
 
 def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[str], Node | None]:
-    """Return the names on the way to a location, without pydantic's own tags, and the schema's node there."""
+    """Return the path of an error location without pydantic's union tags, and the schema node at it."""
     names: list[str] = []
     for i, key in enumerate(location):
         below = step_into(node, key) if node is not None else None

@@ -1,4 +1,4 @@
-"""The typed schema of the configuration: its root and the ``coordination`` section; the others have files."""
+"""The typed configuration schema: the root and the ``coordination`` section. Other sections have modules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from camac_dra.utils.schema.training import TrainingConfig
 
 
 class About(Section):
-    """Describes a configuration file to someone choosing one; has no effect on a run."""
+    """A description that helps users choose a configuration file. It has no effect on a run."""
 
     problem: Text = Field(description="Describe in one sentence which agents share which resources.")
     data: Text = Field(description="Name the source of the data.")
@@ -60,11 +60,11 @@ class CoordinationConfig(Section):
     )
 
 
-DEFERRAL_PRICE = 1.3  # with a protocol, where nothing else is said
-POPULATION = 32  # with evolution
+DEFERRAL_PRICE = 1.3  # the default with a protocol
+POPULATION = 32  # the default for evolution
 RLLIB_TYPES = {"DQN": "dqn", "SAC": "sac"}  # model.type with these algorithms of RLlib
 
-# Names that the specification has for settings of the environment.
+# (alias in the specification, environment setting)
 TWO_NAMES = (
     ("coordination.conflict_resolver", "environment.mechanism"),
     ("model.state_size", "environment.observation_size"),
@@ -77,23 +77,23 @@ NEEDED: dict[str, dict[str, Any]] = {
     **{name: {"environment.observation_type": "graph"} for name in ENTITY_MODELS},
     "choice": {"environment.observation_type": "field"},
     "sac": {"environment.action_type": "continuous"},
-    "evolution": {"environment.credit": "individual"},  # it adds up what all earn
+    "evolution": {"environment.credit": "individual"},  # it sums the rewards of all agents
     "market": {
         "environment.action_type": "bids",
         "environment.observation_type": "partial",
-        "environment.mechanism": "proportional",  # what is taken at a price fits already
+        "environment.mechanism": "proportional",  # demand at the clearing price already fits
         "environment.credit": "individual",  # it does not learn from rewards
     },
     "auction": {
         "environment.action_type": "share",
-        "environment.credit": "individual",  # who wins pays for what others lose
+        "environment.credit": "individual",  # the winner pays for the others' losses
         "training.normalize_returns": True,  # so that bids have a known scale
     },
 }
 
 
 class Config(Section):
-    """A whole configuration: the problem, the network, the training and the coordination."""
+    """A complete configuration, with sections for the environment, model, training and coordination."""
 
     environment: EnvironmentConfig = setting(EnvironmentConfig, "This section defines the decision problem.")
     model: ModelConfig = setting(ModelConfig, "This section defines the network and its learning algorithm.")
@@ -107,49 +107,49 @@ class Config(Section):
 
     @property
     def agreement(self) -> str | None:
-        """How agents agree before they ask, as ``environment.agreement`` says it where it stands alone."""
+        """The effective agreement objective, in the form that ``environment.agreement`` uses."""
         if self.coordination.protocol == "none":
             return self.environment.agreement
         return None if self.environment.action_type == "bids" else self.coordination.objective
 
     @property
     def learns(self) -> str:
-        """What learns, as ``model.type`` has it: RLlib's DQN learns networks of other types too."""
-        known = RLLIB_TYPES if self.training.trainer == "rllib" else {}
-        return known.get(self.training.algorithm, self.model.type)
+        """The learning algorithm, as a ``model.type`` value. RLlib's DQN is ``dqn`` with any network."""
+        rllib_types = RLLIB_TYPES if self.training.trainer == "rllib" else {}
+        return rllib_types.get(self.training.algorithm, self.model.type)
 
     def held_out(self) -> Config:
-        """Return the configuration with the problem that evaluation plays."""
+        """Return a copy whose environment is the held-out one used for evaluation."""
         return self.model_copy(update={"environment": self.environment.held_out()})
 
     def settle(self) -> dict[str, str]:
-        """Fill in what follows from other sections, and leave at its default what has no effect beside them.
+        """Fill in derived settings and reset those that have no effect; return the reasons by path.
 
-        A setting at its default is not taken for one that was given: files may spell out all of them.
+        A setting at its default value counts as not set, because files may list every default.
         """
         ignored = dict[str, str]()
-        ours = self.environment.factory is None
-        self._name_type_for_rllib()
+        built_in = self.environment.factory is None
+        self._set_rllib_model_type()
         self._choose_bidding()
         if self.model.type == "evolution" and self.training.population is None:
-            self._put("training.population", POPULATION)
-        if ours:
-            self._share_names()
-            ignored |= self._leave_agreement_to_coordination()
-        for path, needed in self._needed().items() if ours else ():
+            self._set("training.population", POPULATION)
+        if built_in:
+            self._sync_aliases()
+            ignored |= self._clear_agreement()
+        for path, needed in self._required_values().items() if built_in else ():
             if self.value_at(path) != needed and not self._is_default(path):
                 ignored[path] = self.without_effect(path, "model.type")
-            self._put(path, needed)
-        if ours and self.coordination.protocol != "none":
-            self._decide_by_resource()
+            self._set(path, needed)
+        if built_in and self.coordination.protocol != "none":
+            self._factor_dqn_by_resource()
         for condition, paths in _DEPENDENT.items():
             for path in () if condition.holds(self.value_at(condition.path)) else paths:
                 declined = self.value_at(path) is False and self.default_at(path) is None
                 if not self._is_default(path) and not declined:
                     ignored[path] = self.without_effect(path, condition.path)
-                    self._put(path, self.default_at(path))
-        if ours:
-            self._agree()
+                    self._set(path, self.default_at(path))
+        if built_in:
+            self._apply_protocol_defaults()
         return ignored
 
     def _choose_bidding(self) -> None:
@@ -157,23 +157,23 @@ class Config(Section):
         model = self.model
         left_open = model.type == "market" and model.bidding is None and model.body is None
         if left_open and self.environment.patience is not None:
-            self._put("model.bidding", "slack")
+            self._set("model.bidding", "slack")
 
-    def _needed(self) -> dict[str, Any]:
+    def _required_values(self) -> dict[str, Any]:
         """Return the values that the model requires of other settings."""
         needed = NEEDED.get(self.model.type, {})
         if (self.model.type, self.model.bidding) == ("market", "slack"):
             return {**needed, "environment.observation_type": "slack"}
         return needed
 
-    def _name_type_for_rllib(self) -> None:
-        """Let the network be what RLlib's algorithm needs, where it was left open."""
+    def _set_rllib_model_type(self) -> None:
+        """Set ``model.type`` to match RLlib's algorithm, unless the user chose a type."""
         replays = RLLIB_TYPES.get(self.training.algorithm) if self.training.trainer == "rllib" else None
         if replays is not None and self._is_default("model.type"):
-            self._put("model.type", replays)
+            self._set("model.type", replays)
 
     def without_effect(self, path: str, governor: str) -> str:
-        """Return the sentence that the setting at ``path`` does not act beside what ``governor`` is."""
+        """Return a message that the setting at ``path`` has no effect, given the value of ``governor``."""
         if governor == "model.network":
             governor = "model.type" if self.model.body is None else "model.body"
         if governor == "learns":
@@ -181,31 +181,33 @@ class Config(Section):
         with_value = f"{governor} {shown(self.value_at(governor))}"
         return f"{shown(self.value_at(path))} has no effect with {with_value}"
 
-    def _agree(self) -> None:
-        """Settle what a protocol changes."""
+    def _apply_protocol_defaults(self) -> None:
+        """Apply the defaults that depend on the protocol."""
         if self.model.type == "market":
-            if self.coordination.protocol == "none":  # somebody has to find the price
-                self._put("coordination.protocol", "centralized")
+            if self.coordination.protocol == "none":  # a protocol must find the clearing price
+                self._set("coordination.protocol", "centralized")
         elif self.coordination.protocol != "none":
-            self._let_all_ask_for_all()
+            self._allow_full_requests()
 
-    def _let_all_ask_for_all(self) -> None:
-        """Where agents agree, what does not fit is cut, so that all may ask for all that waits.
+    def _allow_full_requests(self) -> None:
+        """Lift the request limit and enable the deferral price, the defaults with a protocol.
 
-        Waiting is worth what it saves there: else a cheap hour is too far away to learn from, and an agent
-        that steps back for another is credited with the other's whole service, which would have come anyway.
+        The protocol cuts requests to fit, so agents can safely request their whole queue. The deferral price
+        rewards waiting immediately. Without it, a cheap hour is too far away to learn from, and an agent that
+        yields to another is credited with all of the other's service, which would have happened anyway.
         """
         environment = self.environment
         if self._is_default("environment.max_multiple") and environment.action_type != "bids":
-            self._put("environment.max_multiple", None)
+            self._set("environment.max_multiple", None)
         rewards_service = environment.reward_function != "fairness" and environment.reward_fn is None
         if rewards_service and self.training.deferral_price is None:
-            self._put("training.deferral_price", DEFERRAL_PRICE)
+            self._set("training.deferral_price", DEFERRAL_PRICE)
 
-    def _decide_by_resource(self) -> None:
-        """Let DQN learn by itself what to ask of each resource, where rewards are sums over them.
+    def _factor_dqn_by_resource(self) -> None:
+        """Let DQN learn a separate request for each resource, if rewards are sums over resources.
 
-        One level for all serves short queues in dear hours because of a long one, or lets the long one spill.
+        With one level for all resources, a long queue either overflows or forces the short ones to be served
+        in expensive hours.
         """
         environment = self.environment
         training = self.training
@@ -216,22 +218,23 @@ class Config(Section):
         if not sums or chooses_plans:
             return
         if self._is_default("environment.action_type"):
-            self._put("environment.action_type", "multi_discrete")
-        self._put("training.factored_credit", True)
+            self._set("environment.action_type", "multi_discrete")
+        self._set("training.factored_credit", True)
         if self.model.by_resource is None and environment.observation_type == "partial":
-            self._put("model.by_resource", True)
+            self._set("model.by_resource", True)
 
-    def _share_names(self) -> None:
-        """Let what was given by one of two names hold for the other."""
+    def _sync_aliases(self) -> None:
+        """Copy values between settings and their aliases."""
         for name, other in TWO_NAMES:
             if not self._is_default(name) and self._is_default(other):
-                self._put(other, self.value_at(name))
+                self._set(other, self.value_at(name))
             elif self.default_at(name) is not None and self._is_default(name):
-                self._put(name, self.value_at(other))
+                self._set(name, self.value_at(other))
 
-    def _leave_agreement_to_coordination(self) -> dict[str, str]:
-        """Drop what the environment's section says of it by itself, where there is a protocol, or none on
-        purpose; return why, where it said something else.
+    def _clear_agreement(self) -> dict[str, str]:
+        """Clear ``environment.agreement`` if a protocol was set explicitly, even to ``none``.
+
+        Return the reason by path if the cleared value conflicts with the ``coordination`` section.
         """
         path = "environment.agreement"
         coordination = self.coordination
@@ -241,19 +244,22 @@ class Config(Section):
             return {}
         governor = "coordination.objective" if agrees else "coordination.protocol"
         ignored = {path: self.without_effect(path, governor)}
-        self._put(path, None)
+        self._set(path, None)
         return {} if agrees and given == coordination.objective else ignored
 
     def _is_default(self, path: str) -> bool:
         return bool(self.value_at(path) == self.default_at(path))
 
-    def _put(self, path: str, value: Any) -> None:
-        """Replace a setting here, not in sections that others hold."""
+    def _set(self, path: str, value: Any) -> None:
+        """Replace a setting by copying its section, which other configurations may share."""
         section, _, name = path.partition(".")
         object.__setattr__(self, section, getattr(self, section).with_value(name, value))
 
-    def _beyond_rllib(self) -> Iterator[tuple[str, str]]:
-        """RLlib's algorithms learn networks; DQN and SAC replay what RLlib's own episodes hold."""
+    def _check_rllib_support(self) -> Iterator[tuple[str, str]]:
+        """Yield the settings that RLlib's algorithms do not support.
+
+        They train networks only, and DQN and SAC replay only the data in RLlib's own episodes.
+        """
         model = self.model
         algorithm = self.training.algorithm
         replays = RLLIB_TYPES.get(algorithm)
@@ -269,15 +275,15 @@ class Config(Section):
             )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Sections must fit each other."""
+        """Yield the conflicts between sections."""
         environment = self.environment
         model = self.model
         training = self.training
         if environment.factory is not None and model.type in (*ENTITY_MODELS, "market", "auction"):
-            why = "sees others row by row" if model.type in ENTITY_MODELS else "trades resources"
+            why = "needs graph observations" if model.type in ENTITY_MODELS else "trades resources"
             yield (
                 "model.type",
-                "must be one that takes rows of numbers with environment.factory, such as actor_critic, got "
+                "must accept flat observations with environment.factory, such as actor_critic, got "
                 f"{model.type!r}, which {why}",
             )
         if model.bidding == "slack" and environment.patience is None:
@@ -289,15 +295,15 @@ class Config(Section):
                 f"only, got {training.policies!r}",
             )
         if training.trainer == "rllib":
-            yield from self._beyond_rllib()
-        for name in type(self).model_fields:  # once more, with what has been filled in
+            yield from self._check_rllib_support()
+        for name in type(self).model_fields:  # check again, now with the derived values
             for path, rule in getattr(self, name).contradictions():
                 yield f"{name}.{path}", rule
         for name, other in TWO_NAMES:
             value = self.value_at(name)
-            theirs = self.value_at(other)
-            if value not in (None, theirs):
-                yield name, f"{shown(value)} contradicts {other} {shown(theirs)}: set one, or both alike"
+            other_value = self.value_at(other)
+            if value not in (None, other_value):
+                yield name, f"{shown(value)} contradicts {other} {shown(other_value)}: set only one of them"
 
 
 _MARKS = dict(marks_of(Config))

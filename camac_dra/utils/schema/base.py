@@ -1,4 +1,4 @@
-"""What all sections of the configuration share."""
+"""The base class, field types and helpers shared by all configuration sections."""
 
 from __future__ import annotations
 
@@ -28,27 +28,27 @@ from camac_dra.utils.shipped_data import local_copy
 
 logger = logging.getLogger(__name__)
 
-LONGEST_VALUE = 80
+MAX_VALUE_LENGTH = 80
 BUILTIN = "builtin:"  # prefix of data sets that come with the package
-UNIMPORTABLE = "unimportable:"  # prefix of a function that a saved configuration could not name
+UNIMPORTABLE = "unimportable:"  # prefix of a function that was saved without an importable path
 SCRIPT = "__main__."  # prefix of the path of a class or function in a script or notebook
-SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # by the unit of a length of time
-_LENGTH = rf"(\d+\.?\d*) ?({'|'.join(SECONDS)})?"  # without a unit, in steps
+SECONDS = {"s": 1, "min": 60, "h": 3_600, "d": 86_400, "w": 604_800}  # per unit of duration
+_DURATION = rf"(\d+\.?\d*) ?({'|'.join(SECONDS)})?"  # without a unit, in steps
 DOTTED = r"[^\W\d]\w*(\.[^\W\d]\w*)+"  # a dotted path such as package.module.name
 
 
-def _whole(value: Any) -> Any:
-    """Take 1e6 for a whole number, because it is one; leave all else to the strict check that follows."""
+def _float_to_int(value: Any) -> Any:
+    """Convert an integral float such as 1e6 to an int; leave other values to the strict type check."""
     return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value
 
 
-def _in_32_bits(value: Any) -> Any:
-    """Take numbers that are infinite to a network for infinite, which the check that follows refuses."""
+def _overflow_to_inf(value: Any) -> Any:
+    """Convert numbers that overflow float32 to infinity, which the next check rejects."""
     return math.copysign(math.inf, value) if type(value) in (int, float) and abs(value) > 3.4e38 else value
 
 
-def _must_be_there(path: str) -> str:
-    """Return the path of a file, which may have moved together with the folder from which it is used now."""
+def _find_file(path: str) -> str:
+    """Return the path of an existing file; if it is missing, try its tail under the current folder."""
     path = os.path.expanduser(path)
     if path.startswith(BUILTIN) or Path(local_copy(path)).is_file():
         return path
@@ -56,19 +56,19 @@ def _must_be_there(path: str) -> str:
     for first in range(1, len(parts)):
         moved = Path.cwd().joinpath(*parts[first:])
         if moved.is_file():
-            logger.warning("%s is gone: %s is taken in its place", path, moved)
+            logger.warning("%s no longer exists; using %s instead", path, moved)
             return str(moved)
-    raise ValueError(f"must be a file, got {path!r}, which is not there (seen from {Path.cwd()})")
+    raise ValueError(f"must be a file, got {path!r}, which does not exist (current folder: {Path.cwd()})")
 
 
-def _must_be_path(path: str) -> str:
+def _check_dotted_path(path: str) -> str:
     if not re.fullmatch(DOTTED, path):
         raise ValueError(f"must be a dotted path such as package.module.function, got {path!r}")
     return path
 
 
 def not_importable(path: str) -> str:
-    """Return the complaint about a function that a saved configuration could not name."""
+    """Return the error message for a saved function that has no importable path."""
     return (
         f"was {path.removeprefix(UNIMPORTABLE)}, which cannot be imported: pass the function again, or "
         "define it at the top level of a module and give its dotted path"
@@ -76,45 +76,45 @@ def not_importable(path: str) -> str:
 
 
 def in_seconds(length: str) -> float | None:
-    """Return the seconds in a time such as ``30min``, ``12h`` or ``2d``; None for any other text."""
-    lasting = re.fullmatch(_LENGTH, length)
-    return float(lasting[1]) * SECONDS[lasting[2]] if lasting and lasting[2] else None
+    """Convert a duration such as ``30min``, ``12h`` or ``2d`` to seconds; return None for other text."""
+    parsed = re.fullmatch(_DURATION, length)
+    return float(parsed[1]) * SECONDS[parsed[2]] if parsed and parsed[2] else None
 
 
 def in_steps(length: float | str, step_seconds: float | None) -> int:
-    """Return how many whole steps a time lasts, given in steps or as ``30min``, ``12h`` or ``2d``.
+    """Convert a duration, given in steps or as ``30min``, ``12h`` or ``2d``, to whole steps.
 
     Raises:
-        ValueError: it is no such time, less than a step, or nobody knows how long a step is (None).
+        ValueError: it is malformed, is under one step, or has a unit while ``step_seconds`` is None.
     """
-    lasting = re.fullmatch(_LENGTH, str(length))
-    if lasting is None:
+    parsed = re.fullmatch(_DURATION, str(length))
+    if parsed is None:
         raise ValueError(f"must be a time such as 30min, 12h or 2d, or steps, got {length!r}")
-    steps = float(lasting[1])
-    if lasting[2] is not None:
+    steps = float(parsed[1])
+    if parsed[2] is not None:
         if step_seconds is None:
-            raise ValueError(f"must be in steps, since nobody knows how long a step is, got {length!r}")
-        steps *= SECONDS[lasting[2]] / step_seconds
+            raise ValueError(f"must be in steps, because the length of a step is unknown, got {length!r}")
+        steps *= SECONDS[parsed[2]] / step_seconds
     if steps < 1.0:
         unit = next((name for name in ("d", "h", "min") if (step_seconds or 1.0) % SECONDS[name] == 0), "s")
-        least = "1" if step_seconds is None else f"1 or {step_seconds / SECONDS[unit]:g}{unit}"
-        raise ValueError(f"must be at least a step ({least}), got {length!r}")
+        minimum = "1" if step_seconds is None else f"1 or {step_seconds / SECONDS[unit]:g}{unit}"
+        raise ValueError(f"must be at least a step ({minimum}), got {length!r}")
     return int(steps + 1e-9)
 
 
-# Bounds stand before the conversion: pydantic shows only those in the JSON schema.
-Whole = Annotated[int, BeforeValidator(_whole)]
-Positive = Annotated[float, Field(gt=0, allow_inf_nan=False), BeforeValidator(_in_32_bits)]
-NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False), BeforeValidator(_in_32_bits)]
+# Bounds must precede the validator, or pydantic leaves them out of the JSON schema.
+Whole = Annotated[int, BeforeValidator(_float_to_int)]
+Positive = Annotated[float, Field(gt=0, allow_inf_nan=False), BeforeValidator(_overflow_to_inf)]
+NonNegative = Annotated[float, Field(ge=0, allow_inf_nan=False), BeforeValidator(_overflow_to_inf)]
 Probability = Annotated[float, Field(ge=0, le=1)]
-Count = Annotated[int, Field(ge=1), BeforeValidator(_whole)]
-CountOrZero = Annotated[int, Field(ge=0), BeforeValidator(_whole)]
-Levels = Annotated[int, Field(ge=2), BeforeValidator(_whole)]
-Seed = Annotated[int, Field(ge=0, le=2**32 - 1), BeforeValidator(_whole)]
+Count = Annotated[int, Field(ge=1), BeforeValidator(_float_to_int)]
+CountOrZero = Annotated[int, Field(ge=0), BeforeValidator(_float_to_int)]
+Levels = Annotated[int, Field(ge=2), BeforeValidator(_float_to_int)]
+Seed = Annotated[int, Field(ge=0, le=2**32 - 1), BeforeValidator(_float_to_int)]
 Text = Annotated[str, Field(min_length=1)]
-Place = Annotated[Text, AfterValidator(os.path.expanduser)]  # of a file or folder, there or not; ~ is home
-File = Annotated[Text, AfterValidator(_must_be_there)]
-CodePath = Annotated[str, AfterValidator(_must_be_path)]  # dotted, of code that is imported
+Place = Annotated[Text, AfterValidator(os.path.expanduser)]  # a path that need not exist; ~ is expanded
+File = Annotated[Text, AfterValidator(_find_file)]
+CodePath = Annotated[str, AfterValidator(_check_dotted_path)]  # dotted path of code to import
 
 
 def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **checks: Any) -> Any:
@@ -136,7 +136,7 @@ def setting(default: Any, meaning: str, *when: If, resumable: bool = False, **ch
 
 
 def marks_of(section: type[Section], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield the path of every setting in and below a section, with the marks that `setting` gave it."""
+    """Yield the path and the `setting` metadata of every setting in a section and its subsections."""
     for name, field in section.model_fields.items():
         yield prefix + name, field.json_schema_extra or {}
         for kind in (field.annotation, *get_args(field.annotation)):
@@ -145,16 +145,16 @@ def marks_of(section: type[Section], prefix: str = "") -> Iterator[tuple[str, An
 
 
 def _takes_null(field: FieldInfo) -> bool:
-    """Return whether null is a value of its own there, or there is no default that it could stand for."""
+    """Return whether null is passed to the field unchanged, rather than selecting its default."""
     return field.is_required() or type(None) in get_args(field.annotation)
 
 
 def shown(value: Any) -> str:
-    """Return the value as it reads in a configuration, cut where it is long."""
+    """Format a value for a message, spelled as in a configuration file and truncated if long."""
     if value is None or isinstance(value, bool):
         return {None: "null", True: "true", False: "false"}[value]
     text = repr(value)
-    return text if len(text) <= LONGEST_VALUE else f"{text[:LONGEST_VALUE]}..."
+    return text if len(text) <= MAX_VALUE_LENGTH else f"{text[:MAX_VALUE_LENGTH]}..."
 
 
 def _accept_lists(schema: Any) -> None:
@@ -169,7 +169,7 @@ def _accept_lists(schema: Any) -> None:
 
 
 class ContradictionError(ValueError):
-    """Settings that are right each by itself but not together; ``problems`` has (path in section, rule)."""
+    """Settings are valid individually but conflict. ``problems`` lists (path in the section, message)."""
 
     def __init__(self, problems: list[tuple[str, str]]) -> None:
         super().__init__("; ".join(f"{path}: {rule}" for path, rule in problems))
@@ -177,9 +177,10 @@ class ContradictionError(ValueError):
 
 
 class Section(BaseModel):
-    """A section of the configuration: frozen, strict about names and types, free of contradictions.
+    """A configuration section: immutable, strict about names and types, and checked for conflicts.
 
-    ``True`` is no number, nor is ``"20"``. ``null`` stands for the default where a setting does not take it.
+    Neither ``True`` nor ``"20"`` counts as a number. If a setting cannot be null, ``null`` selects its
+    default.
     """
 
     model_config = ConfigDict(
@@ -194,11 +195,11 @@ class Section(BaseModel):
         return schema
 
     def settle(self) -> dict[str, str]:
-        """Fill in what follows from other settings; return, by path, why some that were given do not act."""
+        """Fill in derived settings; return the reason for each ignored setting, by path."""
         return {}
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Yield (path in this section, rule and values) for settings that do not go together."""
+        """Yield (path in this section, message) for each conflict between settings."""
         yield from ()
 
     @model_validator(mode="before")
@@ -210,7 +211,7 @@ class Section(BaseModel):
         return {name: value for name, value in data.items() if value is not None or name not in defaults}
 
     @model_validator(mode="after")
-    def _free_of_contradictions(self, info: ValidationInfo) -> Section:
+    def _check_contradictions(self, info: ValidationInfo) -> Section:
         ignored = self.settle()
         if info.context is not None:
             info.context.update(ignored)
@@ -219,19 +220,19 @@ class Section(BaseModel):
         return self
 
     def value_at(self, path: str) -> Any:
-        """Return the value at a dotted path, None where something on the way is left out."""
+        """Return the value at a dotted path, or None if any part of the path is missing."""
         value: Any = self
         for name in path.split("."):
             value = value.get(name) if isinstance(value, Mapping) else getattr(value, name, None)
         return value
 
     def default_at(self, path: str) -> Any:
-        """Return the default of the setting at a dotted path, None where its section is left out."""
+        """Return the default of the setting at a dotted path, or None if its section is absent."""
         parent, _, name = path.rpartition(".")
         section = self.value_at(parent) if parent else self
         return section and type(section).model_fields[name].get_default(call_default_factory=True)
 
     def with_value(self, path: str, value: Any) -> Any:
-        """Return a copy with another value at a dotted path; nothing is checked."""
+        """Return a copy with a new value at a dotted path, without validating it."""
         name, _, rest = path.partition(".")
         return self.model_copy(update={name: getattr(self, name).with_value(rest, value) if rest else value})

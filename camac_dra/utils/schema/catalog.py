@@ -1,7 +1,6 @@
-"""What the schema knows about each setting, for messages, editors and ``docs/settings.md``.
+"""Metadata about each setting, for error messages, editors and ``docs/settings.md``.
 
-All of it is read from the JSON schema that pydantic makes of the sections, so that it cannot drift from what
-is checked.
+It is all read from the JSON schema that pydantic generates, so it always matches the validation.
 """
 
 from __future__ import annotations
@@ -20,7 +19,7 @@ from camac_dra.utils.schema.yaml_format import inline_yaml
 
 Node = dict[str, Any]  # of a JSON schema
 
-MOST_LISTED = 12  # names of a section that a message lists where none is near
+MOST_LISTED = 12  # most names that a message lists when there is no close match
 _SCALARS = {"boolean": "true or false", "string": "a string", "null": "null"}
 _SIZES = "Define other sizes of the problem as named sets of overrides. Select one with --size NAME."
 
@@ -46,7 +45,7 @@ TABLE = "| setting | default | value | meaning | on resume |\n|---|---|---|---|-
 
 
 class _WithAllDefaults(GenerateJsonSchema):
-    """Has the defaults that are made anew for each configuration too, except whole sections."""
+    """A schema generator that includes the values of default factories, except for whole sections."""
 
     def get_default_value(self, schema: WithDefaultSchema) -> Any:
         make = schema.get("default_factory")
@@ -71,42 +70,42 @@ def file_schema() -> Node:
 
 @cache
 def tree_of(kind: type[Section]) -> Node:
-    """Return the JSON schema of a section with all sections below in their places, without references."""
+    """Return the JSON schema of a section, with all references inlined."""
     schema = kind.model_json_schema(schema_generator=_WithAllDefaults)
-    return _filled(schema, schema.pop("$defs", {}))
+    return _inline_refs(schema, schema.pop("$defs", {}))
 
 
-def _filled(node: Any, definitions: Node) -> Any:
+def _inline_refs(node: Any, definitions: Node) -> Any:
     if isinstance(node, list):
-        return [_filled(part, definitions) for part in node]
+        return [_inline_refs(part, definitions) for part in node]
     if not isinstance(node, dict):
         return node
     if "$ref" in node:
         target = definitions[node["$ref"].rpartition("/")[2]]
-        # What stands beside the reference wins: the setting's description over that of its kind of section.
+        # Keys next to the reference take precedence, so a setting's description overrides its class's.
         node = {"about": target.get("description"), **target, **node}
-    return {key: _filled(value, definitions) for key, value in node.items() if key != "$ref"}
+    return {key: _inline_refs(value, definitions) for key, value in node.items() if key != "$ref"}
 
 
 def alternatives(node: Node) -> list[Node]:
-    """Return the kinds of value that a node accepts, each as a node."""
+    """Return the members of a union node, or a list of just the node if it is not a union."""
     return list(node.get("anyOf", [node]))
 
 
 def section_of(node: Node) -> Node | None:
-    """Return the node itself, or its alternative beside null, where that is a section; else None."""
+    """Return the section that a node describes, even an optional one; None if it is not a section."""
     return next((option for option in alternatives(node) if "properties" in option), None)
 
 
 def rule_of(node: Node) -> str:
-    """Say in words which values a node of the schema accepts: ``a whole number of at least 1 or null``."""
+    """Describe the values that a node accepts, such as ``a whole number of at least 1 or null``."""
     options = alternatives(node)
     if any(option.get("type") in ("array", "object") for option in options):
         options.sort(key=lambda option: option.get("type") != "null")  # "null or a list, each entry a or b"
-    return " or ".join(_rule_of_one(option) for option in options)
+    return " or ".join(_describe_type(option) for option in options)
 
 
-def _rule_of_one(node: Node) -> str:
+def _describe_type(node: Node) -> str:
     if "enum" in node:
         return "one of " + ", ".join(map(str, node["enum"]))
     if "const" in node:
@@ -115,9 +114,9 @@ def _rule_of_one(node: Node) -> str:
     if kind is None:
         return "any value"
     if kind in ("integer", "number"):
-        return ("a whole number" if kind == "integer" else "a number") + _bounds(node)
+        return ("a whole number" if kind == "integer" else "a number") + _describe_bounds(node)
     if kind == "array":
-        return _rule_of_list(node)
+        return _describe_list(node)
     if kind == "object":
         if "properties" in node:
             return "a section (a mapping of settings)"
@@ -126,22 +125,22 @@ def _rule_of_one(node: Node) -> str:
     return _SCALARS[kind] + (" that is not empty" if node.get("minLength") else "")
 
 
-def _rule_of_list(node: Node) -> str:
-    least = node.get("minItems")
-    most = node.get("maxItems")
+def _describe_list(node: Node) -> str:
+    min_items = node.get("minItems")
+    max_items = node.get("maxItems")
     if "prefixItems" in node:  # a tuple of fixed length
         rules = [rule_of(entry) for entry in node["prefixItems"]]
         entries = f", each entry {rules[0]}" if len(set(rules)) == 1 else f" ({'; '.join(rules)})"
     else:
         entries = f", each entry {rule_of(node['items'])}" if node.get("items") else ""
-    if most is not None and least == most:
-        return f"a list of {most}{entries}"
-    if most is not None:
-        return f"a list of {least or 0} to {most}{entries}"
-    return f"a list of at least {least}{entries}" if least else f"a list{entries}"
+    if max_items is not None and min_items == max_items:
+        return f"a list of {max_items}{entries}"
+    if max_items is not None:
+        return f"a list of {min_items or 0} to {max_items}{entries}"
+    return f"a list of at least {min_items}{entries}" if min_items else f"a list{entries}"
 
 
-def _bounds(node: Node) -> str:
+def _describe_bounds(node: Node) -> str:
     low = node.get("minimum")
     above = node.get("exclusiveMinimum")
     high = node.get("maximum")
@@ -153,7 +152,7 @@ def _bounds(node: Node) -> str:
 
 
 def step_into(node: Node, key: int | str) -> Node | None:
-    """Return the node under ``key``, or None where the node has no such place (a tag of a union, say)."""
+    """Return the child node at ``key``, or None if there is none, as for the tag of a union."""
     for option in alternatives(node):
         if isinstance(key, int) and 0 <= key < len(option.get("prefixItems", ())):
             return option["prefixItems"][key]
@@ -168,7 +167,7 @@ def step_into(node: Node, key: int | str) -> Node | None:
 
 @cache
 def settings(kind: type[Section] = Config) -> dict[str, Node]:
-    """Return what is known of all settings, by path; sections come before what is in them."""
+    """Return the schema node of every setting by path; a section precedes its contents."""
     return dict(_walk(tree_of(kind), ""))
 
 
@@ -205,18 +204,18 @@ def _tables(node: Node, path: str) -> Iterator[str]:
 
 
 def nearest(path: str, kind: type[Section] = Config) -> str:
-    """Return ``" Did you mean 'x'?"`` with the known path nearest to an unknown one, or an empty string.
+    """Return ``" Did you mean 'x'?"`` with the known path closest to an unknown one, or an empty string.
 
-    The same name in another section comes first (a setting in the wrong place), then a similar name in the
-    same section (a typing error), then a similar name anywhere.
+    The order of preference is: the same name in another section (a misplaced setting), a similar name in
+    the same section (a typo), and a similar name anywhere.
     """
     parent, _, name = path.rpartition(".")
-    known = list(settings(kind))
-    elsewhere = [other for other in known if other.rpartition(".")[2] == name]
+    paths = list(settings(kind))
+    elsewhere = [other for other in paths if other.rpartition(".")[2] == name]
     if elsewhere:
         return f" Did you mean {' or '.join(map(repr, elsewhere))}?"
-    siblings = {other.rpartition(".")[2]: other for other in known if other.rpartition(".")[0] == parent}
-    everywhere = {other.rpartition(".")[2]: other for other in reversed(known)}
+    siblings = {other.rpartition(".")[2]: other for other in paths if other.rpartition(".")[0] == parent}
+    everywhere = {other.rpartition(".")[2]: other for other in reversed(paths)}
     for candidates, cutoff in ((siblings, 0.6), (everywhere, 0.75)):
         near = difflib.get_close_matches(name, candidates, n=1, cutoff=cutoff)
         if near:

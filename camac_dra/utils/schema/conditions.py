@@ -7,7 +7,7 @@ from enum import Enum
 from typing import Any
 
 _NAMES = {"learns": "the learner", "model.network": "the network"}  # properties, not settings
-_DOTTED = "a dotted path"  # matches any
+_DOTTED = "a dotted path"  # matches any dotted path
 
 
 class If(Enum):

@@ -1,4 +1,4 @@
-"""The ``environment.constraints`` section: who shares which capacity, and what each agent may use."""
+"""The ``environment.constraints`` section: capacity groups and per-agent limits."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ class GroupConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Only what is lent may belong to nobody who asks."""
+        """Require at least one member, unless the group is a lent quota."""
         if not self.agents and not self.lent:
             yield "agents", "must have at least 1 entry, got []"
 
 
 class ConstraintsConfig(Section):
-    """Capacity groups, and limits on what each agent may use."""
+    """Capacity groups, per-agent limits and access to resources."""
 
     num_groups: Count = setting(1, "Split the agents and the pool into this many equal groups.")
     groups: list[GroupConfig] | None = setting(

@@ -1,4 +1,4 @@
-"""The ``environment`` section: the decision problem (who asks for what, under which limits and reward)."""
+"""The ``environment`` section: the agents, resources, limits and reward of the decision problem."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ KnownMechanism = Literal[
 ]
 Mechanism = KnownMechanism | CodePath | Function
 Credit = Literal["individual", "team", "marginal"]
-_SHORTEST = 1e-9  # seconds, a step in which every length of time is long enough
-USUAL_CAPACITY = 1000.0  # of a resource without a limit
+_TINY_STEP = 1e-9  # seconds; so short that any duration lasts at least one step
+DEFAULT_CAPACITY = 1000.0  # of a resource without a limit
 SAMPLED: Literal["sampled"] = "sampled"
 
 
@@ -68,7 +68,7 @@ class ObjectiveWeights(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Something must count."""
+        """Require at least one positive weight."""
         if not any(vars(self).values()):
             yield (
                 "service",
@@ -79,7 +79,7 @@ class ObjectiveWeights(Section):
 # The order of the last axis of every array of objectives (B, N, O).
 OBJECTIVES: tuple[str, ...] = tuple(ObjectiveWeights.model_fields)
 
-# Settings of the environment under which rewards are sums of what each resource brings by itself.
+# Environment settings under which the reward is a sum of independent per-resource terms.
 SUM_OVER_RESOURCES: dict[str, str | None] = {
     "reward_fn": None,
     "coupling": "additive",
@@ -247,7 +247,7 @@ class EnvironmentConfig(ForeignProblem):
     seed: Seed = setting(0, "This seed is used if none is passed to reset or to the trainer.")
 
     def settle(self) -> dict[str, str]:
-        """Have ``num_agents`` follow the names, and ``backlog_limit`` patience."""
+        """Derive ``num_agents`` from ``agent_names``, and ``backlog_limit`` from ``patience``."""
         if self.agent_names is not None and "num_agents" not in self.model_fields_set:
             object.__setattr__(self, "num_agents", len(self.agent_names))
         if self.patience is not None and "backlog_limit" not in self.model_fields_set:
@@ -255,7 +255,7 @@ class EnvironmentConfig(ForeignProblem):
         return {}
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Sizes must fit together, and options act only beside what they belong to."""
+        """Yield inconsistent sizes, unknown names and missing options."""
         yield from self.foreign_contradictions()
         if self.factory is not None:
             return
@@ -268,8 +268,8 @@ class EnvironmentConfig(ForeignProblem):
         if (self.action_type, self.coupling) == ("bids", "leontief"):
             yield (
                 "coupling",
-                "must be 'additive' where agents trade, since they bid for each resource by itself, got "
-                "'leontief': take another model.type, such as actor_critic",
+                "must be 'additive' when agents trade, because they bid for each resource separately, got "
+                "'leontief': choose another model.type, such as actor_critic",
             )
         if self.constraints.num_groups > self.num_agents:
             yield (
@@ -278,20 +278,20 @@ class EnvironmentConfig(ForeignProblem):
             )
         names = self.agent_names
         if names is not None and len(names) != self.num_agents:
-            yield "num_agents", f"must be as many as agent_names ({len(names)}), got {self.num_agents}"
+            yield "num_agents", f"must equal the number of agent_names ({len(names)}), got {self.num_agents}"
         if names is not None and len(set(names)) < len(names):
-            twice = next(name for name in names if names.count(name) > 1)
-            yield "agent_names", f"must be different, got {twice!r} {names.count(twice)} times"
-        yield from self._unknown_names()
-        yield from self._waiting()
+            duplicate = next(name for name in names if names.count(name) > 1)
+            yield "agent_names", f"must be unique, got {duplicate!r} {names.count(duplicate)} times"
+        yield from self._check_references()
+        yield from self._check_deadlines_and_quotas()
         if self.weights is not None and len(self.weights) != self.num_agents:
             yield "weights", f"must have num_agents ({self.num_agents}) entries, got {len(self.weights)}"
-        yield from self._missing_options()
+        yield from self._check_options()
         if self.reward_function == "weighted" and self.objective_weights is None and self.reward_fn is None:
             yield "objective_weights", "is needed with reward_function 'weighted', got null"
 
-    def _unknown_names(self) -> Iterator[tuple[str, str]]:
-        """Constraints and edges must name agents and resources that there are."""
+    def _check_references(self) -> Iterator[tuple[str, str]]:
+        """Yield references to agents or resources that do not exist."""
         constraints = self.constraints
         groups = list(enumerate(self.constraints.groups or ()))
         access = constraints.access or {}
@@ -304,37 +304,40 @@ class EnvironmentConfig(ForeignProblem):
             (f"{path}.{j}", name) for path, named in agents.items() for j, name in enumerate(named)
         ):
             if self.agent_index(agent) < 0:
-                known = f"0 to {self.num_agents - 1} or {self.agent_ids[0]} to {self.agent_ids[-1]}"
-                yield path, f"must be an agent, {known}, got {agent!r}"
+                valid = f"0 to {self.num_agents - 1} or {self.agent_ids[0]} to {self.agent_ids[-1]}"
+                yield path, f"must be an agent, {valid}, got {agent!r}"
         resources: dict[str, Iterable[str]] = {"access": access, "agent_limits": agent_limits}
         resources |= {f"groups.{i}.limits": group.limits for i, group in groups}
         constrained = (
             (f"constraints.{p}.{name}", name) for p, limits in resources.items() for name in limits
         )
-        whole = ((f"whole_units.{place}", name) for place, name in enumerate(self.whole_units))
+        whole = ((f"whole_units.{index}", name) for index, name in enumerate(self.whole_units))
         for path, name in (*constrained, *whole):
             if self.resource_index(name) < 0:
-                known = ", ".join(self.resource_ids)
+                valid = ", ".join(self.resource_ids)
                 hint = did_you_mean(name, self.resource_ids)
-                yield path, f"must be a resource, one of {known}, got {name!r}.{hint}"
+                yield path, f"must be a resource, one of {valid}, got {name!r}.{hint}"
 
-    def _waiting(self) -> Iterator[tuple[str, str]]:
-        """Patience must be known of every agent, and whose own units it uses."""
+    def _check_deadlines_and_quotas(self) -> Iterator[tuple[str, str]]:
+        """Check that every agent has a valid deadline and belongs to at most one lent group."""
         patience = {} if self.patience is None else self.patience
         if not isinstance(patience, dict):
             patience = dict.fromkeys(self.agent_ids, patience)
-        if self.patience is not None and (wrong := set(self.agent_ids) ^ set(patience)):
-            yield "patience", f"must be one for all, or have each agent by its name, not so {min(wrong)!r}"
+        if self.patience is not None and (mismatched := set(self.agent_ids) ^ set(patience)):
+            yield (
+                "patience",
+                f"must be one value or list exactly the agents' names, got a mismatch at {min(mismatched)!r}",
+            )
         for length in set(patience.values()):
             try:
-                in_steps(length, _SHORTEST)
+                in_steps(length, _TINY_STEP)
             except ValueError as error:
                 yield "patience", str(error)
-        teams = [self.agent_index(one) for group in self.lent_groups for one in group.agents]
+        teams = [self.agent_index(member) for group in self.lent_groups for member in group.agents]
         if len(set(teams)) < len(teams):
-            yield "constraints.groups", "must have an agent in one group that is lent at most, got one in two"
+            yield "constraints.groups", "must put each agent in at most one lent group, got an agent in two"
 
-    def _missing_options(self) -> Iterator[tuple[str, str]]:
+    def _check_options(self) -> Iterator[tuple[str, str]]:
         if self.topology == "graphml" and self.topology_options.file is None:
             yield "topology_options.file", "is needed with topology 'graphml'"
         sessions = self.dynamics.sessions
@@ -342,12 +345,12 @@ class EnvironmentConfig(ForeignProblem):
         if choices is not None and (self.action_type, self.action_size) != ("discrete", len(choices)):
             yield (
                 "dynamics.sessions.plan.choices",
-                f"must be as many as action_size, with action_type 'discrete', got {len(choices)} with "
+                f"must have action_size entries, with action_type 'discrete', got {len(choices)} with "
                 f"{self.action_size} and {self.action_type!r}",
             )
 
     def held_out(self) -> EnvironmentConfig:
-        """Return the problem that evaluation plays: the same, on other days or traces where it has them."""
+        """Return the environment for evaluation, which uses the held-out days or traces if there are any."""
         if self.factory is not None:
             return self
         changed: dict[str, Any] = {"dynamics": self.dynamics.held_out()}
@@ -358,27 +361,27 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def lent_groups(self) -> list[GroupConfig]:
-        """The groups that say who has what of the pool today, and bind nobody."""
+        """The groups that record current quotas, which are not enforced."""
         return [group for group in self.constraints.groups or () if group.lent]
 
     def must_have(self, reason: str, **settings: Any) -> None:
-        """Raise `ConfigurationError` unless these settings are as they must be for some reason."""
-        for name, right in settings.items():
-            if (given := getattr(self, name)) != right:
-                rule = f"must be {shown(right)} {reason}, got {shown(given)}"
+        """Raise `ConfigurationError`, quoting ``reason``, unless the settings have the given values."""
+        for name, required in settings.items():
+            if (actual := getattr(self, name)) != required:
+                rule = f"must be {shown(required)} {reason}, got {shown(actual)}"
                 raise ConfigurationError(f"environment.{name}: {rule}")
 
     @property
     def drawn_weights(self) -> tuple[list[float], list[float]]:
-        """What a served unit may be worth to an agent, and how likely each is, where ``weights`` are null."""
+        """The possible agent weights and their probabilities, used if ``weights`` is null."""
         return ([1.0, 2.0, 4.0], [0.5, 0.3, 0.2]) if self.dynamics.kind == "synthetic" else ([1.0], [1.0])
 
     @property
     def mean_weight(self) -> float:
-        """What a served unit is worth on average."""
+        """The mean value of one served unit."""
         if self.weights is not None:
             return sum(self.weights) / len(self.weights)
-        return sum(value * likely for value, likely in zip(*self.drawn_weights, strict=True))
+        return sum(value * probability for value, probability in zip(*self.drawn_weights, strict=True))
 
     @property
     def resource_ids(self) -> list[str]:
@@ -388,21 +391,21 @@ class EnvironmentConfig(ForeignProblem):
 
     @property
     def capacities(self) -> dict[str, float]:
-        """What the pool has of each resource per step."""
-        return {name: self.resource_limits.get(name, USUAL_CAPACITY) for name in self.resource_ids}
+        """The pool's capacity per step, by resource."""
+        return {name: self.resource_limits.get(name, DEFAULT_CAPACITY) for name in self.resource_ids}
 
     def agent_index(self, agent: int | str) -> int:
-        """Return the place of an agent given by place or name, -1 where there is no such agent."""
+        """Return the index of an agent given by index or name, or -1 if there is no such agent."""
         if isinstance(agent, int):
-            place = agent
+            index = agent
         elif self.agent_names is not None:
-            place = self.agent_names.index(agent) if agent in self.agent_names else -1
+            index = self.agent_names.index(agent) if agent in self.agent_names else -1
         else:
-            place = _numbered(self.agent_prefix, agent)
-        return place if 0 <= place < self.num_agents else -1
+            index = _parse_index(self.agent_prefix, agent)
+        return index if 0 <= index < self.num_agents else -1
 
     def resource_index(self, name: str) -> int:
-        """Return the place of a resource, -1 where there is no such resource."""
+        """Return the index of a resource, or -1 if there is no such resource."""
         names = self.resource_ids
         return names.index(name) if name in names else -1
 
@@ -414,7 +417,7 @@ class EnvironmentConfig(ForeignProblem):
         return [f"{self.agent_prefix}_{i}" for i in range(self.num_agents)]
 
 
-def _numbered(prefix: str, name: str) -> int:
-    """Return the number in a name such as PREFIX_3, -1 where it is not one of these."""
+def _parse_index(prefix: str, name: str) -> int:
+    """Return the index in a name such as PREFIX_3, or -1 if the name has another form."""
     before, _, number = name.rpartition("_")
     return int(number) if before == prefix and re.fullmatch("0|[1-9][0-9]{0,17}", number) else -1

@@ -1,6 +1,4 @@
-"""The part of the ``environment`` section that names somebody else's environment instead of the allocation
-problem.
-"""
+"""The settings of the ``environment`` section that select a third-party environment."""
 
 from __future__ import annotations
 
@@ -13,12 +11,13 @@ from camac_dra.utils.schema.base import CodePath, Section, setting
 from camac_dra.utils.schema.conditions import If
 
 FOREIGN_SETTINGS = ("factory", "factory_options", "baselines")
-ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # what has a meaning beside a factory
+ALL_FOREIGN = (*FOREIGN_SETTINGS, "max_episode_length")  # the settings that apply with a factory
 
 
 class ForeignProblem(Section):
-    """Somebody else's environment. Where ``factory`` is given, the section holds nothing but these settings
-    and ``max_episode_length``, and is written without the others.
+    """The settings for a third-party environment.
+
+    If ``factory`` is set, only these settings and ``max_episode_length`` apply, and only they are saved.
     """
 
     factory: CodePath | None = setting(
@@ -40,16 +39,16 @@ class ForeignProblem(Section):
     )
 
     @model_serializer(mode="wrap")
-    def _only_what_acts(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
+    def _serialize_applicable(self, handler: SerializerFunctionWrapHandler) -> dict[str, Any]:
         data: dict[str, Any] = handler(self)
         return data if self.factory is None else {name: data[name] for name in ALL_FOREIGN if name in data}
 
     def foreign_contradictions(self) -> Iterator[tuple[str, str]]:
-        """Baselines have names of their own; nobody else says how long episodes are."""
+        """Require unique baseline names, and an explicit episode length with a factory."""
         names = ["trained", "random", *(path.rpartition(".")[2] for path in self.baselines)]
         for i, name in enumerate(names[2:]):
             if name in names[: i + 2]:
-                yield f"baselines.{i}", f"must have a function name of its own, got {name!r}"
+                yield f"baselines.{i}", f"must have a unique function name, got {name!r}"
         if self.factory is not None and "max_episode_length" not in self.model_fields_set:
             yield (
                 "max_episode_length",

@@ -1,4 +1,4 @@
-"""The ``model`` section: the network and what is specific to its kind."""
+"""The ``model`` section: the network type and its hyperparameters."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from camac_dra.utils.errors import did_you_mean
 from camac_dra.utils.schema.base import DOTTED, Count, Positive, Probability, Section, Text, setting
 from camac_dra.utils.schema.conditions import If
 
-# What ``model.type`` knows besides dotted paths. A new algorithm or network is a file and a line here.
+# Built-in values of ``model.type``. To add an algorithm or network, write its module and list it here.
 ALGORITHMS = {
     "dqn": "camac_dra.training.algorithms.dqn.DQN",
     "sac": "camac_dra.training.algorithms.sac.SAC",
@@ -23,7 +23,7 @@ ALGORITHMS = {
     "auction": "camac_dra.training.algorithms.auction.Auction",
     "evolution": "camac_dra.training.algorithms.evolution.Evolution",
 }
-# Algorithms that learn a distribution of actions, as PPO does for networks. The others' noise only explores.
+# Algorithms that learn a stochastic policy, as PPO does for NETWORKS. The others add noise only to explore.
 STOCHASTIC = ("actor_critic", "policy_gradient", "sac")
 MOST_LIKELY = "most_likely"
 SAMPLED = "sampled"
@@ -36,7 +36,7 @@ NETWORKS = {  # trained by PPO
     "choice": "camac_dra.models.networks.choice.ChoiceNetwork",
 }
 KNOWN_MODELS = ChainMap(NETWORKS, ALGORITHMS)
-ENTITY_MODELS = ("attention", "gnn", "communication")  # see others row by row
+ENTITY_MODELS = ("attention", "gnn", "communication")  # observe one row per agent
 REPLAY_MODELS = ("dqn", "sac")
 _MAY_BE_LINEAR = ("actor_critic", "policy_gradient", "evolution", *REPLAY_MODELS)
 
@@ -128,20 +128,20 @@ class ModelConfig(Section):
 
     @property
     def network(self) -> str:
-        """What the layers are: the ``body`` where there is one, else what the ``type`` has."""
+        """The network architecture: ``body`` if it is set, otherwise ``type``."""
         return self.body or self.type
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """The type must be known or a path; heads have equal shares of a width."""
+        """Check the type and body, and that the number of heads divides the layer width."""
         if "<locals>" in self.type:
             rule = "must be defined at the top level of a module or script, so that a checkpoint can name it"
             yield "type", f"{rule}, got {self.type}, which is defined in a function"
         elif self.type not in KNOWN_MODELS and not re.fullmatch(DOTTED, self.type):
-            known = f"must be one of {', '.join(KNOWN_MODELS)}, or the dotted path of a class"
-            yield "type", f"{known}, got {self.type!r}.{did_you_mean(self.type, KNOWN_MODELS)}"
+            expected = f"must be one of {', '.join(KNOWN_MODELS)}, or the dotted path of a class"
+            yield "type", f"{expected}, got {self.type!r}.{did_you_mean(self.type, KNOWN_MODELS)}"
         if self.body not in (None, *ENTITY_MODELS) and not re.fullmatch(DOTTED, self.body or ""):
-            known = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
-            yield "body", f"{known}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
+            expected = f"must be one of {', '.join(ENTITY_MODELS)}, or the dotted path of a class"
+            yield "body", f"{expected}, got {self.body!r}.{did_you_mean(self.body, ENTITY_MODELS)}"
         if self.bidding == "slack" and self.body is not None:
             yield "body", f"must be null with model.bidding 'slack', got {self.body!r}"
         if not self.hidden_sizes and self.network not in _MAY_BE_LINEAR:

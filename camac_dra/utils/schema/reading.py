@@ -1,4 +1,4 @@
-"""Values given as text, on a command line, read by the type of their setting."""
+"""Parse command-line values according to the type of their setting."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from camac_dra.utils.schema.catalog import Node, alternatives, step_into, tree_o
 from camac_dra.utils.schema.traces import KINDS, DynamicsConfig
 from camac_dra.utils.schema.yaml_format import TEXT, parse_yaml, plain_tag
 
-# What a JSON schema calls the types that YAML sees in plain text.
-_KINDS = {
+# JSON schema types for the tags of unquoted YAML scalars.
+_JSON_TYPES = {
     "tag:yaml.org,2002:null": ["null"],
     "tag:yaml.org,2002:bool": ["boolean"],
     "tag:yaml.org,2002:int": ["integer", "number"],
@@ -24,14 +24,14 @@ _KINDS = {
 
 
 def read_value(path: str, text: str) -> Any:
-    """Return the value that a text stands for, by the type of the setting at a dotted path.
+    """Parse the text of a value according to the type of the setting at a dotted path.
 
-    A setting that takes strings gets the text to the last character: ``007`` and ``a #1`` are names. Null,
-    numbers, lists and mappings are read as YAML where it takes these as well. Quotes around all of the text
-    are taken off, so that ``"null"`` is a name. A setting that takes no strings is read as YAML.
+    A setting that takes strings gets the text verbatim, so ``007`` and ``a #1`` are valid names. Null,
+    numbers, lists and mappings are parsed as YAML if the setting also accepts them. Enclosing quotes are
+    removed, so ``"null"`` is a string. For all other settings, the text is parsed as YAML.
 
     Raises:
-        ConfigurationError: it is not valid YAML where it has to be.
+        ConfigurationError: the text must be parsed as YAML and is malformed.
     """
     node, is_whole = _node_at(path), False
 
@@ -47,58 +47,63 @@ def read_value(path: str, text: str) -> Any:
     except ConfigurationError:
         return text
     if isinstance(value, list | dict):
-        known = _takes(node, "array" if isinstance(value, list) else "object")
+        accepted = _accepts(node, "array" if isinstance(value, list) else "object")
     else:
-        known = text[0] in "'\""
-    return value if is_whole and known else text
+        accepted = text[0] in "'\""
+    return value if is_whole and accepted else text
 
 
 def _node_at(path: str) -> Node | None:
     node = tree_of(Config)
     rest = path.split(".")
     if f"{path}.".startswith("environment.dynamics.options."):
-        node = _options_of_fields()
+        node = _scenario_options_schema()
         rest = rest[3:]
     for name in rest:
-        if (below := step_into(node, name)) is None:
+        if (child := step_into(node, name)) is None:
             return None
-        node = below
+        node = child
     return node
 
 
 @cache
-def _options_of_fields() -> Node:
-    """Return what ``environment.dynamics.options`` may say in any of our fields."""
+def _scenario_options_schema() -> Node:
+    """Return a schema for ``environment.dynamics.options`` that covers all built-in scenarios."""
     from camac_dra.environment.dynamics import dynamics_class  # a higher layer, which imports this one
 
-    found: dict[str, Node] = {}
+    options: dict[str, Node] = {}
     for kind in KINDS.keys() - DynamicsConfig.model_fields.keys():
         scenario = dynamics_class(EnvironmentConfig(dynamics=DynamicsConfig(kind=kind)))
         tree = tree_of(scenario.Settings)
         for option, node in tree["properties"].items():
-            found.setdefault(option, {"anyOf": []})["anyOf"] += alternatives(node)
-    return {"type": "object", "properties": {**found, "evaluation": {"type": "object", "properties": found}}}
+            options.setdefault(option, {"anyOf": []})["anyOf"] += alternatives(node)
+    return {
+        "type": "object",
+        "properties": {**options, "evaluation": {"type": "object", "properties": options}},
+    }
 
 
-def _takes(node: Node | None, kind: str) -> bool:
-    """Return whether a setting takes such values; what is not known may take all."""
+def _accepts(node: Node | None, kind: str) -> bool:
+    """Return whether a setting accepts a JSON type; an unknown setting accepts every type."""
     return node is None or kind in {option.get("type") for option in alternatives(node)}
 
 
 def _is_text(text: str, tag: str, node: Node | None) -> bool:
-    """Return whether a setting takes for text what YAML sees as ``tag``; 007 is a name, not a number.
+    """Return whether a scalar that YAML resolves to ``tag`` should be read as a string, such as 007.
 
-    One of a few choices is a word of ours, not text of somebody's.
+    Settings with a fixed set of choices are not free text, so this is False for them.
     """
     if node is not None and any("enum" in option for option in alternatives(node)):
         return False
-    kinds = _KINDS.get(tag, [])
+    kinds = _JSON_TYPES.get(tag, [])
     padded = re.match("0[0-9]", text)
-    return _takes(node, "string") and (padded is not None or not any(_takes(node, kind) for kind in kinds))
+    return _accepts(node, "string") and (
+        padded is not None or not any(_accepts(node, kind) for kind in kinds)
+    )
 
 
 def _keep_text(value: yaml.Node, node: Node | None) -> None:
-    """Have what a setting takes as text read as such, whatever it looks like."""
+    """Retag scalars as strings, recursively, wherever the schema expects text."""
     if node is None:
         return
     if isinstance(value, yaml.ScalarNode):

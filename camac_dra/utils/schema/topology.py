@@ -1,4 +1,4 @@
-"""Who is connected to whom: ``environment.topology`` and its options."""
+"""The communication graph: ``environment.topology`` and its options."""
 
 from __future__ import annotations
 

@@ -25,7 +25,7 @@ from camac_dra.utils.schema.base import (
 )
 from camac_dra.utils.schema.conditions import If
 
-# What ``dynamics.kind`` knows by name. A new field is a class in environment/scenarios/ and a line here.
+# Built-in values of ``dynamics.kind``. Write a new scenario in environment/scenarios/ and list it here.
 KINDS: dict[str, str] = {
     "synthetic": "camac_dra.environment.dynamics.synthetic.SyntheticDynamics",
     "replay": "camac_dra.environment.dynamics.replay.ReplayDynamics",
@@ -44,14 +44,14 @@ _Traced = TypeVar("_Traced", "ReplayConfig", "SessionsConfig")
 Stay = Annotated[float, Field(gt=0, le=1)]
 
 
-def _day(text: str) -> str:
+def _check_day(text: str) -> str:
     with suppress(ValueError):
         if date.fromisoformat(text).isoformat() == text:
             return text
     raise ValueError(f"must be a day as YYYY-MM-DD, got {text!r}")
 
 
-def _timezone(name: str) -> str:
+def _check_timezone(name: str) -> str:
     try:
         ZoneInfo(name)
     except (ZoneInfoNotFoundError, ValueError, OSError):
@@ -59,21 +59,21 @@ def _timezone(name: str) -> str:
     return name
 
 
-def _rising(given: list[float]) -> list[float]:
-    if given[0] > given[1]:
-        raise ValueError(f"must be [low, high] with low <= high, got {given}")
-    return given
+def _check_range(bounds: list[float]) -> list[float]:
+    if bounds[0] > bounds[1]:
+        raise ValueError(f"must be [low, high] with low <= high, got {bounds}")
+    return bounds
 
 
-def _number(hour: Any) -> Any:
-    """Take an hour written as a name, as JSON has them."""
+def _parse_hour(hour: Any) -> Any:
+    """Convert an hour given as a string to an int, since JSON keys are always strings."""
     return int(hour) if isinstance(hour, str) and re.fullmatch("[0-9]{1,2}", hour) else hour
 
 
-Hour = Annotated[int, Field(ge=0, le=23), BeforeValidator(_number)]
-Day = Annotated[str, AfterValidator(_day)]
-Timezone = Annotated[str, AfterValidator(_timezone)]
-Range = Annotated[list[Positive], Field(min_length=2, max_length=2), AfterValidator(_rising)]
+Hour = Annotated[int, Field(ge=0, le=23), BeforeValidator(_parse_hour)]
+Day = Annotated[str, AfterValidator(_check_day)]
+Timezone = Annotated[str, AfterValidator(_check_timezone)]
+Range = Annotated[list[Positive], Field(min_length=2, max_length=2), AfterValidator(_check_range)]
 
 
 class SyntheticConfig(Section):
@@ -220,8 +220,8 @@ class SessionsEvaluation(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Days must not be upside down."""
-        yield from _upside_down(self.start, self.end)
+        """Check that ``end`` is not before ``start``."""
+        yield from _check_day_order(self.start, self.end)
 
 
 class SessionPlan(Section):
@@ -311,8 +311,8 @@ class SessionsConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """Days must not be upside down."""
-        yield from _upside_down(self.start, self.end)
+        """Check that ``end`` is not before ``start``."""
+        yield from _check_day_order(self.start, self.end)
 
     def held_out(self) -> SessionsConfig:
         """Return the settings for evaluation."""
@@ -320,7 +320,7 @@ class SessionsConfig(Section):
 
 
 class DynamicsConfig(Section):
-    """The scenario: what agents may request in each step, and what happens to the grants."""
+    """The scenario, which determines the demand in each step and the effect of the grants."""
 
     kind: str = setting(
         "synthetic",
@@ -343,7 +343,7 @@ class DynamicsConfig(Section):
     )
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """The kind must be known or a path, and some need settings of their own."""
+        """Check that the kind is built in or a dotted path, and that its section is present."""
         if self.kind not in KINDS and not re.fullmatch(DOTTED, self.kind):
             rule = f"must be one of {', '.join(KINDS)}, or the dotted path of a Dynamics, got {self.kind!r}"
             yield "kind", f"{rule}.{did_you_mean(self.kind, KINDS)}"
@@ -353,7 +353,7 @@ class DynamicsConfig(Section):
             yield "options.evaluation", f"must be a mapping of options, got {self.options['evaluation']!r}"
 
     def held_out(self) -> DynamicsConfig:
-        """Return the dynamics that evaluation plays on: other days or traces where the section has them."""
+        """Return the dynamics for evaluation, which use the held-out days or traces if there are any."""
         replay = self.replay and self.replay.held_out()
         sessions = self.sessions and self.sessions.held_out()
         options = {**self.training_options, **self.options.get("evaluation", {})}
@@ -361,7 +361,7 @@ class DynamicsConfig(Section):
 
     @property
     def evaluation_length(self) -> int | None:
-        """Steps of a held-out episode; None: as in training."""
+        """The number of steps in a held-out episode, or None if it is the same as in training."""
         if self.kind == "gpu_carbon":
             length = self.options.get("evaluation", {}).get("episode_length")
             return length if isinstance(length, int) and length > 0 else None  # the scenario checks it
@@ -381,14 +381,18 @@ class DynamicsConfig(Section):
 
 
 def _held_out(training: _Traced, evaluation: ReplayEvaluation | SessionsEvaluation | None) -> _Traced:
-    """Return the training's settings with those of evaluation in their place; a range is never inherited."""
+    """Return the training settings with the evaluation overrides; start and end are never inherited."""
     if evaluation is None:
         return training
-    own = evaluation.model_dump(exclude={"episode_length"})  # which is the environment's
-    changed = {name: value for name, value in own.items() if value is not None or name in ("start", "end")}
+    overrides = evaluation.model_dump(
+        exclude={"episode_length"}
+    )  # that one belongs to the environment section
+    changed = {
+        name: value for name, value in overrides.items() if value is not None or name in ("start", "end")
+    }
     return training.model_copy(update={**changed, "evaluation": None})
 
 
-def _upside_down(start: str | None, end: str | None) -> Iterator[tuple[str, str]]:
+def _check_day_order(start: str | None, end: str | None) -> Iterator[tuple[str, str]]:
     if start is not None and end is not None and start > end:
         yield "end", f"must not be before start ({start}), got {end!r}"

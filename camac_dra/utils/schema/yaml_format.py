@@ -15,8 +15,8 @@ import yaml
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import shown
 
-MOST_DIGITS = 100  # of a whole number that is looked at
-MOST_NODES = 200_000  # with aliases expanded: a small file can stand for billions
+MAX_DIGITS = 100  # longer integers are rejected without being parsed
+MAX_NODES = 200_000  # with aliases expanded: a small file can expand to billions
 DEEPEST = 50
 
 TEXT = "tag:yaml.org,2002:str"
@@ -34,21 +34,26 @@ _RESOLVERS = (
 
 
 class _Loader(yaml.SafeLoader):
-    """YAML 1.2's plain scalars; mappings with a key given twice are refused."""
+    """A loader that resolves scalars as YAML 1.2 does and rejects duplicate keys."""
 
     yaml_implicit_resolvers: dict[str, Any] = {}  # noqa: RUF012 (PyYAML copies it on the first addition)
 
     def construct_object(self, node: yaml.Node, deep: bool = False) -> Any:
-        """Say what is wrong with a value that is not of the kind that its tag says."""
+        """Report a value that does not match its tag as a YAML error with a position."""
         try:
             return super().construct_object(node, deep)
         except (ArithmeticError, AttributeError, LookupError, ValueError) as error:
-            given, kind = shown(node.value), node.tag.removeprefix("tag:yaml.org,2002:")
-            reason = str(error) if isinstance(error, ConfigurationError) else f"{given} is no !!{kind}"
+            value_text = shown(node.value)
+            kind = node.tag.removeprefix("tag:yaml.org,2002:")
+            reason = (
+                str(error)
+                if isinstance(error, ConfigurationError)
+                else f"{value_text} is not a valid !!{kind}"
+            )
             raise yaml.constructor.ConstructorError(None, None, reason, node.start_mark) from None
 
     def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
-        """Refuse a key that is there already, instead of letting the last one win."""
+        """Reject duplicate keys instead of keeping the last value."""
         first: dict[str, int] = {}
         for key, _ in node.value:
             if key.tag != "tag:yaml.org,2002:merge" and key.value in first:
@@ -57,21 +62,21 @@ class _Loader(yaml.SafeLoader):
             first[key.value] = key.start_mark.line + 1
         return super().construct_mapping(node, deep)
 
-    def construct_whole(self, node: yaml.ScalarNode) -> int:
-        """Leading zeros are no octal notation, as YAML 1.2 has it; underscores may group digits."""
+    def construct_int(self, node: yaml.ScalarNode) -> int:
+        """Parse an integer. As in YAML 1.2, a leading zero does not mean octal; underscores are ignored."""
         text = str(self.construct_scalar(node)).replace("_", "")
         return parse_int(text, 0 if re.match("0[xo]", text) else 10)
 
 
 class _Dumper(yaml.SafeDumper):
-    """Quotes what either version of YAML would take for something else than a string."""
+    """A dumper that quotes any string that YAML 1.1 or 1.2 would read as another type."""
 
     def ignore_aliases(self, data: Any) -> bool:
         """Write equal objects out in full."""
         return True
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        """Escape what cannot be printed, line breaks of all kinds among it."""
+        """Escape unprintable characters, including all kinds of line break."""
         style = None if text.isprintable() else '"'
         return self.represent_scalar(TEXT, text, style=style)
 
@@ -80,12 +85,12 @@ for _tag, _pattern, _first in _RESOLVERS:
     _Loader.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
     _Dumper.add_implicit_resolver(_tag, re.compile(rf"(?:{_pattern})\Z"), _first)
 _Dumper.add_representer(str, _Dumper.represent_text)
-_Loader.add_constructor("tag:yaml.org,2002:int", _Loader.construct_whole)
+_Loader.add_constructor("tag:yaml.org,2002:int", _Loader.construct_int)
 
 
 def parse_int(text: str, base: int = 10) -> int:
     """Parse an integer; raise `ConfigurationError` unless its magnitude is below 2^63."""
-    if len(text) <= MOST_DIGITS and abs(number := int(text, base)) < 2**63:
+    if len(text) <= MAX_DIGITS and abs(number := int(text, base)) < 2**63:
         return number
     raise ConfigurationError(f"a whole number must be below 2^63, got one of {len(text)} digits")
 
@@ -96,12 +101,12 @@ def parse_yaml(
     places: dict[str, str] | None = None,
     retype: Callable[[yaml.Node], None] | None = None,
 ) -> Any:
-    """Return what a YAML text stands for; ``places`` gets the line of each setting by its dotted path.
+    """Parse a YAML document, and record the line of each setting in ``places`` by dotted path.
 
-    ``retype`` may change what a scalar is taken for, by its tag, before it is read.
+    ``retype`` is called with the root node, and may change the tags of scalars before they are converted.
 
     Raises:
-        ConfigurationError: malformed, a key given twice, or nested or repeated beyond all reason.
+        ConfigurationError: the text is malformed, has a duplicate key, or is too deep or too large.
     """
     try:
         loader = _Loader(text)
@@ -109,8 +114,8 @@ def parse_yaml(
         if node is None:
             return None
         for count, (path, line) in enumerate(_walk(node, "", 0)):
-            if count > MOST_NODES:
-                raise ConfigurationError(f"{name}: must have at most {MOST_NODES} entries, aliases included")
+            if count > MAX_NODES:
+                raise ConfigurationError(f"{name}: must have at most {MAX_NODES} entries, aliases included")
             if places is not None:
                 places.setdefault(path, f"line {line}")
         if retype is not None:
@@ -127,7 +132,7 @@ def parse_yaml(
 
 
 def plain_tag(text: str) -> str:
-    """Return what YAML takes a whole text without quotes for: the tag of a number, of null, `TEXT`, ..."""
+    """Return the tag that YAML gives to an unquoted scalar, such as `TEXT` or the tag for null."""
     return str(_Loader("").resolve(yaml.ScalarNode, text, (True, False)))
 
 
@@ -152,9 +157,9 @@ def _walk(node: yaml.Node, path: str, depth: int) -> Iterator[tuple[str, int]]:
             if not isinstance(key, yaml.ScalarNode):
                 problem = f"a key must be a name, got a {'list' if key.id == 'sequence' else key.id}"
                 raise yaml.constructor.ConstructorError(None, None, problem, key.start_mark)
-            below = f"{path}.{key.value}" if path else str(key.value)
-            yield below, key.start_mark.line + 1
-            yield from _walk(value, below, depth + 1)
+            child_path = f"{path}.{key.value}" if path else str(key.value)
+            yield child_path, key.start_mark.line + 1
+            yield from _walk(value, child_path, depth + 1)
     elif isinstance(node, yaml.SequenceNode):
         for i, value in enumerate(node.value):
             yield f"{path}.{i}", value.start_mark.line + 1

@@ -1,4 +1,4 @@
-"""Decimal points, decimal commas, and separators of thousands."""
+"""Handle decimal points, decimal commas and thousands separators."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ NUMBER = rf"[+−-]?(?:{DIGITS})(?:[eE][+-]?\d+)?".replace(r"\s", " \u00a0\u202f
 AMBIGUOUS = r"[+−-]?[1-9]\d{0,2}[.,]\d{3}"  # 1,234
 AMBIGUITY = "may mean thousands or decimals: write it without a separator of thousands, or with four decimals"
 OTHER = {",": ".", ".": ","}
-_SAMPLE = 20  # numbers that show the decimal sign of a column
+_SAMPLE = 20  # numbers sampled to detect a column's decimal separator
 
 
 def sign_shown_by(text: str) -> str:
-    """Return the decimal sign that a number shows by itself; empty for 12 and for 1,234."""
+    """Return a number's decimal separator, or ``""`` if it has none (12) or is ambiguous (1,234)."""
     signs: list[str] = re.findall(r"[.,]", text)
     if len(signs) > 1:
         return OTHER[signs[0]] if signs[0] == signs[-1] else signs[-1]  # 1,234,567 and 1,234.5
@@ -24,7 +24,7 @@ def sign_shown_by(text: str) -> str:
 
 
 def signs_shown_by(cells: pd.Series, separator: str) -> set[str]:
-    """Return the decimal signs that the numbers among some cells leave no doubt about."""
+    """Return the decimal separators used by the unambiguous numbers in some cells."""
     signs = set()
     for sign in OTHER:
         marked = cells[cells.str.contains(sign, regex=False)]
@@ -33,19 +33,19 @@ def signs_shown_by(cells: pd.Series, separator: str) -> set[str]:
             clear = numbers[~numbers.str.fullmatch(AMBIGUOUS)]
             signs |= set(map(sign_shown_by, clear.iloc[:_SAMPLE]))
             if sign == "." and separator == "," and len(clear) < len(numbers):
-                signs.add(".")  # between commas, 1.234 is never a thousand
+                signs.add(".")  # in a comma-separated file, 1.234 is always a decimal
     return signs - {""}
 
 
 def decimal_signs(shown: Sequence[set[str]], separator: str) -> list[str]:
-    """Return each column's decimal sign: the one ``shown`` in it, or else in others; empty if unknown."""
+    """Return each column's decimal separator, falling back on the other columns'; ``""`` if unknown."""
     usual = set[str]().union(*shown) or ({"."} if separator == "," else set())
     candidates = [own or usual for own in shown]
     return [min(signs) if len(signs) == 1 else "" for signs in candidates]
 
 
 def with_decimal_point(cells: pd.Series, decimal: str) -> pd.Series:
-    """Return cells with their numbers as Python writes them; ``decimal`` only decides those like 1,234."""
+    """Rewrite numbers in Python's notation; ``decimal`` only resolves ambiguous ones such as 1,234."""
     plain = cells.str.fullmatch(rf"-?\d+(?:[{decimal}]\d*)?(?:[eE][+-]?\d+)?")
     result = cells if decimal == "." else cells.mask(plain, cells.str.replace(",", ".", regex=False))
     others = cells[~plain]
@@ -59,7 +59,7 @@ def with_decimal_point(cells: pd.Series, decimal: str) -> pd.Series:
 
 
 def without_thousands(digits: pd.Series, decimal: str) -> pd.Series:
-    """Return numbers (D,) without separators of thousands; ``decimal`` only decides those like 1,234."""
+    """Remove thousands separators from numbers (D,); ``decimal`` resolves ambiguous ones such as 1,234."""
     digits = digits.str.replace(r"[^\d.,]", "", regex=True)
     whole = digits.str.fullmatch(rf"[1-9]\d{{0,2}}[{OTHER[decimal]}]\d{{3}}|.*,.*,\d*|.*\..*\.\d*")
     marked = digits.str.replace(r"[.,](\d*)$", r"_\1", regex=True).mask(whole, digits)

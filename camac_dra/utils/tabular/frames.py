@@ -47,7 +47,7 @@ def read_frame(path: Path) -> pd.DataFrame:
 
 
 def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
-    """Rewrite the columns of numbers in place."""
+    """Rewrite the numeric columns in place, with decimal points."""
     numeric = [column for column in range(len(header.names)) if _has_numbers(cells[column])]
     shown = [decimals.signs_shown_by(cells[column], header.separator) for column in numeric]
     for column, sign in zip(numeric, decimals.decimal_signs(shown, header.separator), strict=True):
@@ -68,7 +68,7 @@ def _has_numbers(cells: pd.Series) -> bool:
 
 
 class _Stream(io.RawIOBase):
-    """The text of a file for pandas, which then needs no copy of it in memory."""
+    """A stream of a file's text, so that pandas can read it without a full copy in memory."""
 
     def __init__(self, file: TextFile) -> None:
         self._chunks = filter(None, file.chunks())

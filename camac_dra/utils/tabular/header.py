@@ -1,4 +1,4 @@
-"""Find the header of a table whose column names are known, or that must stay as pandas reads it."""
+"""Find a table's header row, either by known column names or in a way that is compatible with pandas."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Header:
     @property
     def notes(self) -> list[str]:
         """A sentence about the lines above the header, if there are any."""
-        return [f"The table begins in line {self.line}; what stands above is left out."] * (self.line > 1)
+        return [f"The table begins in line {self.line}; the lines above it are skipped."] * (self.line > 1)
 
 
 def folded(heading: str) -> str:
@@ -31,7 +31,7 @@ def folded(heading: str) -> str:
 
 
 def header_with(head: str, names: Sequence[str]) -> Header | None:
-    """Return the first row that has most of these names, or else the first row; None for an empty text."""
+    """Return the first row that matches the most ``names``, or None if the text is empty."""
     wanted = set(map(folded, names))
     rows = [header for separator in SEPARATORS for header in _filled_rows(head, separator)]
 
@@ -42,23 +42,23 @@ def header_with(head: str, names: Sequence[str]) -> Header | None:
 
 
 def data_above(head: str, header: Header) -> int | None:
-    """Return the first line above a header that looks like the row below it, as after sorting a sheet."""
+    """Return the first line above the header that looks like data, as happens after sorting a sheet."""
     rows = _filled_rows(head, header.separator)
-    usual = next((_kinds(row) for row in rows if row.line > header.line), [])
-    above = (row.line for row in rows if row.line < header.line and _kinds(row) == usual)
-    return next(above, None) if any(usual) else None
+    expected = next((_kinds(row) for row in rows if row.line > header.line), [])
+    above = (row.line for row in rows if row.line < header.line and _kinds(row) == expected)
+    return next(above, None) if any(expected) else None
 
 
 def first_header(head: str) -> Header | None:
-    """Return the header of any table; None if it is the first row and has commas, or if that is in doubt."""
+    """Detect a table's header; return None if it is a comma-separated first row, or if unsure."""
     rows = {separator: _filled_rows(head, separator) for separator in ";\t,|"}  # the first wins a tie
     if not all(rows.values()):
         return None
     if declared := re.match(r"sep=([;\t,|])\n", head):  # as Excel reads it
         return next(iter(rows[declared[1]][1:]), None)
-    if _is_even(rows[","]):  # other separators then need their commas to be decimal signs
-        rows = {sign: found for sign, found in rows.items() if sign == "," or _commas_are_decimal(found)}
-    even = [found[0] for found in rows.values() if _is_even(found)]
+    if _has_consistent_width(rows[","]):  # another separator is then plausible only if all commas are decimal
+        rows = {sign: parsed for sign, parsed in rows.items() if sign == "," or _commas_are_decimal(parsed)}
+    even = [parsed[0] for parsed in rows.values() if _has_consistent_width(parsed)]
     first = max(even, key=lambda row: len(row.names), default=rows[","][0])
     is_split = any(len(row.names) > 1 for row in rows[","])  # by commas outside quotation marks
     if len(first.names) == 1 and is_split and ";" in rows and _is_column_of_numbers(rows[";"]):
@@ -75,12 +75,12 @@ def _kinds(row: Header) -> list[str]:
     return [kind_of(cell) for cell in row.names]
 
 
-def _is_even(rows: Sequence[Header]) -> bool:
-    """Whether the first row has several cells, and most others as many."""
+def _has_consistent_width(rows: Sequence[Header]) -> bool:
+    """Return whether the first row has several cells, and most other rows have the same number."""
     width = len(rows[0].names)
     below = [len(row.names) for row in rows[1:]]
     if rows[0].separator != "," and not any("," in name for name in rows[0].names):
-        return width > 1 and (not below or max(below) > 1)  # commas cannot be meant, whatever follows
+        return width > 1 and (not below or max(below) > 1)  # the separator cannot be a comma
     return width > 1 and 2 * below.count(width) >= len(below)
 
 
@@ -93,7 +93,7 @@ def _is_column_of_numbers(rows: Sequence[Header]) -> bool:
 
 
 def _below_title(head: str, first: Header) -> Header | None:
-    """Return the header below the ``first`` row, if that is too short to be one itself."""
+    """Return the header below the ``first`` row, if that row is short enough to be a title."""
     layout = find_layout(head)
     if layout is None or layout.header <= first.line:
         return None

@@ -1,4 +1,4 @@
-"""Where the cells of a text are: what stands between them, and which line names the columns."""
+"""Detect the layout of delimited text: its separator and its header line."""
 
 from __future__ import annotations
 
@@ -13,17 +13,17 @@ from dataclasses import dataclass
 from itertools import islice, pairwise
 
 SEPARATORS = ",;\t|"
-_LINES = 200  # that show the layout
+_LINES = 200  # lines examined to detect the layout
 _CLOCK = re.compile(r"\d+:\d\d.*")
 _DATE = re.compile(r"\d+([-/.])\d+\1\d+.*|\d{4}-\d\d")
 _NUMBER = re.compile(r"[^\w]*\d[\d\W]*([eE][+-]?\d+)?[ A-Za-zµ%]{0,4}")
-_LONG = 90  # characters of a description rather than a heading
-_COUNTED = 4  # numbers of headings that count up, such as hours 1 to 24
+_LONG = 90  # longer cells are descriptions, not headings
+_COUNTED = 4  # this many consecutive integers count as headings, such as hours 1 to 24
 
 
 @dataclass(frozen=True)
 class Layout:
-    """How a text is laid out."""
+    """The separator, column names and first data line of a delimited text."""
 
     separator: str
     names: list[str]
@@ -35,9 +35,11 @@ class Layout:
 
 
 def find_layout(head: str) -> Layout | None:
-    """Return the layout of a text by its first lines; None where these are no table."""
-    found = [layout for sign in SEPARATORS if (layout := _parted_by(sign, head)) is not None]
-    return max(found, key=lambda one: (one.fit, len(one.names), -one.line), default=None)
+    """Detect the layout from the first lines of a text; return None if they are not a table."""
+    results = [layout for sign in SEPARATORS if (layout := _layout_for(sign, head)) is not None]
+    return max(
+        results, key=lambda candidate: (candidate.fit, len(candidate.names), -candidate.line), default=None
+    )
 
 
 def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
@@ -46,15 +48,15 @@ def first_rows(head: str, separator: str) -> tuple[list[list[str]], list[int]]:
     reader = csv.reader(lines, delimiter=separator)
     rows: list[list[str]] = []
     begins = [1]
-    with suppress(csv.Error):  # a cell without end
+    with suppress(csv.Error):  # an unterminated cell
         for row in reader:
             rows.append([cell.strip() for cell in row])
             begins.append(reader.line_num + 1)
     return rows, begins[:-1]
 
 
-def _parted_by(separator: str, head: str) -> Layout | None:
-    """Return the layout if cells are parted by this sign."""
+def _layout_for(separator: str, head: str) -> Layout | None:
+    """Return the layout under the assumption that ``separator`` separates the cells."""
     rows, begins = first_rows(head, separator)
     width = Counter(len(row) for row in rows if any(row)).most_common(1)[0][0] if any(map(any, rows)) else 0
     if width < 2:
@@ -63,57 +65,59 @@ def _parted_by(separator: str, head: str) -> Layout | None:
     usual = _usual_kinds(whole[1:] or whole)
     if not any(usual):
         return None
-    full = sorted(sum(map(bool, row)) for row in whole)[len(whole) // 2]  # cells, of most lines
+    full = sorted(sum(map(bool, row)) for row in whole)[len(whole) // 2]  # median of filled cells
     data = (n for n, row in enumerate(rows) if len(row) == width and _is_data(row, usual, full / 2))
     first = next(data, 0)
     above = [
         number
         for number, row in enumerate(rows[:first])
         if any(row) and abs(len(row) - width) < 2
-        if len(row) == width or not _is_data(_fitted(row, width, last_is_empty=True), usual, 0)
+        if len(row) == width or not _is_data(_fit_to_width(row, width, last_is_empty=True), usual, 0)
     ]
     if not above and any(
         kind == "date" != kind_of(cell) for cell, kind in zip(rows[first], usual, strict=False)
     ):
-        above = [first] * (first + 1 < len(rows))  # numbers as headings, beside that of the dates
+        above = [first] * (first + 1 < len(rows))  # numeric headings next to the date column's heading
     several = any(after - before > 1 for before, after in pairwise(begins))
     if not above:
-        note = "There are no names above the columns: they go by their numbers."
+        note = "The table has no header, so its columns are numbered."
         names = [f"column {n}" for n in range(1, width + 1)]
         return Layout(separator, names, 0, begins[first], several, [note], 0)
-    named = max(above, key=lambda number: (_as_headings(rows[number], usual), number))
-    names = _fitted(
-        rows[named], width, last_is_empty=not any(row[-1] for row in rows[first:] if len(row) == width)
+    header_row = max(above, key=lambda number: (_header_score(rows[number], usual), number))
+    names = _fit_to_width(
+        rows[header_row], width, last_is_empty=not any(row[-1] for row in rows[first:] if len(row) == width)
     )
-    if len({*names} - {""}) < len(names) - names.count("") and named - 1 in above:  # groups stand above
-        names = _with_groups(_fitted(rows[named - 1], width, last_is_empty=True), names)
-    notes = [f"The table begins in line {begins[named]}; what stands above is left out."] * (
-        begins[named] > 1
+    if len({*names} - {""}) < len(names) - names.count("") and header_row - 1 in above:  # group headings
+        names = _with_groups(_fit_to_width(rows[header_row - 1], width, last_is_empty=True), names)
+    notes = [f"The table begins in line {begins[header_row]}; the lines above it are skipped."] * (
+        begins[header_row] > 1
     )
-    fit = 1 + (len(rows[named]) == width or len(rows[named]) > 2)
-    return Layout(separator, _all_different(names), begins[named], begins[named + 1], several, notes, fit)
+    fit = 1 + (len(rows[header_row]) == width or len(rows[header_row]) > 2)
+    return Layout(
+        separator, _unique_names(names), begins[header_row], begins[header_row + 1], several, notes, fit
+    )
 
 
 def kind_of(cell: str) -> str:
-    """Return what a cell is if it begins with digits: the same for all rows of a column."""
+    """Classify a cell as ``date``, ``clock`` or ``number``; return ``""`` for anything else."""
     kinds = {"date": _DATE, "clock": _CLOCK, "number": _NUMBER}
     return next((kind for kind, form in kinds.items() if form.fullmatch(cell)), "")
 
 
 def _usual_kinds(rows: Sequence[Sequence[str]]) -> list[str]:
-    """Return what most cells of each column are."""
+    """Return the most common kind of cell in each column."""
     return [
         Counter(map(kind_of, filled)).most_common(1)[0][0] if (filled := list(filter(None, column))) else ""
         for column in zip(*rows, strict=True)
     ]
 
 
-def _is_data(row: Sequence[str], usual: Sequence[str], least: float) -> bool:
-    """Whether a line has what is usual, unlike names; hours that count up from 1 to 24 are names.
+def _is_data(row: Sequence[str], usual: Sequence[str], min_cells: float) -> bool:
+    """Return whether a row looks like data. Consecutive integers, such as hours 1 to 24, are headings.
 
-    It must have so many cells at least: what stands above a table may be parted like it.
+    A data row needs ``min_cells`` non-empty cells, because a preamble may use the same separator.
     """
-    if sum(map(bool, row)) < least:
+    if sum(map(bool, row)) < min_cells:
         return False
     cells = [(cell, kind) for cell, kind in zip(row, usual, strict=True) if cell and kind]
     fits = [cell for cell, kind in cells if kind_of(cell) == kind]
@@ -128,35 +132,35 @@ def _is_data(row: Sequence[str], usual: Sequence[str], least: float) -> bool:
     return 2 * len(fits) + numbers > max(1, len(cells))
 
 
-def _as_headings(row: Sequence[str], usual: Sequence[str]) -> int:
-    """Return how well a line names the columns: by different short names, and no date above dates."""
+def _header_score(row: Sequence[str], usual: Sequence[str]) -> int:
+    """Score a row as a header: distinct short names count for it, and dates above dates against it."""
     dates = sum(kind == "date" == kind_of(cell) for cell, kind in zip(row, usual, strict=False))
     return len({cell for cell in row if 0 < len(cell) <= _LONG}) - 2 * dates
 
 
-def _fitted(names: list[str], width: int, *, last_is_empty: bool) -> list[str]:
-    """Return as many names as there are columns: one may lack above the first, or above an empty last one."""
+def _fit_to_width(names: list[str], width: int, *, last_is_empty: bool) -> list[str]:
+    """Trim names to ``width``, or add a blank one for the first column or for an empty last column."""
     if len(names) < width:
         return [*names, ""] if last_is_empty else ["", *names]
     return names[:width]
 
 
 def _with_groups(groups: list[str], names: list[str]) -> list[str]:
-    """Return names with those of their group, which stand once above the first of each."""
-    found = []
+    """Prefix each name with its group heading, which appears only above the group's first column."""
+    results = []
     group = ""
     for above, name in zip(groups, names, strict=True):
         group = above or group
-        found.append(f"{group} {name}".strip())
-    return found
+        results.append(f"{group} {name}".strip())
+    return results
 
 
-def _all_different(names: Sequence[str]) -> list[str]:
-    """Return names in plain letters, with a number where there is none, or the same again."""
-    found = dict[str, None]()
+def _unique_names(names: Sequence[str]) -> list[str]:
+    """Normalise the names, and use the column number to fill in blanks and to distinguish duplicates."""
+    results = dict[str, None]()
     for number, name in enumerate(names, 1):
         plain = " ".join(unicodedata.normalize("NFKC", name).split()) or f"column {number}"
-        while plain in found:
+        while plain in results:
             plain = f"{plain} ({number})"
-        found[plain] = None
-    return list(found)
+        results[plain] = None
+    return list(results)

@@ -1,4 +1,4 @@
-"""The largest table that is read."""
+"""Size limits for tables."""
 
 from __future__ import annotations
 

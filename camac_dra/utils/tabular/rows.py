@@ -1,4 +1,4 @@
-"""The rows below a header, piece by piece and with their lines; no row that has a cell is left out."""
+"""Read the rows below a header in chunks, with their line numbers. Only empty rows are skipped."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ class _Rows:
     widths: np.ndarray  # (J,) in cells
     lines: np.ndarray  # (J,) in which they begin
 
-    def only(self, these: np.ndarray) -> _Rows:
-        if these.all():
+    def select(self, mask: np.ndarray) -> _Rows:
+        if mask.all():
             return self
-        text = self.text[np.repeat(these, self.lengths)]
-        return _Rows(text, self.lengths[these], self.widths[these], self.lines[these])
+        text = self.text[np.repeat(mask, self.lengths)]
+        return _Rows(text, self.lengths[mask], self.widths[mask], self.lines[mask])
 
 
 def read_rows(
@@ -49,7 +49,7 @@ def read_rows(
     is_content[list(f' \t\n"{header.separator}'.encode())] = False
     for rows in _whole_rows(name, chunks, header):
         filled = np.logical_or.reduceat(is_content.take(rows.text), np.cumsum(rows.lengths) - rows.lengths)
-        below = rows.only(filled & (rows.lines > header.line))
+        below = rows.select(filled & (rows.lines > header.line))
         if (wide := below.widths > width).any():
             raise too_many_cells(name, below.lines[wide][0], header, below.widths[wide][0])
         if len(below.lines):
@@ -65,7 +65,7 @@ def too_many_cells(name: str, line: int, header: Header, cells: int) -> TraceErr
 
 
 def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[_Rows]:
-    """Yield the rows from the header on; a row that a chunk cuts comes with the next one."""
+    """Yield complete rows, starting at the header; a row split between chunks comes with the later one."""
     rest = b""
     line = 1
     for chunk in chain(chunks, [b"\n"]):
@@ -83,29 +83,29 @@ def _whole_rows(name: str, chunks: Iterable[bytes], header: Header) -> Iterator[
         if len(rest) > _LONGEST_ROW:
             break
     if rest:
-        raise TraceError(f"{name}, line {line}: must close its quotation marks, got one that stays open")
+        raise TraceError(f"{name}, line {line}: must close its quotation marks, got an unclosed one")
 
 
 def _split(text: bytes, separator: str, line: int) -> _Rows:
     """Return the whole rows of a text that begins in this ``line``."""
-    signs = np.frombuffer(text, np.uint8)
-    marks = np.flatnonzero((signs == _LINE_FEED) | (signs == ord(separator)))
-    breaks = marks[signs[marks] == _LINE_FEED]
+    codes = np.frombuffer(text, np.uint8)
+    marks = np.flatnonzero((codes == _LINE_FEED) | (codes == ord(separator)))
+    breaks = marks[codes[marks] == _LINE_FEED]
     if b'"' in text:
         marks = marks[np.searchsorted(_quoted(text, separator), marks, side="right") % 2 == 0]
-    last = np.flatnonzero(signs[marks] == _LINE_FEED)
+    last = np.flatnonzero(codes[marks] == _LINE_FEED)
     ends = marks[last] + 1
     lengths = np.diff(ends, prepend=0)
     lines = line + np.searchsorted(breaks, ends - lengths)
-    return _Rows(signs[: lengths.sum()], lengths, np.diff(last, prepend=-1), lines)
+    return _Rows(codes[: lengths.sum()], lengths, np.diff(last, prepend=-1), lines)
 
 
 def _quoted(text: bytes, separator: str) -> np.ndarray:
-    """Return where quoted stretches begin and end, in turn. Inside a cell, as in 5" disk, none begins."""
-    signs = np.frombuffer(text, np.uint8)
-    quotes = np.flatnonzero(signs == ord('"'))
+    """Return alternating start and end offsets of quoted spans, ignoring mid-cell quotes (5" disk)."""
+    codes = np.frombuffer(text, np.uint8)
+    quotes = np.flatnonzero(codes == ord('"'))
     opening = quotes[::2]
-    if np.isin(signs[opening[opening > 0] - 1], list(f'\n"{separator}'.encode())).all():
+    if np.isin(codes[opening[opening > 0] - 1], list(f'\n"{separator}'.encode())).all():
         return quotes
     cell = rf'"(?<![^\n{separator}]")[^"]*(?:""[^"]*)*"?'.encode()
     return np.array([found.span() for found in re.finditer(cell, text)], int).ravel()

@@ -1,4 +1,4 @@
-"""From a file as people save it to text in UTF-8, in chunks, so that a large file need not be in memory."""
+"""Decode a table file to UTF-8 in chunks, so that a large file need not fit in memory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from camac_dra.utils.tabular.limits import MOST_BYTES
 from camac_dra.utils.tabular.workbook import is_workbook, sheet_as_text
 
 _CHUNK = 2**20  # bytes
-_HEAD = 200_000  # bytes that show how a file is laid out
+_HEAD = 200_000  # bytes examined to detect the layout
 _OTHER_SCRIPTS = ["cp932", "gb2312", "euc_kr", "big5", "cp1251", "cp1253", "cp1255", "cp1256"]
 
 
@@ -30,8 +30,8 @@ class TextFile:
         notes: the assumptions that were made, in sentences.
     """
 
-    def __init__(self, path: Path, most: int, sheet: str | None = None, hint: str = "left out:") -> None:
-        """Open a file of at ``most`` so many bytes; of a workbook, a ``sheet``, or the first with cells.
+    def __init__(self, path: Path, max_bytes: int, sheet: str | None = None, hint: str = "left out:") -> None:
+        """Open a file of at most ``max_bytes``. For a workbook, read ``sheet`` or the first non-empty one.
 
         In the notes, the ``hint`` introduces the other sheets.
 
@@ -40,11 +40,11 @@ class TextFile:
         """
         self.notes: list[str] = []
         self._path = path
-        self._most = most
+        self._max_bytes = max_bytes
         self._sheet: bytes | None = None
-        if is_workbook(next(unpacked(path, most), b"")):
-            raw = b"".join(unpacked(path, most))
-            self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(most, MOST_BYTES), hint)
+        if is_workbook(next(unpacked(path, max_bytes), b"")):
+            raw = b"".join(unpacked(path, max_bytes))
+            self._sheet, self.notes = sheet_as_text(str(path), raw, sheet, min(max_bytes, MOST_BYTES), hint)
         elif sheet is not None:
             raise TraceError(f"{path}: must be a workbook (.xlsx) to have the sheet {sheet!r}")
         self._encoding = self._find_encoding()
@@ -60,14 +60,14 @@ class TextFile:
 
     def _raw(self) -> Iterator[bytes]:
         if self._sheet is None:
-            return unpacked(self._path, self._most)
+            return unpacked(self._path, self._max_bytes)
         return (self._sheet[start : start + _CHUNK] for start in range(0, len(self._sheet), _CHUNK))
 
     def _find_encoding(self) -> str:
         head = next(self._raw(), b"")[:_HEAD]
         if head[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE):
             return "utf-16"
-        if (fault := _first_fault(self._raw())) is None:
+        if (fault := _first_invalid_byte(self._raw())) is None:
             return "utf-8"
         if re.search(rb"[\x01-\x08]", head):
             line, byte = fault
@@ -78,22 +78,22 @@ class TextFile:
         return encoding
 
 
-def unpacked(path: Path, most: int) -> Iterator[bytes]:
+def unpacked(path: Path, max_bytes: int) -> Iterator[bytes]:
     """Yield the bytes of a file in chunks, unpacked if it is gzipped.
 
     Raises:
-        TraceError: it cannot be read, or has more than ``most`` bytes.
+        TraceError: it cannot be read, or has more than ``max_bytes`` bytes.
     """
     try:
-        checked_size(path, most)
+        checked_size(path, max_bytes)
         with path.open("rb") as file:
             if file.peek(2).startswith(b"\x1f\x8b"):
-                yield from _gunzipped(path, gzip.GzipFile(fileobj=file), min(most, MOST_BYTES))
+                yield from _gunzipped(path, gzip.GzipFile(fileobj=file), min(max_bytes, MOST_BYTES))
             else:
                 yield from iter(lambda: file.read(_CHUNK), b"")
     except OSError as error:
         if error.errno == errno.EFBIG:
-            size = f"{most:,} bytes, got {path.stat().st_size:,}"
+            size = f"{max_bytes:,} bytes, got {path.stat().st_size:,}"
             raise TraceError(f"{path}: must have at most {size}: export fewer rows or columns") from None
         raise TraceError(f"{path}: must be a readable file, got: {error.strerror}") from None
 
@@ -108,23 +108,25 @@ def with_line_feeds(chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def head_of(text: bytes) -> str:
-    """Return the whole lines that a text begins with."""
+    """Return the start of a text, cut at a line boundary, for layout detection."""
     end = len(text) if len(text) <= _HEAD else text.rfind(b"\n", 0, _HEAD) + 1 or _HEAD
     return text[:end].decode("utf-8", "ignore")
 
 
-def _gunzipped(path: Path, file: gzip.GzipFile, most: int) -> Iterator[bytes]:
-    """Yield at ``most`` so many bytes: a small file can unpack to any amount."""
+def _gunzipped(path: Path, file: gzip.GzipFile, max_bytes: int) -> Iterator[bytes]:
+    """Yield decompressed chunks up to ``max_bytes``, since a small file can expand to any size."""
     try:
         while chunk := file.read(_CHUNK):
-            if file.tell() > most:
-                raise TraceError(f"{path}: must have at most {most:,} bytes when it is unpacked, got more")
+            if file.tell() > max_bytes:
+                raise TraceError(
+                    f"{path}: must have at most {max_bytes:,} bytes when it is unpacked, got more"
+                )
             yield chunk
     except (OSError, EOFError, zlib.error) as error:
         raise TraceError(f"{path}: must be a whole .gz file, got: {error}") from None
 
 
-def _first_fault(chunks: Iterable[bytes]) -> tuple[int, int] | None:
+def _first_invalid_byte(chunks: Iterable[bytes]) -> tuple[int, int] | None:
     """Return the line and value of the first byte that is not UTF-8; None if there is none."""
     line = 1
     try:
@@ -136,7 +138,7 @@ def _first_fault(chunks: Iterable[bytes]) -> tuple[int, int] | None:
 
 
 def _code_page(head: bytes) -> str:
-    """Return the encoding of a text that is not in UTF-8: Western, unless whole words are beyond ASCII."""
+    """Guess the encoding of non-UTF-8 text: Windows-1252, unless whole words are non-ASCII."""
     lines = [line for line in head.splitlines()[:-1] if re.search(rb"[\x80-\xff]{4}", line)]
-    found = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None
-    return found.encoding if found else "cp1252"
+    guess = from_bytes(b"\n".join(lines), cp_isolation=_OTHER_SCRIPTS).best() if lines else None
+    return guess.encoding if guess else "cp1252"

@@ -21,10 +21,12 @@ from python_calamine import CalamineError, CalamineWorkbook
 from camac_dra.utils.errors import TraceError, check_one_of
 from camac_dra.utils.tabular.limits import check_size
 
-_ZIP, _OLE = b"PK\x03\x04", b"\xd0\xcf\x11\xe0"  # how .xlsx and .xls begin
-_UNPACKED = 2  # a workbook's XML may be so many times larger than a text
-_SMALL, _PACKED = 2**24, 100  # above this size, real workbooks never compress so many times
-_MOST_CELLS = 30_000_000  # from A1 to the last row and column that have a value; 32 bytes each
+_ZIP = b"PK\x03\x04"  # signature of .xlsx
+_OLE = b"\xd0\xcf\x11\xe0"  # signature of .xls
+_XML_OVERHEAD = 2  # a workbook's XML may exceed the limit for text by this factor
+_SMALL = 2**24  # bytes; up to this unpacked size, any compression ratio is allowed
+_PACKED = 100  # larger real workbooks never reach this compression ratio
+_MAX_CELLS = 30_000_000  # from A1 to the last row and column that have a value; 32 bytes each
 
 
 def is_workbook(raw: bytes) -> bool:
@@ -32,26 +34,28 @@ def is_workbook(raw: bytes) -> bool:
     return raw[:4] in (_ZIP, _OLE)
 
 
-def sheet_names(name: str, raw: bytes, most: int) -> list[str]:
+def sheet_names(name: str, raw: bytes, max_bytes: int) -> list[str]:
     """Return the names of the sheets of a workbook, in order; arguments and errors as in `sheet_as_text`."""
-    with _opened(name, raw, most) as book:
+    with _opened(name, raw, max_bytes) as book:
         return book.sheet_names
 
 
-def sheet_as_text(name: str, raw: bytes, sheet: str | None, most: int, hint: str) -> tuple[bytes, list[str]]:
+def sheet_as_text(
+    name: str, raw: bytes, sheet: str | None, max_bytes: int, hint: str
+) -> tuple[bytes, list[str]]:
     """Return a sheet as comma-separated text with dates in ISO 8601, and a note if there are other sheets.
 
     Args:
-        name: of the file, for messages.
-        raw: the file.
-        sheet: its name; None: the first one that has cells.
-        most: bytes of text that are allowed.
+        name: the file name, for messages.
+        raw: the file's contents.
+        sheet: the sheet's name; None selects the first non-empty sheet.
+        max_bytes: the size limit for the text.
         hint: the words before the names of the other sheets in the note.
 
     Raises:
         TraceError: the file is damaged, is too large when unpacked, or has no such sheet.
     """
-    with _opened(name, raw, most) as book:
+    with _opened(name, raw, max_bytes) as book:
         titles = book.sheet_names
         for title in [check_one_of(f"{name}: --sheet", sheet, titles, TraceError)] if sheet else titles:
             cells = book.get_sheet_by_name(title)
@@ -66,30 +70,40 @@ def sheet_as_text(name: str, raw: bytes, sheet: str | None, most: int, hint: str
 
 
 @contextmanager
-def _opened(name: str, raw: bytes, most: int) -> Iterator[CalamineWorkbook]:
-    """Open a workbook that is small enough; errors of reading it become `TraceError`."""
+def _opened(name: str, raw: bytes, max_bytes: int) -> Iterator[CalamineWorkbook]:
+    """Open a workbook after checking its size, and convert read errors to `TraceError`."""
     try:
         if raw[:4] == _ZIP:
-            _check_archive(name, raw, most)
+            _check_archive(name, raw, max_bytes)
         yield CalamineWorkbook.from_filelike(io.BytesIO(raw))
     except (TraceError, KeyboardInterrupt, SystemExit):
         raise
-    except BaseException as error:  # a panic in Rust is no Exception
-        known = CalamineError, zipfile.BadZipFile, zlib.error, OSError, EOFError, ValueError, RuntimeError
-        if not isinstance(error, (*known, OverflowError)) and type(error).__name__ != "PanicException":
+    except BaseException as error:  # a Rust panic does not derive from Exception
+        read_errors = (
+            CalamineError,
+            zipfile.BadZipFile,
+            zlib.error,
+            OSError,
+            EOFError,
+            ValueError,
+            RuntimeError,
+        )
+        if not isinstance(error, (*read_errors, OverflowError)) and type(error).__name__ != "PanicException":
             raise
         raise TraceError(f"{name}: must be an undamaged workbook (.xlsx or .xls), got: {error}") from None
 
 
-def _check_archive(name: str, raw: bytes, most: int) -> None:
+def _check_archive(name: str, raw: bytes, max_bytes: int) -> None:
     """Raise `TraceError` if the cells of an .xlsx file would take too much memory."""
     with zipfile.ZipFile(io.BytesIO(raw)) as file:
         size = sum(part.file_size for part in file.infolist())
-        if size > (allowed := min(_UNPACKED * most, max(_SMALL, _PACKED * len(raw)))):
-            why = "save the sheet as CSV"
-            if allowed < _UNPACKED * most:
-                why = f"a workbook that unpacks to over {_PACKED} times its size may be a zip bomb; {why}"
-            raise TraceError(f"{name}: must have at most {allowed:,} bytes unpacked, got {size:,}: {why}")
+        if size > (allowed := min(_XML_OVERHEAD * max_bytes, max(_SMALL, _PACKED * len(raw)))):
+            remedy = "save the sheet as CSV"
+            if allowed < _XML_OVERHEAD * max_bytes:
+                remedy = (
+                    f"a workbook that unpacks to over {_PACKED} times its size may be a zip bomb; {remedy}"
+                )
+            raise TraceError(f"{name}: must have at most {allowed:,} bytes unpacked, got {size:,}: {remedy}")
         if "xl/workbook.xml" not in file.namelist():
             raise TraceError(f"{name}: must be a workbook (.xlsx), got another zip archive: unpack it first")
         shared = b"".join(file.read(part) for part in file.namelist() if part.endswith("sharedStrings.xml"))
@@ -98,28 +112,30 @@ def _check_archive(name: str, raw: bytes, most: int) -> None:
         )
         for part in file.namelist():
             if part.startswith("xl/worksheets/") and part.endswith(".xml"):
-                _check_sheet(name, file.read(part), lengths, most)
+                _check_sheet(name, file.read(part), lengths, max_bytes)
 
 
-def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, most: int) -> None:
+def _check_sheet(name: str, xml: bytes, lengths: np.ndarray, max_bytes: int) -> None:
     """Raise `TraceError` if a sheet has values too far apart, or uses shared texts too often.
 
     ``lengths`` are the bytes of each shared text.
     """
     if far := set(re.findall(rb' r="([A-Z]{2,3})\d+"[^>/]*>', xml)):  # 26 columns are always few enough
-        width = max(sum((sign - 64) * 26**n for n, sign in enumerate(reversed(one))) for one in far)
+        width = max(sum((sign - 64) * 26**n for n, sign in enumerate(reversed(letters))) for letters in far)
         height = max(map(int, re.findall(rb' r="[A-Z]+(\d{4,9})"[^>/]*>', xml)), default=1)
-        if width * height > _MOST_CELLS:
+        if width * height > _MAX_CELLS:
             size = f"{height:,} rows x {width:,} columns"
-            raise TraceError(f"{name}: must have at most {_MOST_CELLS:,} cells in a sheet, got {size}")
-    if lengths.max(initial=0) * xml.count(b't="s"') > most:
+            raise TraceError(f"{name}: must have at most {_MAX_CELLS:,} cells in a sheet, got {size}")
+    if lengths.max(initial=0) * xml.count(b't="s"') > max_bytes:
         used = np.array([*map(int, re.findall(rb't="s"[^>]*>\s*<(?:\w+:)?v>(\d{1,9})', xml))], int)
-        if (text := int(lengths[used[used < len(lengths)]].sum())) > most:
-            raise TraceError(f"{name}: must have at most {most:,} bytes of text in a sheet, got {text:,}")
+        if (text := int(lengths[used[used < len(lengths)]].sum())) > max_bytes:
+            raise TraceError(
+                f"{name}: must have at most {max_bytes:,} bytes of text in a sheet, got {text:,}"
+            )
 
 
 def _text(value: object) -> str:
-    """Return what a cell shows: 12 rather than 12.0, and durations as days-hh:mm:ss."""
+    """Format a cell's value: 12 rather than 12.0, and durations as days-hh:mm:ss."""
     if isinstance(value, float):
         return f"{value:.15g}" if abs(value) < 1e15 else f"{value:.0f}"
     if isinstance(value, timedelta):
