@@ -73,7 +73,7 @@ class Needs:
             advice = f". Settings to lower: {', '.join(to_lower)}" if to_lower else ""
             raise ConfigurationError(
                 f"{cause}: would need about {gib(self.memory)} of memory, and {duration(self.seconds)} "
-                f"until there is a first result; must be at most "
+                "until there is a first result; must be at most "
                 f"{memory_limit}{duration(MAX_SECONDS)}{advice}"
             )
 

@@ -33,7 +33,8 @@ def read_value(path: str, text: str) -> Any:
     Raises:
         ConfigurationError: the text must be parsed as YAML and is malformed.
     """
-    node, is_whole = _node_at(path), False
+    node = _node_at(path)
+    is_whole = False
 
     def retype(root: yaml.Node) -> None:
         nonlocal is_whole
