@@ -104,7 +104,7 @@ def test_invalid_actions_are_rejected_without_side_effects(
     action_type: str, actions: Any, message: str
 ) -> None:
     env = started(action_type=action_type)
-    pending = env.state.pending.env_index()
+    pending = env.state.pending.copy()
     with pytest.raises(ActionError, match=message):
         env.step(actions)
     assert env.state.time == 0
@@ -132,7 +132,7 @@ def test_actions_of_absent_agents_are_ignored(action_type: str, wrong: float) ->
     idle = np.zeros(CELLS[:2] if action_type == "discrete" else CELLS, type(wrong))
     while env.present.all():
         env.step(idle)
-    absent = idle.env_index()
+    absent = idle.copy()
     absent[~env.present] = wrong
     assert not env.requests_from_actions(absent).any()
     absent[env.present] = wrong
