@@ -167,22 +167,28 @@ def test_proportional_fair_matches_a_general_solver(instance: tuple[np.ndarray, 
     live = grants > 0.0
     if not live.any():
         return
-    bounded = np.isfinite(capacity[:, 0])
-    rows = membership[bounded][:, live]
-    limits = capacity[bounded, 0]
+    bounded = np.isfinite(capacity[:, 0]) & (
+        capacity[:, 0] > 0.0
+    )  # zero-capacity groups have no live members
+    rows = membership[bounded][:, live] / capacity[bounded]
+    # Solve for log(grant) with relative loads: SLSQP is unreliable on small capacities otherwise.
     solution = minimize(
-        lambda x: -(weights[live] * np.log(x)).sum(),
-        np.minimum(requests[live, 0], 1e-3),
-        jac=lambda x: -weights[live] / x,
-        bounds=[(1e-6, upper) for upper in requests[live, 0]],
-        constraints={"type": "ineq", "fun": lambda x: limits - rows @ x, "jac": lambda _: -rows},
+        lambda y: -weights[live] @ y,
+        np.log(np.minimum(requests[live, 0], 1e-3)),
+        jac=lambda _: -weights[live],
+        bounds=[(np.log(1e-6), np.log(upper)) for upper in requests[live, 0]],
+        constraints={
+            "type": "ineq",
+            "fun": lambda y: 1.0 - rows @ np.exp(y),
+            "jac": lambda y: -rows * np.exp(y),
+        },
         method="SLSQP",
         options={"maxiter": 500, "ftol": 1e-12},
     )
     achieved = (weights[live] * np.log(grants[live])).sum()
     assert achieved >= -solution.fun - 1e-6
     if solution.success:
-        np.testing.assert_allclose(grants[live], solution.x, atol=1e-3)
+        np.testing.assert_allclose(grants[live], np.exp(solution.x), atol=1e-3)
 
 
 def random_membership(num_agents: int, num_groups: int, memberships: int, seed: int) -> np.ndarray:
