@@ -1,4 +1,20 @@
-"""Tables as people save them: who asked for how much of what, and when."""
+"""Readers for tables of demand and prices. `read_demand` is the entry point.
+
+Layout, from the top down. There are no import cycles: a layer imports only from itself and those below it.
+
+- ``configuration``: the YAML file and the traces that ``init`` writes.
+- ``prices/``: price tables, aligned with the steps of the demand.
+- ``reading``: the pipeline from a file to a `Demand`.
+- ``row_forms``, ``step_length``, ``summary``, ``demand``: the choice of steps, the result and its summary.
+- ``rows/``: selection and repair of rows.
+- ``inference/``: the rules that find the time, agent, resource and amount columns.
+- ``options``: the user's overrides of those rules.
+- ``table``, ``columns``, ``job_steps``, ``slurm``: a `Table` of parsed columns.
+- ``io/``: file formats, read into cells of text.
+- ``cells/``: parsers for headings, numbers and timestamps.
+
+``strict_csv`` stands alone: it reads the traces of scenarios, whose columns are fixed, and infers no roles.
+"""
 
 from camac_dra.tables.columns import Kind
 from camac_dra.tables.demand import Demand

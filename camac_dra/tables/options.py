@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from camac_dra.tables.cells.timestamps import SECONDS_PER_UNIT
 from camac_dra.tables.columns import Kind
-from camac_dra.tables.inference.steps import LENGTHS
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
@@ -21,7 +21,9 @@ _OPTIONS = {
     "quota": "--quotas is no file, and",
 }
 ORDERS = ("dmy", "mdy")  # of day, month and year, as in --time dmy:Date
-UNITS = {"microseconds": 1e-6, "milliseconds": 1e-3} | {f"{name}s": one for name, one in LENGTHS.items()}
+UNITS = {"microseconds": 1e-6, "milliseconds": 1e-3} | {
+    f"{name}s": one for name, one in SECONDS_PER_UNIT.items()
+}
 """Seconds of the units that plain numbers may have, as in --time hours:arrival."""
 
 

@@ -10,8 +10,9 @@ import pandas as pd
 import pytest
 
 from camac_dra.run import main
-from camac_dra.tables import Columns, Demand, files, read_demand
+from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.inference.sums import sums_among
+from camac_dra.tables.io import files
 from camac_dra.utils.errors import TraceError
 from tests.tables.made_up import counts, moments_after
 

@@ -20,7 +20,9 @@ import pyarrow.compute as pc
 
 from camac_dra.tables.cells.texts import floats, parts, share
 
-DAY, HOUR = 86_400.0, 3_600.0  # seconds
+DAY = 86_400.0  # seconds
+HOUR = 3_600.0  # seconds
+SECONDS_PER_UNIT = {"day": DAY, "hour": HOUR, "minute": 60.0, "second": 1.0}
 _FIRST_YEAR = 1900
 _UNEVEN = 5.0  # times the usual gap, that is no gap between steps
 _SLIPS = 0.02  # largest share of dates that have day and month swapped by mistake

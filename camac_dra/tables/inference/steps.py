@@ -11,10 +11,9 @@ from enum import Enum
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.timestamps import DAY, HOUR
+from camac_dra.tables.cells.timestamps import DAY, HOUR, SECONDS_PER_UNIT
 from camac_dra.tables.inference.evidence import gaps_within, usual_gap
 
-LENGTHS = {"day": DAY, "hour": HOUR, "minute": 60.0, "second": 1.0}
 USUAL = (DAY, HOUR, 900.0, 300.0, 60.0, 10.0, 1.0)  # seconds of the steps in which events are added up
 _READ_EVERY = (
     1.0,
@@ -57,7 +56,7 @@ def spoken(seconds: float | None) -> str:
     """Return the length of a step in words."""
     if seconds is None:
         return "step"
-    name, unit = next((one for one in LENGTHS.items() if seconds % one[1] == 0), ("second", 1.0))
+    name, unit = next((one for one in SECONDS_PER_UNIT.items() if seconds % one[1] == 0), ("second", 1.0))
     return name if seconds == unit else f"{seconds / unit:g} {name}s"
 
 
