@@ -19,15 +19,68 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import COMPARED, Sample, are_ranges, pairs, settles
 from camac_dra.tables.options import Told
 
-_CLOSE = 0.2  # points between the best column and one that is nearly as good
-_NEVER = -9.0
-_NAMED, _HARDLY_NAMED = 0.8, 0.3  # least share of the rows with a name; less if no other column fits
-_KINDS = 30  # most resources
-_OFTEN = 4  # least number of rows that each of many agents has, on average
-_USUAL, _CROWD = 15, 1000  # numbers of agents
-_LABELS = 10  # most names for the ranges of a number
-_LISTS = 0.3  # share of the names that list several nodes, above which the others are lists of one
-_LONG = 40  # letters of a text that is no name
+# Scores. A column is a candidate if its score is above 0.
+_CLOSE_MARGIN = 0.2  # a runner-up within this margin of the best score makes a close call
+_EXCLUDED = -9.0
+_SINGLE_NAME_SCORE = 0.1  # the heading fits, but the column has only one name
+_SPARSE_AGENT_SCORE = 0.05  # upper bound if the heading fits, but many rows have no name
+_STRONG_AGENT_SCORE = 2.0  # above this, another column competes with a key of products or services
+
+# Agent score: the heading.
+_AGENT_BASE_SCORE = 1.0
+_AGENT_OR_PLACE_BONUS = 0.9
+_AGENT_SUBJECT_BONUS = 0.6  # "Store ID", but not "Region"
+_AGENT_WORD_BONUS = 0.2  # also "Store type"
+_PENALTY_PER_WORD = 0.05
+_ORIGIN_BONUS = 0.4  # "Start station"
+_DESTINATION_PENALTY = 0.4  # "End station"
+_PRODUCT_BONUS = 0.3
+_DESCRIPTIVE_HEADING_PENALTY = 2.5  # "Status", "Month"
+_DESCRIPTIVE_AGENT_PENALTY = 0.3  # an age group is a weaker candidate than a hospital
+
+# Agent score: the number and distribution of names.
+_AGENT_COUNT_PENALTY = 0.1  # per factor of 10 between the number of names and _TYPICAL_AGENTS
+_NAMED_EMPTY_PENALTY = 2.0  # times the share of empty cells, if the heading names agents
+_UNNAMED_EMPTY_PENALTY = 10.0  # the same, if it does not
+_DOMINANT_NAME_PENALTY = 1.5  # nearly all rows have the same name
+_RARE_NAMES_PENALTY = 2.0  # many names with few rows each
+_LONG_AGENT_PENALTY = 1.0
+_MANY_AGENTS_PENALTY = 1.0
+_NUMBERED_AGENT_PENALTY = 0.15  # numbers under a heading such as "Store"
+_NUMBERED_CODE_PENALTY = 0.7  # numbers under a heading such as "ID"
+_PLAIN_NUMBER_PENALTY = 2.0
+
+# Agent score: the relation to the time and to other columns.
+_KEY_BONUS = 3.0
+_PRODUCT_KEY_PENALTY = 2.5  # a key of products or services, if another column names agents
+_COMPOSITE_PRODUCT_KEY_PENALTY = 0.6  # otherwise, if the key has several columns
+_KEY_OWNER_BONUS = 1.5  # the key determines the column, as a pod determines its team
+_LABEL_PENALTY = 3.0  # the weather, a size class or a list of nodes
+
+# Resource score.
+_RESOURCE_BASE_SCORE = -0.5
+_RESOURCE_HEADING_BONUS = 1.2
+_RESOURCE_NAMES_BONUS = 1.1  # the cells are units or resources, such as kWh or CPU
+_AGENT_HEADING_PENALTY = 0.7
+_EVENT_TYPE_PENALTY = 1.0
+_DESCRIPTIVE_RESOURCE_PENALTY = 2.0
+_SHARED_KEY_BONUS = 0.8  # the agent column and this one are both in the key
+_AGENT_PROPERTY_PENALTY = 2.0  # the column is a part or a property of the agent
+_PENALTY_PER_RESOURCE = 0.01
+_LONG_RESOURCE_PENALTY = 0.3
+
+# Thresholds.
+_MIN_FILLED = 0.8  # share of the rows with an agent name
+_MIN_FILLED_FALLBACK = 0.3  # the same, if no other column fits
+_MIN_RESOURCE_FILLED = 0.98  # share of the rows with a resource name
+_MAX_RESOURCES = 30
+_MIN_ROWS_PER_AGENT = 4  # on average, if there are many agents
+_TYPICAL_AGENTS = 15
+_MANY_AGENTS = 1000
+_MAX_RANGE_LABELS = 10  # names such as "small" and "large" for the ranges of a number
+_NODE_LIST_SHARE = 0.3  # above this share of node lists, the other names are taken as lists of one node
+_MAX_NAME_LENGTH = 40  # mean number of characters
+
 _YES_NO = re.compile(r"(?i)yes|no|true|false|[01yntf]|on|off|ja|nein|nee|oui|non|si|sim|nao")
 _OUTCOMES = r"(?i)^(complete|fail|cancel|succe|finish|running|pending|timeout|done|error|killed|terminated)"
 _GRADES = r"(?i)^(very.)?(low|medium|moderate|high)(.(demand|load|usage))?$"
@@ -62,7 +115,7 @@ class Askers:
 
     def only_what(self, column: Column) -> bool:
         """Whether a column plainly lists units or resources, such as kWh and m3, or CPU and memory."""
-        if column.kind is not Kind.NAME or not 1 < column.distinct <= _KINDS or names_agents(column):
+        if column.kind is not Kind.NAME or not 1 < column.distinct <= _MAX_RESOURCES or names_agents(column):
             return False
         names = column.names()
         units = is_about(column.name, "unit") and any(map(_UNITS.fullmatch, names))
@@ -76,17 +129,26 @@ class Askers:
             return 0.0
         if column in key or (not number and any(_alike(one, column) for one in key)):
             # Services or products are what is asked for if others are there to ask.
-            others = [one for one in self._names if is_about(one.name, "who") and self._points[one] > 2]
-            return 3.0 - is_about(column.name, "what") * (2.5 if others else 0.6 * (len(key) > 1))
+            others = [
+                one
+                for one in self._names
+                if is_about(one.name, "who") and self._points[one] > _STRONG_AGENT_SCORE
+            ]
+            penalty = _PRODUCT_KEY_PENALTY if others else _COMPOSITE_PRODUCT_KEY_PENALTY * (len(key) > 1)
+            return _KEY_BONUS - is_about(column.name, "what") * penalty
         if number and (_is_counted(column) or (self.key is not None and not is_code(column.name))):
-            return _NEVER
+            return _EXCLUDED
         if names_agents(column):
-            return 1.5 * any(settles(one, column) for one in key)
-        return -3.0 * self._describes(column)
+            return _KEY_OWNER_BONUS * any(settles(one, column) for one in key)
+        return -_LABEL_PENALTY * self._describes(column)
 
     def _describes(self, column: Column) -> bool:
         """Whether names only describe the moment, like the weather, a number's size, or a job's nodes."""
-        if column.kind is Kind.NAME and self.sample.has_durations and share(column.texts, _SPANS) > _LISTS:
+        if (
+            column.kind is Kind.NAME
+            and self.sample.has_durations
+            and share(column.texts, _SPANS) > _NODE_LIST_SHARE
+        ):
             return True
         sample = self.sample
         sticky = self.sample.is_sticky(column)
@@ -94,30 +156,40 @@ class Askers:
             return True
         numbers = [one for one in sample.columns[:COMPARED] if one.kind is Kind.NUMBER]
         numbers = [one for one in numbers if not (one.whole and one.distinct > 0.9 * len(one.codes))]
-        return column.distinct <= _LABELS and any(are_ranges(one, column) for one in numbers)
+        return column.distinct <= _MAX_RANGE_LABELS and any(are_ranges(one, column) for one in numbers)
 
     def _as_what(self, column: Column, who: Column | None) -> float:
         """Return how well a column names resources, beside the agents."""
         name = column.name
         key = self.key or []
-        if column.kind is not Kind.NAME or column.distinct > min(_KINDS, 0.5 * len(column.codes)):
-            return _NEVER
+        if column.kind is not Kind.NAME or column.distinct > min(_MAX_RESOURCES, 0.5 * len(column.codes)):
+            return _EXCLUDED
         if np.count_nonzero(_rows_of_each(column) > 1) < 2:  # any others are typing errors
-            return 0.1 if who and re.search("(?i)res+ource(?!.?group)", name) else _NEVER
+            return _SINGLE_NAME_SCORE if who and re.search("(?i)res+ource(?!.?group)", name) else _EXCLUDED
         plain = self.only_what(column)
-        if column.filled < 0.98 or _is_flag(column) or self.sample.is_calendar(column) or not (who or plain):
-            return _NEVER
+        if (
+            column.filled < _MIN_RESOURCE_FILLED
+            or _is_flag(column)
+            or self.sample.is_calendar(column)
+            or not (who or plain)
+        ):
+            return _EXCLUDED
         if column not in key and share(column.texts, _GRADES) == 1.0:
-            return _NEVER
-        points = 1.2 * is_about(name, "what") + 1.1 * plain - 0.7 * names_agents(column) - 0.5
-        points -= 1.0 * (self.key is None and is_about(name, "type") and not _is_type_of_thing(name))
-        points -= 2.0 * any(map(column.says, ("about", "person", "length")))
+            return _EXCLUDED
+        points = (
+            _RESOURCE_HEADING_BONUS * is_about(name, "what")
+            + _RESOURCE_NAMES_BONUS * plain
+            - _AGENT_HEADING_PENALTY * names_agents(column)
+            + _RESOURCE_BASE_SCORE
+        )
+        points -= _EVENT_TYPE_PENALTY * (
+            self.key is None and is_about(name, "type") and not _is_type_of_thing(name)
+        )
+        points -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.says, ("about", "person", "length")))
         if who is not None and who.distinct > 1:
-            points += 0.8 * (who in key and column in key)
-            points -= 2.0 * (
-                settles(column, who) or settles(who, column)
-            )  # a part or a property of the agent
-        return points - 0.01 * column.distinct - 0.3 * _is_long(column)
+            points += _SHARED_KEY_BONUS * (who in key and column in key)
+            points -= _AGENT_PROPERTY_PENALTY * (settles(column, who) or settles(who, column))
+        return points - _PENALTY_PER_RESOURCE * column.distinct - _LONG_RESOURCE_PENALTY * _is_long(column)
 
 
 def _as_who(column: Column) -> float:
@@ -127,25 +199,37 @@ def _as_who(column: Column) -> float:
     name = column.name
     agents = names_agents(column)
     if column.kind is Kind.NAME and column.says("place") and share(column.texts, _OUTCOMES) >= 0.5:
-        return _NEVER  # the state of a job, not of a country
+        return _EXCLUDED  # the state of a job, not of a country
     if many < 2:
-        return 0.1 if agents and column.kind is Kind.NAME and column.filled >= _HARDLY_NAMED else _NEVER
+        return (
+            _SINGLE_NAME_SCORE
+            if agents and column.kind is Kind.NAME and column.filled >= _MIN_FILLED_FALLBACK
+            else _EXCLUDED
+        )
     if many > 0.9 * rows or (_is_flag(column) and not (agents or is_code(name))):
-        return _NEVER
+        return _EXCLUDED
     points = (
         _by_heading(column)
-        - 0.1 * abs(np.log10(many / _USUAL))
-        - (2.0 if agents else 10.0) * (1.0 - column.filled)
+        - _AGENT_COUNT_PENALTY * abs(np.log10(many / _TYPICAL_AGENTS))
+        - (_NAMED_EMPTY_PENALTY if agents else _UNNAMED_EMPTY_PENALTY) * (1.0 - column.filled)
     )
-    points -= 1.5 * (_rows_of_each(column).max() > 0.9 * rows) + 2.0 * (
-        many > _KINDS and rows < _OFTEN * many
-    )
-    points -= 1.0 * _is_long(column)
-    points -= 1.0 * (many > _CROWD and not agents)
+    dominant = _rows_of_each(column).max() > 0.9 * rows
+    rare = many > _MAX_RESOURCES and rows < _MIN_ROWS_PER_AGENT * many
+    points -= _DOMINANT_NAME_PENALTY * dominant + _RARE_NAMES_PENALTY * rare
+    points -= _LONG_AGENT_PENALTY * _is_long(column)
+    points -= _MANY_AGENTS_PENALTY * (many > _MANY_AGENTS and not agents)
     if column.kind is Kind.NUMBER:
-        points -= 0.15 if agents else 0.7 if is_code(name) else 2.0
-    if column.filled < _NAMED:
-        return min(points, 0.05 if agents and column.filled > _HARDLY_NAMED else _NEVER)
+        points -= (
+            _NUMBERED_AGENT_PENALTY
+            if agents
+            else _NUMBERED_CODE_PENALTY
+            if is_code(name)
+            else _PLAIN_NUMBER_PENALTY
+        )
+    if column.filled < _MIN_FILLED:
+        return min(
+            points, _SPARSE_AGENT_SCORE if agents and column.filled > _MIN_FILLED_FALLBACK else _EXCLUDED
+        )
     return points
 
 
@@ -154,14 +238,18 @@ def _by_heading(column: Column) -> float:
     name = column.name
     agents = names_agents(column)
     points = (
-        1.0 + 0.9 * agents + 0.6 * is_about(name, "who") + 0.2 * column.says("who") - 0.05 * len(words(name))
+        _AGENT_BASE_SCORE
+        + _AGENT_OR_PLACE_BONUS * agents
+        + _AGENT_SUBJECT_BONUS * is_about(name, "who")
+        + _AGENT_WORD_BONUS * column.says("who")
+        - _PENALTY_PER_WORD * len(words(name))
     )
-    points += 0.4 * column.says("start") - 0.4 * column.says("end")
+    points += _ORIGIN_BONUS * column.says("start") - _DESTINATION_PENALTY * column.says("end")
     if is_about(name, "what"):
-        return points + 0.3 - 2.5 * column.says("about")
+        return points + _PRODUCT_BONUS - _DESCRIPTIVE_HEADING_PENALTY * column.says("about")
     if agents:
-        return points - 0.3 * column.says("about")  # an age group is less of an agent than a hospital
-    return points - 2.5 * (column.says("about") or is_calendar(name))
+        return points - _DESCRIPTIVE_AGENT_PENALTY * column.says("about")
+    return points - _DESCRIPTIVE_HEADING_PENALTY * (column.says("about") or is_calendar(name))
 
 
 def _may_be_code(column: Column) -> bool:
@@ -177,7 +265,7 @@ def _may_be_code(column: Column) -> bool:
 def _is_counted(column: Column) -> bool:
     """Whether numbers get rarer as they grow, as counts do and identifiers do not."""
     rows = pd.Series(_rows_of_each(column))
-    if column.distinct < _LABELS or column.says("code") or rows.nunique() == 1:
+    if column.distinct < _MAX_RANGE_LABELS or column.says("code") or rows.nunique() == 1:
         return False
     return bool(rows.rank().corr(pd.Series(column.values).rank()) < -0.6)
 
@@ -200,7 +288,7 @@ def _is_type_of_thing(name: str) -> bool:
 
 
 def _is_long(column: Column) -> bool:
-    return bool(pc.mean(pc.utf8_length(column.texts)).as_py() > _LONG)
+    return bool(pc.mean(pc.utf8_length(column.texts)).as_py() > _MAX_NAME_LENGTH)
 
 
 def _is_flag(column: Column) -> bool:
@@ -218,5 +306,5 @@ def _best(points: Mapping[Column, float]) -> tuple[Column | None, Column | None]
     ranked = sorted((one for one in points if points[one] > 0), key=lambda one: (-points[one], one.name))
     if not ranked:
         return None, None
-    close = [one for one in ranked[1:] if points[one] > points[ranked[0]] - _CLOSE]
+    close = [one for one in ranked[1:] if points[one] > points[ranked[0]] - _CLOSE_MARGIN]
     return ranked[0], next((one for one in close if not _alike(one, ranked[0])), None)
