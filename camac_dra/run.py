@@ -1,14 +1,14 @@
-"""Train and run agents that share a scarce resource, and say how much of it is enough.
+"""Train and deploy agents that share a scarce resource, and plan how much capacity they need.
 
-Without arguments it runs the main job: agents train on real GPU demand, then work through a summer as Ray
-actors and keep learning. With settings alone it is ``train``, as in ``--environment.num_agents 20``.
-``COMMAND --help`` says what a command takes. Exit codes: 0; 1 where a training diverged or a check failed; 2
-for bad input; 130, 143 and 129 after Ctrl-C, SIGTERM and SIGHUP, with a checkpoint.
+Without arguments, the program runs its main job: it trains agents on real GPU demand, then deploys them as
+Ray actors that keep learning through a simulated summer. With options but no command, it runs ``train``, as
+in ``--environment.num_agents 20``. Use ``COMMAND --help`` to see a command's options. The exit code is 0 on
+success, 1 if training diverged or a check failed, and 2 for bad input. After Ctrl-C, SIGTERM or SIGHUP, a
+checkpoint is saved and the exit code is 130, 143 or 129.
 """
 
 from __future__ import annotations
 
-import argparse
 import gc
 import os
 import signal
@@ -16,7 +16,7 @@ import sys
 from collections.abc import Sequence
 
 if __name__ == "__main__":
-    signal.signal(signal.SIGINT, signal.SIG_DFL)  # while it loads, Ctrl-C ends it without a traceback
+    signal.signal(signal.SIGINT, signal.SIG_DFL)  # Ctrl-C during the imports exits without a traceback
 
 from camac_dra import __version__
 from camac_dra.cli import (
@@ -33,8 +33,9 @@ from camac_dra.cli import (
     validate,
 )
 from camac_dra.cli.main_job import run_main_job
-from camac_dra.utils.command_line import Command, run_command, run_subcommand
+from camac_dra.utils.command_line import Command, make_parser, run_command, run_subcommand
 
+# Each command's options and handler are in its module in cli/.
 COMMANDS: dict[str, Command] = {
     "train": train.COMMAND,
     "scenarios": scenarios.COMMAND,
@@ -55,16 +56,18 @@ def main(arguments: Sequence[str] | None = None) -> int:
     argv = list(sys.argv[1:] if arguments is None else arguments)
     if not argv or (argv[0].startswith("-") and argv[0] not in ("-h", "--help", "--version")):
         argv = ["train", *argv]
-    description, _, more = (__doc__ or "").partition("\n\n")
-    parser = argparse.ArgumentParser(
-        "python -m camac_dra.run", description=description, epilog=more.replace("``", ""), allow_abbrev=False
+    description, _, epilog_text = (__doc__ or "").partition("\n\n")
+    parser = make_parser(
+        "python -m camac_dra.run", description, epilog=epilog_text.replace("``", ""), allow_abbrev=False
     )
-    parser.add_argument("--version", action="version", version=f"camac-dra {__version__}")
+    parser.add_argument(
+        "--version", action="version", version=f"camac-dra {__version__}", help="Show the version and exit."
+    )
     return run_subcommand(COMMANDS, parser, argv)
 
 
 def command() -> int:
-    """Be the program ``camac-dra``, which finds the modules of the folder where it is called."""
+    """Run the ``camac-dra`` console script, with the current folder on the import path."""
     signal.signal(signal.SIGINT, signal.default_int_handler)
     sys.path.insert(0, os.getcwd())
     gc.set_threshold(*gc.get_threshold()[:2], 200)  # full collections would add 0.6 s to loading torch

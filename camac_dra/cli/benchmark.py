@@ -12,15 +12,37 @@ from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import EXIT_FAILURE, Command, option, path_option
+from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command, option, path_option
 
-BENCHMARK = {
-    "--scenarios": option("NAMES", "separated by commas, of our problems or files of yours", required=True),
-    "--algorithms": option("NAMES", "values of model.type; without it, each scenario's own", default="own"),
-    "--seeds": option("N", "runs of each (3)", type=int, default=3),
+OPTIONS = {
+    "--scenarios": option(
+        "NAMES",
+        "Train on these built-in scenarios or configuration files, separated by commas.",
+        required=True,
+    ),
+    "--algorithms": option(
+        "NAMES",
+        "Compare these algorithms (values of model.type), separated by commas. The default, own, is the "
+        "algorithm in each scenario's configuration.",
+        default="own",
+    ),
+    "--seeds": option(
+        "N",
+        "Train each algorithm on each scenario with N random seeds. The default is 3.",
+        type=int,
+        default=3,
+    ),
     "--size": CONFIG["--size"],
-    "--output": path_option("DIR", "of the benchmark (runs/benchmark)", default="runs/benchmark"),
-    "--loggers": option("NAMES", "wandb, mlflow: also write curves there", default=""),
+    "--output": path_option(
+        "DIR",
+        "Write the runs and the report to this folder. The default is runs/benchmark.",
+        default="runs/benchmark",
+    ),
+    "--loggers": option(
+        "NAMES",
+        "Also send the training curves to these services, separated by commas: wandb, mlflow.",
+        default="",
+    ),
 }
 
 
@@ -48,14 +70,14 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         display.say,
         on_cluster=bool(address),
     )
-    display.say(f"{len(runs)} runs in {folder}; if stopped, the same command resumes")
+    display.say(f"{len(runs)} runs in {folder}; if interrupted, repeat the command to resume")
     failed = carry_out(runs, folder, callbacks, display.say, address)
     for name, reason in failed.items():
         print(f"Failed:      {name}: {reason}")
-    found = Findings.of(runs)
-    found.write(folder, current_command())
-    show(found.table())
-    print(*(fill(line, WIDTH) for line in f"{NOTES}\n{found.answer()}".splitlines()), sep="\n")
+    findings = Findings.of(runs)
+    findings.write(folder, current_command())
+    show(findings.table())
+    print(*(fill(line, WIDTH) for line in f"{NOTES}\n{findings.answer()}".splitlines()), sep="\n")
     print(f"Report:      {folder / 'report.html'}\nTables:      {folder}/*.csv")
     if address:
         print_location(folder)
@@ -64,6 +86,7 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 COMMAND = Command(
     _benchmark,
-    "compare algorithms on several problems, over several seeds",
-    {**BENCHMARK, **PROCESSES, "--wait": WAITING["--wait"], **CLUSTER},
+    "Compare algorithms across several scenarios and random seeds.",
+    {**OPTIONS, **PROCESSES, "--wait": WAITING["--wait"], **CLUSTER},
+    epilog=SETTINGS_HELP,
 )

@@ -5,10 +5,12 @@ from __future__ import annotations
 import argparse
 from typing import Any
 
-from camac_dra.utils.command_line import Command, option, check_no_settings
+from camac_dra.utils.command_line import Command, check_no_settings, option
 
-CLEAN = {
-    "--plant": option("PLANT", "cgroups:FOLDER or kubernetes:CONTEXT, as given to deploy", required=True)
+OPTIONS = {
+    "--plant": option(
+        "PLANT", "Clean this plant: cgroups:FOLDER or kubernetes:CONTEXT, as passed to deploy.", required=True
+    )
 }
 
 
@@ -17,8 +19,10 @@ def _clean(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.plants import clean
 
     cleaned = clean(args.plant)
-    print(f"Removed the limits of deploy from {', '.join(cleaned)}" if cleaned else "Nothing to remove")
+    print(f"Removed the deployment's limits from {', '.join(cleaned)}" if cleaned else "Nothing to remove")
     return 0
 
 
-COMMAND = Command(_clean, "remove the limits that a lost deploy has left on a plant", CLEAN)
+COMMAND = Command(
+    _clean, "Remove the resource limits that a crashed deployment left on a real system (the plant).", OPTIONS
+)

@@ -10,7 +10,7 @@ from camac_dra.cli.options import CLUSTER, CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command, curves_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session, resolve_checkpoint_and_config
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, Command, flag, option, path_option
+from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, flag, option, path_option
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
@@ -21,31 +21,63 @@ if TYPE_CHECKING:
     from camac_dra.utils.schema import Config
 
 
-_CHAOS = "faults on purpose: kill_agents=0.1,kill_bus=1,drop=0.05,delay=0.01,partitions=1,seed=3"
-
-
-_PLANT = "http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted path of what makes your own"
-
-
-DEPLOY = {
-    "--protocol": option("P", "how agents agree", dest="coordination.protocol"),
+OPTIONS = {
+    "--protocol": option(
+        "P",
+        "Choose how agents agree on their requests: none, centralized, distributed_consensus or gossip.",
+        dest="coordination.protocol",
+    ),
     "--agents_per_actor": option(
-        "K", "agents in one process; without it, one process for each core", type=int
+        "K",
+        "Run K agents in each Ray actor process. By default, the agents are spread over one process per "
+        "core.",
+        type=int,
     ),
-    "--interval": option("SECONDS", "between decisions", type=float, default=0.0),
-    "--steps": option("N", "decisions; without it, one episode", type=int),
-    "--seed": option("S", "of the simulated plant", type=int),
-    "--quorum": option("SHARE", "of answers, or fair share", type=float, default=0.5),
-    "--shadow": flag("decide, write nothing to the plant, compare"),
-    "--chaos": option("FAULTS", _CHAOS, default=""),
-    "--plant": option("PLANT", _PLANT),
-    "--evict": flag("on Kubernetes, evict a new pod that was admitted above its quota by mistake"),
+    "--interval": option(
+        "SECONDS",
+        "Make a decision at most once in this many seconds. By default there is no pause, except that "
+        "agents trained with model.bidding=slack follow their training step length on a real plant.",
+        type=float,
+        default=0.0,
+    ),
+    "--steps": option("N", "Stop after N decisions. The default is one episode.", type=int),
+    "--seed": option("S", "Use this random seed for the simulated plant and for sampled actions.", type=int),
+    "--quorum": option(
+        "SHARE",
+        "Require this fraction of the agents to respond to each decision. If fewer do, every agent gets "
+        "its fair share instead. The default is 0.5.",
+        type=float,
+        default=0.5,
+    ),
+    "--shadow": flag(
+        "Make decisions without applying them to the plant, and compare them with what actually happened."
+    ),
+    "--chaos": option(
+        "FAULTS",
+        "Inject faults to test resilience, as in kill_agents=0.1,drop=0.05,seed=3. The rates kill_agents "
+        "(a fraction of the processes), kill_bus and partitions are per minute. For messages, drop is the "
+        "fraction lost and delay is the mean delay in seconds.",
+        default="",
+    ),
+    "--plant": option(
+        "PLANT",
+        "Control this real system: http://HOST/PATH, cgroups:FOLDER, kubernetes:CONTEXT, or the dotted "
+        "path of a function that returns your own plant. By default, the plant is simulated.",
+    ),
+    "--evict": flag("On Kubernetes, evict any new pod that was admitted above its team's quota by mistake."),
     "--price": path_option(
-        "FILE", "the plant's current price: one number, or a table of time and price; it is reread"
+        "FILE",
+        "Read the plant's current price from this file, which holds one number or a table of times and "
+        "prices. The file is reread during the deployment.",
     ),
-    "--learn": flag("let each agent keep learning in its actor; needs agents that bid by slack"),
+    "--learn": flag(
+        "Let each agent keep learning while it is deployed. This requires agents trained with "
+        "model.bidding=slack."
+    ),
     "--log": path_option(
-        "DIR", "for the log, TensorBoard events and learned agents; without it, one in the run"
+        "DIR",
+        "Write the decision log, TensorBoard events and updated agents to this folder. The default is a "
+        "folder inside the checkpoint's run, or inside runs/.",
     ),
 }
 
@@ -61,18 +93,18 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     log = Path(str(request.log_dir))
     deployed = deploy(config, request, display.say)
     print(deployed.text())
-    figures = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
+    metrics = {"checkpoint": str(request.checkpoint), **deployed.to_dict()}
     if deployed.finished and deployed.grants:
-        display.say("Comparing with frozen agents, rules and the optimum on the same time\n")
+        display.say("Comparing with frozen agents, baselines and the optimum over the same period\n")
         comparison = compare_trial(config, request, deployed.grants, current_command())
         show(comparison.table())
-        figures["comparison"] = comparison.to_dict()
+        metrics["comparison"] = comparison.to_dict()
     elif config.training.report:
         deployed.page(log.name, current_command(), as_yaml(config, changed_only=True)).write(
             log / "report.html"
         )
     if args.json is not None:
-        atomic_write_bytes(args.json, json_bytes(figures))
+        atomic_write_bytes(args.json, json_bytes(metrics))
     if config.training.report:
         print(f"Report:      {log / 'report.html'}")
     if deployed.learned is not None:
@@ -84,7 +116,7 @@ def _deploy(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple[Config, Request]:
-    """Return the problem and the request that the options of ``deploy`` describe."""
+    """Return the configuration and the deployment request for the parsed options."""
     from camac_dra.deployment.runtime.chaos import ChaosSpec
     from camac_dra.deployment.runtime.deploy import Request, lasting_log_folder, log_folder
     from camac_dra.deployment.runtime.deployment import Options
@@ -93,7 +125,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
     names = ("agents_per_actor", "quorum", "interval", "shadow")
     try:
         options = Options(**{name: getattr(args, name) for name in names}, chaos=chaos)
-    except ConfigurationError as error:  # begins with the option's name
+    except ConfigurationError as error:  # the message starts with the option's name
         raise ConfigurationError(f"--{error}") from None
     settings = dict(overrides)
     learning_rate = None
@@ -126,7 +158,7 @@ def _build_request(args: argparse.Namespace, overrides: dict[str, Any]) -> tuple
 def format_learned_line(deployed: Deployed) -> str:
     """Return the output line that names the checkpoint of the agents that learned while deployed."""
     assert deployed.learned is not None
-    return f"Learned:     {deployed.learned.checkpoint} (a --checkpoint for evaluate and deploy)"
+    return f"Learned:     {deployed.learned.checkpoint} (pass it as --checkpoint to evaluate or deploy)"
 
 
 def deployment_exit_code(deployed: Deployed) -> int:
@@ -138,6 +170,7 @@ def deployment_exit_code(deployed: Deployed) -> int:
 
 COMMAND = Command(
     _deploy,
-    "run trained agents as Ray actors around a plant",
-    {**POLICY, **CONFIG, **DEPLOY, **JSON_OUTPUT, **CLUSTER, **TRUST},
+    "Run trained agents as Ray actors that allocate the resources of a real or simulated system (the plant).",
+    {**POLICY, **CONFIG, **OPTIONS, **JSON_OUTPUT, **CLUSTER, **TRUST},
+    epilog=SETTINGS_HELP,
 )

@@ -1,4 +1,4 @@
-"""``doctor``: what on this machine would make a run fail or crawl, and how to mend it."""
+"""The ``doctor`` command: find problems on this machine that would break or slow down a run."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from packaging.requirements import Requirement
 from packaging.version import Version
 
 from camac_dra.cli.options import CONFIG, PROCESSES
-from camac_dra.utils.command_line import EXIT_FAILURE, Command
+from camac_dra.utils.command_line import EXIT_FAILURE, SETTINGS_HELP, Command
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import writable_directory
@@ -43,19 +43,19 @@ ray.shutdown()
 
 
 class Severity(Enum):
-    """How bad it is."""
+    """The severity of a check's result."""
 
     OK = "ok"
     WARNING = "warning"
     FAILURE = "failure"
 
 
-Status = Severity  # as released
+Status = Severity  # former name
 
 
 @dataclass(frozen=True)
 class Check:
-    """One thing that was looked at: what was found, and how to mend it where that is needed."""
+    """The result of one check, with a remedy if it found a problem."""
 
     name: str
     status: Severity
@@ -64,9 +64,9 @@ class Check:
 
 
 def run_doctor(config: Config) -> list[Check]:
-    """Look at what a run with this configuration needs; nothing is changed.
+    """Check this machine against the needs of a run with this configuration, without changing anything.
 
-    Ray is started in a process of its own and ended again, which takes several seconds.
+    Ray is started and stopped in a subprocess, which takes several seconds.
     """
     training = config.training
     return [
@@ -82,21 +82,21 @@ def run_doctor(config: Config) -> list[Check]:
 
 
 def format_checks(checks: list[Check]) -> str:
-    """Return the checks as lines of text, remedies under what they mend, and a closing line."""
+    """Format the checks as text, with each remedy below its check and a summary line at the end."""
     width = max(len(check.name) for check in checks)
     lines = []
     for check in checks:
         lines.append(f"{check.status.value:<8} {check.name:<{width}}  {check.found}")
         if check.remedy:
             lines.append(f"{'':<8} {'':<{width}}  -> {check.remedy}")
-    found = [check.status for check in checks]
-    failures = found.count(Severity.FAILURE)
-    warnings = found.count(Severity.WARNING)
+    statuses = [check.status for check in checks]
+    failures = statuses.count(Severity.FAILURE)
+    warnings = statuses.count(Severity.WARNING)
     return "\n".join([*lines, f"{failures} to fix, {warnings} to consider, of {len(checks)} checks"])
 
 
 def check_packages() -> Check:
-    """All packages must be there in versions that fit."""
+    """Check that all required packages are installed in compatible versions."""
     versions = [f"Python {platform.python_version()}"]
     problems = []
     for needed in map(Requirement, importlib.metadata.requires("camac-dra") or ()):
@@ -115,7 +115,7 @@ def check_packages() -> Check:
 
 
 def check_cores(workers: int, torch_threads: int) -> Check:
-    """Processes times threads should not exceed the cores: else they run many times slower."""
+    """Check that processes times threads do not exceed the cores; oversubscription is very slow."""
     cores = available_cores()
     found = f"{cores} for {workers} sampling processes and the learner, {torch_threads} torch threads each"
     if torch_threads > cores or (workers > 0 and (workers + 1) * torch_threads > cores + 1):
@@ -125,94 +125,100 @@ def check_cores(workers: int, torch_threads: int) -> Check:
 
 
 def check_memory() -> Check:
-    """Ray, torch and the environments need a few GiB."""
+    """Check that there is enough memory for Ray, torch and the environments."""
     total = memory_bytes()
     if total is None:
-        return Check("memory", Severity.OK, "the system does not tell")
-    return _check_size("memory", total, RECOMMENDED_MEMORY, "", "fewer --training.num_workers and --training.num_envs")
+        return Check("memory", Severity.OK, "not reported by this system")
+    return _check_size(
+        "memory", total, RECOMMENDED_MEMORY, "", "reduce --training.num_workers and --training.num_envs"
+    )
 
 
 def check_gpu(needed: float) -> Check:
-    """A GPU is optional, unless the learner is to have one."""
+    """Check that a GPU is available if the learner needs one."""
     names = gpu_names()
     if len(names) < needed:
-        found = f"{', '.join(names) or 'torch sees none'}; training.num_gpus asks for {needed:g}"
+        found = f"{', '.join(names) or 'torch finds no GPU'}; training.num_gpus requires {needed:g}"
         remedy = "install an NVIDIA driver and run `make install TORCH_BUILD=gpu`, or --training.num_gpus 0"
         return Check("gpu", Severity.FAILURE, found, remedy)
     return Check("gpu", Severity.OK, ", ".join(names) or "none; runs use the CPU")
 
 
 def check_shared_memory() -> Check:
-    """Ray keeps objects in shared memory; without enough it falls back to the disk and crawls."""
+    """Check the free shared memory; without enough, Ray's object store falls back to the slow disk."""
     if not SHARED_MEMORY_DIR.is_dir():
         return Check("shared memory", Severity.OK, "not needed on this system")
     remedy = f"in a container: --shm-size=2g; else: mount -o remount,size=2G {SHARED_MEMORY_DIR}"
     return _check_size(
-        "shared memory", shutil.disk_usage(SHARED_MEMORY_DIR).free, RECOMMENDED_SHARED_MEMORY, f" free in {SHARED_MEMORY_DIR}", remedy
+        "shared memory",
+        shutil.disk_usage(SHARED_MEMORY_DIR).free,
+        RECOMMENDED_SHARED_MEMORY,
+        f" free in {SHARED_MEMORY_DIR}",
+        remedy,
     )
 
 
 def check_output(folder: Path) -> Check:
-    """Results must be writable, and the disk must have room for them."""
+    """Check that the output folder is writable and that its disk has enough free space."""
     nearest = next(path for path in (folder, *folder.absolute().parents) if path.exists())
     try:
         writable_directory(nearest)
     except OutputError as error:
-        remedy = "--training.output_dir DIR, a folder you may write"
+        remedy = "set --training.output_dir to a writable folder"
         return Check("output", Severity.FAILURE, str(error), remedy)
     free = shutil.disk_usage(nearest).free
-    remedy = "free space, or --training.output_dir on another disk"
+    remedy = "free up space, or set --training.output_dir to another disk"
     return _check_size("output", free, RECOMMENDED_DISK, f" free for {folder.absolute()}", remedy)
 
 
 def _check_size(name: str, size: int, recommended: int, where: str, remedy: str) -> Check:
     if size < recommended:
-        found = f"{gib(size)}{where}, {gib(recommended)} are comfortable"
+        found = f"{gib(size)}{where}, {gib(recommended)} recommended"
         return Check(name, Severity.WARNING, found, remedy)
     return Check(name, Severity.OK, f"{gib(size)}{where}")
 
 
 def check_running_rays() -> Check:
-    """Whoever reaches the ports of a running Ray runs code as its user, unless it asks for a token."""
-    importlib.import_module("ray")  # brings psutil along
+    """Warn about Ray servers without token authentication, whose ports allow remote code execution."""
+    importlib.import_module("ray")  # makes Ray's bundled psutil importable
     psutil = importlib.import_module("psutil")
     unguarded = []
     for process in psutil.process_iter():
-        with suppress(psutil.Error):  # of other users
+        with suppress(psutil.Error):  # raised for other users' processes
             if process.name() not in ("gcs_server", "raylet"):
                 continue
             if process.environ().get("RAY_AUTH_MODE", _default_auth_mode(process.exe())).lower() != "token":
                 unguarded.append(f"{process.name()} {process.pid}")
     if not unguarded:
-        return Check("running Rays", Severity.OK, "none that strangers can use")
-    found = f"{', '.join(unguarded)}: everybody who reaches their ports can run code, without a token"
-    remedy = "end it, then: export RAY_AUTH_MODE=token, `ray get-auth-token --generate`, and start it again"
+        return Check("running Rays", Severity.OK, "none without authentication")
+    found = f"{', '.join(unguarded)}: no token is required, so anyone who can connect can run code"
+    remedy = "stop Ray, export RAY_AUTH_MODE=token, run `ray get-auth-token --generate`, and restart it"
     return Check("running Rays", Severity.WARNING, found, remedy)
 
 
 def _default_auth_mode(server: str) -> str:
-    """Return the mode of a Ray server without ``RAY_AUTH_MODE``, given its program: tokens from 2.61 on."""
+    """Return the default authentication mode of a Ray server executable: ``token`` since Ray 2.61."""
     for folder in Path(server).parents:
-        for found in importlib.metadata.distributions(name="ray", path=[str(folder)]):
-            return "token" if Version(found.version).release >= (2, 61) else "disabled"
+        for distribution in importlib.metadata.distributions(name="ray", path=[str(folder)]):
+            return "token" if Version(distribution.version).release >= (2, 61) else "disabled"
     return "disabled"
 
 
 def check_ray() -> Check:
-    """Start Ray in a process of its own, run a task, end it."""
+    """Check that Ray starts and runs a task, in a subprocess."""
     environment = {**os.environ, "PYTHONWARNINGS": "ignore"}
     command = [sys.executable, "-c", _START_RAY]
     logs = "look at the logs under /tmp/ray/session_latest/logs"
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command, capture_output=True, text=True, timeout=RAY_START_TIMEOUT, check=False, env=environment
         )
     except subprocess.TimeoutExpired:
         remedy = f"{logs}; a firewall on loopback is the usual cause"
         return Check("ray", Severity.FAILURE, f"did not start within {RAY_START_TIMEOUT:g} s", remedy)
-    if done.returncode == 0 and "answer 42" in done.stdout:
+    if result.returncode == 0 and "answer 42" in result.stdout:
         return Check("ray", Severity.OK, "starts and runs a task")
-    last = (done.stderr.strip() or "no message").splitlines()[-1]
+    last = (result.stderr.strip() or "no message").splitlines()[-1]
     return Check("ray", Severity.FAILURE, f"does not start: {last}", logs)
 
 
@@ -222,4 +228,9 @@ def _doctor(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return EXIT_FAILURE if any(check.status is Severity.FAILURE for check in checks) else 0
 
 
-COMMAND = Command(_doctor, "say what on this machine would fail, and how to fix it", {**CONFIG, **PROCESSES})
+COMMAND = Command(
+    _doctor,
+    "Check this machine for problems, and suggest fixes.",
+    {**CONFIG, **PROCESSES},
+    epilog=SETTINGS_HELP,
+)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.options import CONFIG, JSON_OUTPUT, POLICY, TRUST
 from camac_dra.cli.output import current_command
 from camac_dra.cli.session import prepare_session, resolve_checkpoint_and_config
-from camac_dra.utils.command_line import Command, option, path_option
+from camac_dra.utils.command_line import SETTINGS_HELP, Command, option, path_option
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, atomic_write_bytes, json_bytes
 
@@ -18,13 +18,25 @@ if TYPE_CHECKING:
     from camac_dra.environment.heuristic import RequestPolicy
 
 
-EVALUATE = {
-    "--episodes": option("N", "held-out episodes", type=int, dest="training.evaluation_episodes"),
-    "--seed": option("S", "of the held-out episodes", type=int, dest="training.evaluation_seed"),
-    "--heuristics": option(
-        "NAMES", "names separated by commas, all or none; by default, those that suit the problem"
+OPTIONS = {
+    "--episodes": option(
+        "N", "Evaluate on N held-out episodes.", type=int, dest="training.evaluation_episodes"
     ),
-    "--record": path_option("FILE.hdf5", "also write what the trained agents saw and did in all episodes"),
+    "--seed": option(
+        "S",
+        "Generate the held-out episodes from this random seed.",
+        type=int,
+        dest="training.evaluation_seed",
+    ),
+    "--heuristics": option(
+        "NAMES",
+        "Compare with these heuristics: a comma-separated list of names, all, or none. The default is the "
+        "heuristics that suit the problem.",
+    ),
+    "--record": path_option(
+        "FILE.hdf5",
+        "Also save the trained agents' observations and actions in all episodes to this HDF5 file.",
+    ),
 }
 
 
@@ -47,14 +59,14 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if args.policy is not None or folder is None:
         policy = make_heuristic(args.policy, config)
         if args.record is not None:
-            raise ConfigurationError(f"--record: is of trained agents, got --policy {args.policy}")
+            raise ConfigurationError(f"--record: applies only to trained agents, got --policy {args.policy}")
     else:
         policy = load_policy_for(folder, problem, trust=args.trust or config)
         policy.action_mode = args.action_mode or policy.action_mode
         if args.record is not None:
             policy = RecordedPolicy(policy)
-    verdict = judge(policy, config, [name for name in names if name != policy.name], args.checkpoint)
-    show(verdict.table())  # first: what follows may fail
+    result = judge(policy, config, [name for name in names if name != policy.name], args.checkpoint)
+    show(result.table())  # print this first, since writing the files may fail
     caveats = []
     if args.policy is None and folder is not None and has_learned_online(folder):
         caveats.append(SEEN_TIME)
@@ -62,12 +74,12 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if isinstance(policy, RecordedPolicy):
         FileHandler.save(policy.trajectories(), args.record)
     if args.json is not None:
-        atomic_write_bytes(args.json, json_bytes({"checkpoint": str(folder), **verdict.to_dict()}))
+        atomic_write_bytes(args.json, json_bytes({"checkpoint": str(folder), **result.to_dict()}))
     if config.training.report:
         from camac_dra.training.evaluation.report import page_of
 
         path = log_folder(folder, "evaluated") / REPORT
-        page = page_of(config, policy, verdict, path.parent.name, again=[current_command()], caveats=caveats)
+        page = page_of(config, policy, result, path.parent.name, again=[current_command()], caveats=caveats)
         page.write(path)
         print(f"Report:      {path}")
     return 0
@@ -75,6 +87,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 COMMAND = Command(
     _evaluate,
-    "compare a trained policy with heuristics and the optimum",
-    {**POLICY, **CONFIG, **EVALUATE, **JSON_OUTPUT, **TRUST},
+    "Compare a trained policy with heuristics and the optimum.",
+    {**POLICY, **CONFIG, **OPTIONS, **JSON_OUTPUT, **TRUST},
+    epilog=SETTINGS_HELP,
 )

@@ -7,18 +7,31 @@ import sys
 from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, WORKLOAD
-from camac_dra.utils.command_line import Command, option, path_option, check_no_settings
+from camac_dra.utils.command_line import Command, check_no_settings, option, path_option
 
-INIT = {
+OPTIONS = {
     **DEMAND_TABLE,
     **WORKLOAD,
     "--price": path_option(
-        "FILE", "table of time and price: a tariff, carbon, a spot price; a day or week repeats"
+        "FILE",
+        "Read prices from this table of times and prices, such as a tariff, a spot price or carbon "
+        "intensity. A table that covers one day or week is repeated. This requires --patience.",
     ),
-    "--price_column": option("COLUMN", "with the price, by name or number, if that is not clear"),
-    "--price_time": option("COLUMN", "with the time of a price, as --time takes it, if that is not clear"),
-    "--timezone": option("ZONE", "of times without an offset from UTC, such as Europe/Berlin"),
-    "--output": path_option("FILE", "of the configuration; without it, DEMAND.yaml here"),
+    "--price_column": option(
+        "COLUMN",
+        "Read prices from this column of the price table (a name or a number). By default, it is detected.",
+    ),
+    "--price_time": option(
+        "COLUMN",
+        "Read timestamps from this column of the price table. By default, it is detected. The syntax is "
+        "the same as for --time.",
+    ),
+    "--timezone": option(
+        "ZONE", "Interpret timestamps that have no UTC offset in this time zone, such as Europe/Berlin."
+    ),
+    "--output": path_option(
+        "FILE", "Write the configuration to this file. The default is DEMAND.yaml in the current folder."
+    ),
 }
 
 
@@ -31,4 +44,4 @@ def _init(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return 0
 
 
-COMMAND = Command(_init, "make a configuration from a CSV of your own demand", INIT)
+COMMAND = Command(_init, "Create a configuration from a table of your own demand.", OPTIONS)

@@ -1,4 +1,4 @@
-"""The ``init`` command: from tables of demand and prices to a configuration and its traces."""
+"""Generate a configuration and its traces from demand and price tables, for the ``init`` command."""
 
 from __future__ import annotations
 
@@ -29,69 +29,72 @@ from camac_dra.utils.errors import ConfigurationError
 
 _PRICE_OPTIONS = ("price", "price_column", "price_time")
 _NO_PATIENCE = (
-    "--price: needs --patience, because only work that may wait can move to a cheaper time. Say how long it "
-    "may wait, as in --patience 4h, or by team or kind: --kind jobs --patience large=12h,small=1h"
+    "--price: needs --patience, because only work that can wait can move to a cheaper time. Set how long it "
+    "can wait, as in --patience 4h, or by team or kind: --kind jobs --patience large=12h,small=1h"
 )
 
 
 def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) -> list[str]:
-    """Write a configuration and its traces, all or none, and return the lines to print.
+    """Write a configuration and its traces, all or nothing, and return the lines to print.
 
     Args:
-        options: those of the command line, by name.
-        ask: shows a question about a close call and returns the answer; None: the first choice is taken.
+        options: the command-line options, by name.
+        ask: prompts the user about an ambiguous column and returns the answer. If None, the first choice
+            is used.
 
     Raises:
-        TraceError: a table cannot be read, or the tables do not fit each other.
-        ConfigurationError: the options make no sense together, or an output file exists.
+        TraceError: a table cannot be read, or the tables are inconsistent.
+        ConfigurationError: the options conflict, or an output file already exists.
     """
-    columns = Columns(**{one.name: options.get(one.name) for one in fields(Columns)})
-    given = Source(options["file"], columns, options["quotas"], options["patience"], options["worth"])
-    source = example_or_file(given)
+    columns = Columns(**{field.name: options.get(field.name) for field in fields(Columns)})
+    requested = Source(options["file"], columns, options["quotas"], options["patience"], options["worth"])
+    source = example_or_file(requested)
     _check_options(options, source)
-    new = NewFiles.of(Path(given.file), options["output"], priced=options["price"] is not None)
+    new_files = NewFiles.of(Path(requested.file), options["output"], priced=options["price"] is not None)
     path = Path(source.file)
     if ask is None:
         demand = read_demand(path, columns_of(source), deadlines=deadlines_of(source))
     else:
         demand = read_and_ask(path, columns_of(source), ask, deadlines_of(source))
     zone = options["timezone"]
-    if zone is None and source is not given:
-        zone = EXAMPLE_ZONES[given.file]
+    if zone is None and source is not requested:
+        zone = EXAMPLE_ZONES[requested.file]
         demand.notes.append(f"The example's times are assumed to be in {zone}; --timezone ZONE changes that.")
     if zone is not None:
         demand = in_zone(demand, zone)
     known = known_of(demand, source)
     settings = settings_of(demand, source, known)
     derived = _derive(demand, source, known, options, zone)
-    new.write(demand, path, settings, derived)
-    words = source.said()
+    new_files.write(demand, path, settings, derived)
+    arguments = source.said()
     for name in (*_PRICE_OPTIONS, "timezone"):
-        words += [] if options[name] is None else [f"--{name}", options[name]]
+        arguments += [] if options[name] is None else [f"--{name}", options[name]]
     lines = [*demand.notes, *known.notes]
-    lines += [*close_calls(demand, path, source.columns, words), CORRECTIONS]
+    lines += [*close_calls(demand, path, source.columns, arguments), CORRECTIONS]
     if derived.prices is not None:
         lines += derived.prices.notes
     if "resource_limits" not in settings:
         lines.append(
-            f"Capacities in {new.path} are guessed: put what there really is. Then train and compare:"
+            f"Capacities in {new_files.path} are guesses. Enter the real ones, then train and compare:"
         )
     else:
         periods = [f" per {spoken(demand.step_seconds)}" * unit.adds_up for unit in demand.units]
         totals = zip(settings["resource_limits"].items(), periods, strict=True)
         limits = ", ".join(f"{units:g} {name}{period}" for (name, units), period in totals)
-        lines.append(f"Wrote {new.path}. The quotas add up to a capacity of {limits}. Train and compare:")
-    lines.append(module_command("camac_dra.run", "--config", new.path))
+        lines.append(
+            f"Wrote {new_files.path}. The quotas add up to a capacity of {limits}. Train and compare:"
+        )
+    lines.append(module_command("camac_dra.run", "--config", new_files.path))
     if source.patience is not None:
         lines.append(
-            "Then let the agents work and keep learning; runs/NAME is the folder that training prints:"
+            "Then deploy the agents and let them keep learning (training prints the folder runs/NAME):"
         )
         lines.append(module_command("camac_dra.run", "deploy", "--checkpoint", "runs/NAME", "--learn"))
     return lines
 
 
 def _check_options(options: Mapping[str, Any], source: Source) -> None:
-    """Refuse options that do not go together, before any table is read."""
+    """Reject conflicting options before any table is read."""
     if options["timezone"] is not None:
         check_zone(options["timezone"])
     for name in _PRICE_OPTIONS[1:]:
@@ -104,7 +107,7 @@ def _check_options(options: Mapping[str, Any], source: Source) -> None:
 def _derive(
     demand: Demand, source: Source, known: Known, options: Mapping[str, Any], zone: str | None
 ) -> Derived:
-    """Return the prices and the settings that follow from the options."""
+    """Return the aligned prices and the settings derived from the options."""
     if source.patience is None:
         return Derived(timezone=zone)
     patience = int(known.patience.max())

@@ -9,14 +9,12 @@ from camac_dra.cli.train import format_run_summary, run_training
 from camac_dra.utils.cluster.ray_settings import lasting
 from camac_dra.utils.config.config_loader import build_config
 
-EXAMPLE = "gpu_teams"  # the demand of the main job, as `plan` knows it
-
-
-MAIN_JOB = "gpu_carbon"  # its configuration
+EXAMPLE = "gpu_teams"  # the main job's demand, by its example name in `plan`
+MAIN_JOB = "gpu_carbon"  # the main job's configuration
 
 
 def run_main_job() -> int:
-    """Size the example's cluster, train its agents, let them work a summer as Ray actors, and compare."""
+    """Plan the example's capacity, train agents, deploy them on Ray, and compare them with baselines."""
     from camac_dra.planning.report import Plan
 
     plan = Plan.of_options({"file": EXAMPLE})
@@ -48,7 +46,7 @@ def run_main_job() -> int:
         if not deployed.finished:
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
-        display.say("Comparing with frozen agents, rules and the optimum on the same twelve weeks\n")
+        display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
         comparison = experiment.judge(names, learning=RecordedGrants(deployed.grants), rivals=rivals())
         show(comparison.table())
         print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")

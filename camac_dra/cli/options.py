@@ -8,76 +8,140 @@ from camac_dra.utils.command_line import flag, option, path_option
 from camac_dra.utils.schema.model import ACTION_MODES
 
 CONFIG = {
-    "--config": path_option("FILE", "YAML or JSON; without it, the default problem, or the one trained on"),
-    "--scenario": path_option("NAME", "one that `scenarios` lists: short for --config of its file", dest="config"),
-    "--size": option("NAME", "one of the `sizes` in the configuration, as full"),
+    "--config": path_option(
+        "FILE",
+        "Load this YAML or JSON configuration. Without it, the checkpoint's configuration is used if "
+        "there is one, or else the default problem.",
+    ),
+    "--scenario": path_option(
+        "NAME",
+        "Load a built-in scenario instead of a --config file. The scenarios command lists them.",
+        dest="config",
+    ),
+    "--size": option(
+        "NAME", "Use one of the variants listed under 'sizes' in the configuration, such as full."
+    ),
 }
 
 
 POLICY = {
-    "--checkpoint": path_option("RUN_OR_CHECKPOINT", "trained agents; of a run: its best"),
+    "--checkpoint": path_option(
+        "RUN_OR_CHECKPOINT",
+        "Load trained agents from this checkpoint. For a run folder, its best checkpoint is used.",
+    ),
     "--policy": option(
-        "NAME", "a simple rule instead, as greedy; on the problem of --checkpoint or --config"
+        "NAME",
+        "Use this heuristic, such as greedy, instead of trained agents. The problem comes from --config "
+        "or --checkpoint.",
     ),
     "--action_mode": option(
         "MODE",
-        "most_likely or sampled; without it, the one that did better in validation",
+        "Choose whether trained agents take their most likely action (most_likely) or sample one "
+        "(sampled). The default is the mode that scored better in validation.",
         choices=ACTION_MODES,
     ),
 }
 
 
-TRUST = {"--trust": flag("import whatever code the checkpoint names")}
+TRUST = {
+    "--trust": flag(
+        "Allow importing any Python code that the checkpoint refers to. Use this only for checkpoints "
+        "that you trust."
+    )
+}
 
 
 PROCESSES = {
-    "--num_workers": option("N", "sampling processes", type=int, dest="training.num_workers"),
-    "--num_gpus": option("G", "GPU, or share, to learn on", type=float, dest="training.num_gpus"),
+    "--num_workers": option(
+        "N",
+        "Collect experience in N worker processes. With 0, the main process collects it.",
+        type=int,
+        dest="training.num_workers",
+    ),
+    "--num_gpus": option(
+        "G", "Train on this fraction of a GPU, from 0 (CPU only) to 1.", type=float, dest="training.num_gpus"
+    ),
     "--num_learners": option("N", argparse.SUPPRESS, type=int, dest="training.num_learners"),  # retired
 }
 
 
 CLUSTER = {
-    "--address": option("ADDRESS", "of a running Ray cluster: HOST:PORT, or auto on one of its machines"),
-    "--quiet": flag("no progress, only results"),
+    "--address": option(
+        "ADDRESS",
+        "Connect to the Ray cluster at HOST:PORT. On one of the cluster's own machines, you can pass auto.",
+    ),
+    "--quiet": flag("Print only results, without progress messages."),
 }
 
 
 WAITING = {
-    "--min_workers": option("N", "of them, to start on a cluster (1)", type=int, dest="training.min_workers"),
-    "--wait": option("SECONDS", "for cores or a GPU of a cluster", type=float, dest="training.wait_limit"),
+    "--min_workers": option(
+        "N",
+        "On a cluster, start training once N workers are available; the rest join later. The default is 1.",
+        type=int,
+        dest="training.min_workers",
+    ),
+    "--wait": option(
+        "SECONDS",
+        "Wait up to this many seconds for free cores or a GPU on the cluster.",
+        type=float,
+        dest="training.wait_limit",
+    ),
 }
 
 
-JSON_OUTPUT = {"--json": path_option("FILE", "also write the figures there")}
-
-
-_COLUMNS = {
-    "time": "when",
-    "agent": "who asks",
-    "resource": "for what",
-    "amount": "for how much",
-    "kind": "for what kind of work: each is an agent of its own",
-}
+JSON_OUTPUT = {"--json": path_option("FILE", "Also write the results to this JSON file.")}
 
 
 DEMAND_TABLE = {
-    "file": path_option("DEMAND.csv", "who asked for how much of what, and when"),
-    **{
-        f"--{role}": option("COLUMN", f"that says {what}, by name or number, if that is not clear")
-        for role, what in _COLUMNS.items()
-    },
-    "--decimal": option("SIGN", "before decimals, , or ., if that is not clear", choices=[",", "."]),
-    "--sheet": option("NAME", "of a workbook; by default, the first of five that can be read"),
+    "file": path_option(
+        "DEMAND.csv",
+        "Read demand from this table, which records how much of each resource each team requested over "
+        "time. Pass gpu_teams to use the built-in example.",
+    ),
+    "--time": option(
+        "COLUMN", "Read timestamps from this column (a name or a number). By default, it is detected."
+    ),
+    "--agent": option("COLUMN", "Read team or agent names from this column. By default, it is detected."),
+    "--resource": option("COLUMN", "Read resource names from this column. By default, it is detected."),
+    "--amount": option("COLUMN", "Read requested amounts from this column. By default, it is detected."),
+    "--kind": option(
+        "COLUMN",
+        "Split each team's demand by the kind of work in this column, given by name or number. Each kind "
+        "becomes a separate agent.",
+    ),
+    "--decimal": option(
+        "SIGN",
+        "Set the decimal separator, a comma or a period, if it cannot be detected.",
+        choices=[",", "."],
+    ),
+    "--sheet": option(
+        "NAME",
+        "Read this sheet of an Excel workbook. By default, the first readable sheet is used; up to five "
+        "are tried.",
+    ),
     "--step": option(
         "TIME",
-        "length of a step, such as 15min; or auto, as in plan: short enough for sessions and the patience",
+        "Set the length of a time step, such as 15min. With auto, the default for plan, steps are short "
+        "enough for the job durations and for --patience.",
     ),
 }
 
 
 WORKLOAD = {
-    "--quotas": path_option("FILE", "what each team has today: team,units; or a column of the table"),
-    "--patience": option("TIMES", "how long work can wait: 4h, or by team or kind: large=12h,small=1h"),
-    "--worth": option("NUMBERS", "what work in time is worth, by team or kind: research=1,web=4"),
+    "--quotas": path_option(
+        "FILE",
+        "Read each team's current quota from this table (team,units), or from the demand table's column "
+        "of this name.",
+    ),
+    "--patience": option(
+        "TIMES",
+        "Set how long work may wait, either for all work (4h) or per team or kind of work "
+        "(large=12h,small=1h).",
+    ),
+    "--worth": option(
+        "NUMBERS",
+        "Set the relative value of work done on time, per team or kind of work (research=1,web=4). By "
+        "default, all work has the same value.",
+    ),
 }

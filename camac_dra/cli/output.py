@@ -10,14 +10,14 @@ from camac_dra.utils.command_line import module_command
 
 
 def print_location(folder: Path, url: str | None = None) -> None:
-    """End the output with where the results are, for somebody who reads it on another machine."""
+    """Print the host and path of the results, for users who read the output on another machine."""
     if url is not None:
         print(f"Stored:      {url}")
     print(f"Results:     {socket.gethostname()}:{folder.resolve()}")
 
 
 def curves_command(run: Path) -> str:
-    """Return a command that shows the curves of a run in TensorBoard, ready to copy."""
+    """Return a shell command that opens a run's training curves in TensorBoard."""
     return module_command("tensorboard.main", "--logdir", run)
 
 
@@ -27,5 +27,5 @@ def format_command(*arguments: object) -> str:
 
 
 def current_command() -> str:
-    """Return the command that is running."""
+    """Return the shell command that started this process."""
     return format_command(*sys.argv[1:])

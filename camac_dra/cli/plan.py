@@ -9,19 +9,32 @@ from typing import Any
 
 from camac_dra.cli.options import DEMAND_TABLE, JSON_OUTPUT, WORKLOAD
 from camac_dra.cli.output import current_command
-from camac_dra.utils.command_line import Command, option, path_option, check_no_settings
+from camac_dra.utils.command_line import Command, check_no_settings, option, path_option
 from camac_dra.utils.errors import TraceError
 
-PLAN = {
+OPTIONS = {
     **DEMAND_TABLE,
     **WORKLOAD,
-    "--in_time": option("PERCENT", "of the work that must be done in time (99)", type=float, default=99.0),
-    "--cost": option(
-        "MONEY", "of a held unit for an hour, or of one unit that is used up (kWh, GPU-hours)", type=float
+    "--in_time": option(
+        "PERCENT",
+        "Require this percentage of the work to be done on time. The default is 99.",
+        type=float,
+        default=99.0,
     ),
-    "--late_cost": option("MONEY", "of late work, in the same unit as --cost", type=float),
-    "--growth": option("PERCENT", "by which work grows in a year", type=float),
-    "--output": path_option("DIR", "of the report; without it, runs/plan_DEMAND"),
+    "--cost": option(
+        "MONEY",
+        "Set the cost of holding one unit for an hour or, for consumables such as kWh or GPU-hours, the "
+        "cost of one unit.",
+        type=float,
+    ),
+    "--late_cost": option(
+        "MONEY",
+        "Set the cost of late work, in the same unit as --cost. The plan then also finds the cheapest "
+        "capacity.",
+        type=float,
+    ),
+    "--growth": option("PERCENT", "Assume that demand grows by this percentage per year.", type=float),
+    "--output": path_option("DIR", "Write the report to this folder. The default is runs/plan_DEMAND."),
 }
 
 
@@ -41,11 +54,15 @@ def _plan(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
             page = plan.write(args.output, args.json, current_command())
     except MemoryError:
         raise TraceError(
-            f"{args.file}: there is not enough memory to plan this table: take fewer teams (--agent), fewer "
+            f"{args.file}: there is not enough memory to plan this table. Use fewer teams (--agent), fewer "
             "columns (--amount) or longer steps (--step), or export a shorter period"
         ) from None
     print(f"Report:      {page}")
     return 0
 
 
-COMMAND = Command(_plan, "say how many units are enough, and who waits", {**PLAN, **JSON_OUTPUT})
+COMMAND = Command(
+    _plan,
+    "Compute the capacity that a table of demand needs, and how long each team would wait.",
+    {**OPTIONS, **JSON_OUTPUT},
+)

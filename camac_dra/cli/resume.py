@@ -10,14 +10,20 @@ from camac_dra.cli.output import print_location
 from camac_dra.cli.session import cluster_address, local_path, prepare_session
 from camac_dra.cli.train import train_and_evaluate
 from camac_dra.training.runs.stores import is_url
-from camac_dra.utils.command_line import Command, path_option
+from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.errors import ConfigurationError
+
+OPTIONS = {
+    "path": path_option(
+        "RUN_OR_CHECKPOINT", "Resume from this checkpoint. For a run folder, its latest checkpoint is used."
+    )
+}
 
 
 def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if is_url(args.path):
         raise ConfigurationError(
-            "resume: takes a folder; to resume a run at a URL, repeat its command with --storage"
+            "resume: takes a folder, not a URL. To resume a run at a URL, repeat its command with --storage"
         )
     display = prepare_session(quiet=args.quiet)
     from camac_dra.training.experiment import Experiment, SessionOptions
@@ -32,6 +38,7 @@ def _resume(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 COMMAND = Command(
     _resume,
-    "resume a run from its latest checkpoint, or from another one",
-    {"path": path_option("RUN_OR_CHECKPOINT", "where it is"), **TRUST, **PROCESSES, **WAITING, **CLUSTER},
+    "Resume training from a checkpoint.",
+    {**OPTIONS, **TRUST, **PROCESSES, **WAITING, **CLUSTER},
+    epilog=SETTINGS_HELP,
 )

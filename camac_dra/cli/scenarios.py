@@ -20,4 +20,4 @@ def _scenarios(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     return 0
 
 
-COMMAND = Command(_scenarios, "list the problems that come with the package")
+COMMAND = Command(_scenarios, "List the built-in scenarios.")

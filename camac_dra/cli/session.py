@@ -1,4 +1,4 @@
-"""Set-up that several commands share: the process, the Ray cluster, and the checkpoint to load."""
+"""Setup that several commands share: the process, the Ray cluster, and the checkpoint to load."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 def prepare_session(*, quiet: bool) -> Display:
     """Load torch, and return the progress display."""
-    os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # Ray starts where we say so, or not at all
-    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # threads that wait leave the processor to others
+    os.environ.setdefault("RAY_ENABLE_AUTO_CONNECT", "0")  # Ray must only start explicitly
+    os.environ.setdefault("OMP_WAIT_POLICY", "PASSIVE")  # idle threads sleep instead of spinning
     if not quiet:
         sys.stderr.write(f"camac-dra {__version__}: loading torch\n")
     from camac_dra.utils.cluster.ray_session import quiet_ray
@@ -34,12 +34,12 @@ def prepare_session(*, quiet: bool) -> Display:
 
 
 def cluster_address(args: argparse.Namespace) -> str | None:
-    """Return the cluster to work on: that of ``--address``, or the one that runs this as a Ray job."""
+    """Return ``--address`` or, inside a Ray job, the address of the job's cluster."""
     return args.address or job_address()
 
 
 def local_path(path: str) -> str:
-    """Return the path of a run or checkpoint to read; one at a URL is fetched first."""
+    """Return the local path of a run or checkpoint, downloading it first if ``path`` is a URL."""
     if not is_url(path):
         return path if os.path.exists(path) else lasting(path)
     from camac_dra.training.runs.mirror import fetch
@@ -53,45 +53,43 @@ def local_path(path: str) -> str:
 def resolve_checkpoint_and_config(
     args: argparse.Namespace, overrides: dict[str, Any]
 ) -> tuple[Path | None, Config]:
-    """Return the checkpoint, if there is one, and the problem: that of ``--config``, or of the checkpoint.
+    """Return the checkpoint folder, if any, and the configuration from ``--config`` or the checkpoint.
 
     Raises:
-        ConfigurationError: nobody is named who could decide.
+        ConfigurationError: neither ``--checkpoint`` nor ``--policy`` is given, or the options conflict.
     """
     from camac_dra.models.checkpoints import config_text, find_checkpoint, read_manifest
     from camac_dra.models.policy_loading import changed, saved_config
 
     if args.action_mode is not None and args.policy is not None:
-        raise ConfigurationError(f"--action_mode: is for trained agents, got --policy {args.policy}")
+        raise ConfigurationError(f"--action_mode: applies only to trained agents, got --policy {args.policy}")
     if args.checkpoint is None:
         if args.policy is None:
-            raise ConfigurationError(
-                "--checkpoint: must be given, or --policy with the name of a simple rule"
-            )
+            raise ConfigurationError("--checkpoint: is required unless --policy names a heuristic")
         return None, build_config(args.config, overrides, args.size)
     folder = find_checkpoint(local_path(args.checkpoint), prefer_best=True)
     text = config_text(read_manifest(folder))
     name = f"{folder}/config.yaml"
     _check_no_training_settings(changed(text, name, overrides))
 
-    def problem(settings: dict[str, Any]) -> Config:
+    def load_config(settings: dict[str, Any]) -> Config:
         if args.config is not None or args.size is not None:
             return build_config(args.config, settings, args.size)
         return saved_config(text, name, settings, trust=args.trust)
 
-    config = problem(overrides)
+    config = load_config(overrides)
     if config.model.bidding == "slack":
-        trained = saved_config(text, name, trust=True).model  # nothing that it names is imported here
-        if trained.type == "market" and trained.bidding != "slack":  # they keep their own observations
-            config = problem({**overrides, "model.bidding": "queue"})
+        trained = saved_config(text, name, trust=True).model  # safe: no referenced code is imported here
+        if trained.type == "market" and trained.bidding != "slack":  # keep the observations used in training
+            config = load_config({**overrides, "model.bidding": "queue"})
     return folder, config
 
 
 def _check_no_training_settings(overrides: dict[str, Any]) -> None:
-    """Raise `ConfigurationError` for settings that a trained policy has already."""
+    """Raise `ConfigurationError` for overrides that were fixed when the policy was trained."""
     for name in overrides:
         if re.match(r"(model|training)\.(?!evaluation_|report$)", name):
             raise ConfigurationError(
-                f"--{name}: is of the training that made the checkpoint, and has no effect on a trained "
-                "policy; must be left out, or trained anew with"
+                f"--{name}: is a training setting and has no effect on a trained policy. "
+                "Remove it, or train a new policy with it"
             )

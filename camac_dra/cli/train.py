@@ -1,4 +1,4 @@
-"""The ``train`` command."""
+"""The ``train`` command, and the training steps that ``resume`` and the main job reuse."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from camac_dra.cli.output import current_command, curves_command, format_command
 from camac_dra.cli.session import cluster_address, prepare_session
 from camac_dra.training.runs.stores import is_url
 from camac_dra.utils.cluster.ray_settings import lasting
-from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, Command, path_option
+from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -19,9 +19,11 @@ if TYPE_CHECKING:
     from camac_dra.utils.reporting.progress import Display
 
 
-STORAGE = {
+OPTIONS = {
     "--storage": path_option(
-        "DIR_OR_URL", "keep the run there, as in s3://bucket/runs; the same command resumes it"
+        "DIR_OR_URL",
+        "Store the run in this folder or at this URL, such as s3://bucket/runs. Repeating the same "
+        "command resumes the run.",
     )
 }
 
@@ -35,7 +37,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     options = SessionOptions(display, address=cluster_address(args))
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
         raise ConfigurationError(
-            "--storage: a folder takes the place of --training.output_dir: give one of them"
+            "--storage: a folder cannot be combined with --training.output_dir. Pass only one of them"
         )
     config = config.with_value("training.output_dir", lasting(config.training.output_dir))
     if args.storage is None:
@@ -55,7 +57,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 
 def run_training(experiment: Experiment, display: Display, resume: str | None = None) -> int:
-    """Train, and return the exit code; ``resume`` replaces the usual command that a signal prints."""
+    """Train and return the exit code; ``resume`` overrides the resume command printed after a signal."""
     from camac_dra.training.training_loop import Status
 
     path = experiment.run.path
@@ -63,15 +65,15 @@ def run_training(experiment: Experiment, display: Display, resume: str | None = 
     status = experiment.train()
     if status is Status.INTERRUPTED:
         latest = experiment.run.checkpoints.latest()
-        go_on = resume or format_command("resume", path, *_trust_flag(experiment))
-        print(f"Stopped with a checkpoint in {latest}\nResume:      {go_on}")
+        resume_command = resume or format_command("resume", path, *_trust_flag(experiment))
+        print(f"Stopped with a checkpoint in {latest}\nResume:      {resume_command}")
         return EXIT_SIGNAL_BASE + (experiment.loop.signal_number or 0)
     display.say(f"Training is {status.value} after {experiment.loop.history.iterations} iterations.")
     return 0
 
 
 def train_and_evaluate(experiment: Experiment, display: Display, resume: str | None = None) -> int:
-    """Train, compare, and say where everything is."""
+    """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
     if code := run_training(experiment, display, resume):
         return code
     from camac_dra.training.evaluation.comparison import heuristics_for, rivals_of
@@ -96,7 +98,7 @@ def format_run_summary(experiment: Experiment) -> str:
     return "\n".join(
         [
             *([f"Report:      {run / REPORT}"] if (run / REPORT).exists() else []),
-            f"Run:         {run} (all figures: {COMPARISON})",
+            f"Run:         {run} (all metrics: {COMPARISON})",
             f"Best policy: {experiment.best_checkpoint()}",
             f"Curves:      {curves_command(run)}",
             f"Evaluate:    {format_command('evaluate', '--checkpoint', run, *_trust_flag(experiment))}",
@@ -105,7 +107,7 @@ def format_run_summary(experiment: Experiment) -> str:
 
 
 def _trust_flag(experiment: Experiment) -> list[str]:
-    """Return the option without which later commands would not import the code that this run names."""
+    """Return ``["--trust"]`` if the run refers to user code that later commands must import."""
     from camac_dra.models.policy_loading import code_in
 
     return ["--trust"] if code_in(experiment.config) else []
@@ -113,6 +115,7 @@ def _trust_flag(experiment: Experiment) -> list[str]:
 
 COMMAND = Command(
     _train,
-    "train, evaluate, compare; the default with settings",
-    {**CONFIG, **PROCESSES, **WAITING, **CLUSTER, **STORAGE},
+    "Train agents, then compare them with heuristics and the optimum.",
+    {**CONFIG, **PROCESSES, **WAITING, **CLUSTER, **OPTIONS},
+    epilog=SETTINGS_HELP,
 )

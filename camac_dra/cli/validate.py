@@ -6,8 +6,15 @@ import argparse
 from typing import Any
 
 from camac_dra.cli.options import CONFIG
-from camac_dra.utils.command_line import Command, path_option
+from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
+
+OPTIONS = {
+    "config": path_option(
+        "FILE", "Check this YAML or JSON file, or the built-in configuration of this name."
+    ),
+    "--size": CONFIG["--size"],
+}
 
 
 def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
@@ -21,6 +28,7 @@ def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
 
 COMMAND = Command(
     _validate,
-    "check a configuration, and that its problem can be built",
-    {"config": path_option("FILE", "YAML or JSON, or one of ours by name"), "--size": CONFIG["--size"]},
+    "Check that a configuration is valid and that its environment can be built.",
+    OPTIONS,
+    epilog=SETTINGS_HELP,
 )

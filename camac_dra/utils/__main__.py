@@ -1,4 +1,4 @@
-"""Commands on configurations.
+"""Commands that validate configuration files and document the settings.
 
 ::
 
@@ -16,7 +16,7 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from camac_dra.utils.command_line import Command, path_option, run_subcommand
+from camac_dra.utils.command_line import SETTINGS_HELP, Command, make_parser, path_option, run_subcommand
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_text
@@ -46,20 +46,23 @@ GENERATORS: dict[str, Callable[[], str]] = {
     "settings": settings_page,
     "default-config": lambda: as_yaml(Config()).rstrip(),
 }
-OUTPUT = {"--output": path_option("FILE", "write there instead of to the screen")}
+OUTPUT = {"--output": path_option("FILE", "Write to this file instead of standard output.")}
 COMMANDS = {
     "validate-config": Command(
-        _validate, "check a configuration file", {"file": path_option("FILE", "YAML or JSON")}
+        _validate,
+        "Check that a configuration file is valid.",
+        {"file": path_option("FILE", "Check this YAML or JSON file.")},
+        epilog=SETTINGS_HELP,
     ),
-    "schema": Command(_write, "print the JSON schema, for editors", OUTPUT),
-    "settings": Command(_write, "print a page with every setting: default, values, meaning", OUTPUT),
-    "default-config": Command(_write, "print the default configuration, every setting of it", OUTPUT),
+    "schema": Command(_write, "Print the JSON schema of configuration files, for use in editors.", OUTPUT),
+    "settings": Command(_write, "Print every setting with its default, allowed values and meaning.", OUTPUT),
+    "default-config": Command(_write, "Print the complete default configuration as YAML.", OUTPUT),
 }
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command and return its exit code: 0, or 2 for bad input."""
-    parser = argparse.ArgumentParser("python -m camac_dra.utils", description="Check configurations.")
+    parser = make_parser("python -m camac_dra.utils", "Validate configuration files and list their settings.")
     return run_subcommand(COMMANDS, parser, sys.argv[1:] if arguments is None else arguments)
 
 

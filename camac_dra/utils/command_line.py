@@ -1,5 +1,7 @@
-"""What the programs share: a table of commands, settings by dotted name (``--environment.num_agents 20``),
-and errors that are one message and an exit code, never a traceback.
+"""Argument parsing and error handling for command-line programs.
+
+Provides subcommands, setting overrides by dotted name (``--environment.num_agents 20``), and error reporting
+as one message and an exit code instead of a traceback.
 """
 
 from __future__ import annotations
@@ -31,52 +33,80 @@ _ASCII_EQUIVALENTS = dict(zip("–—−─━╴╶╸╺│┃‘’“”", "
 EXIT_FAILURE = 1
 EXIT_SIGNAL_BASE = 128  # plus the signal's number, as shells report it
 EXIT_INTERRUPTED = 130  # what shells report for a program ended by Ctrl-C
+SETTINGS_HELP = (
+    "You can override a setting of the configuration with --SECTION.SETTING VALUE, as in "
+    "--environment.num_agents 20. To list all settings, run: python -m camac_dra.utils settings"
+)
+_HELP: dict[str, Any] = {"action": "help", "help": "Show this help message and exit."}
 
 
 @dataclass(frozen=True)
 class Command:
-    """What a command does, and its arguments by name, each with what argparse's ``add_argument`` is told.
+    """A subcommand of a program.
 
-    ``run`` gets them, and settings by dotted path, and returns the exit code. An argument whose ``dest`` is
-    such a path is short for that setting.
+    Attributes:
+        run: the handler. It takes the parsed arguments and the setting overrides, keyed by dotted path, and
+            returns the exit code.
+        summary: one sentence for ``--help``.
+        arguments: keyword arguments for argparse's ``add_argument``, keyed by argument name. An argument
+            whose ``dest`` is a dotted path is a shorthand for that setting.
+        epilog: text that follows the options in ``--help``.
     """
 
     run: Callable[[argparse.Namespace, dict[str, Any]], int]
     summary: str
     arguments: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    epilog: str | None = None
 
 
 def option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
-    """Return what describes an argument with a value."""
+    """Declare an argument that takes a value."""
     return {"metavar": metavar, "help": summary, **more}
 
 
 def path_option(metavar: str, summary: str, **more: Any) -> dict[str, Any]:
-    """Return what describes an argument that is the path of a file or folder; ``~`` is the home folder."""
+    """Declare an argument that takes a file or folder path; ``~`` expands to the home folder."""
     return option(metavar, summary, type=os.path.expanduser, **more)
 
 
 def flag(summary: str) -> dict[str, Any]:
-    """Return what describes an argument that is given or not."""
+    """Declare a boolean flag."""
     return {"action": "store_true", "help": summary}
 
 
 def module_command(module: str, *arguments: object) -> str:
-    """Return a command that runs a module with this Python, ready to copy; the path is as short as can be."""
+    """Return a shell command that runs a module with this interpreter, by a relative path if possible."""
     python = Path(sys.executable)
     if python.is_relative_to(Path.cwd()):
         python = python.relative_to(Path.cwd())
     return shell.join([str(python), "-m", module, *map(str, arguments)])
 
 
-def run_subcommand(commands: Mapping[str, Command], parser: argparse.ArgumentParser, argv: Sequence[str]) -> int:
-    """Run the command that is named first, as `run_command` does."""
-    below = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+def make_parser(program: str, description: str, **options: Any) -> argparse.ArgumentParser:
+    """Return the top-level parser of a program; ``options`` are passed to argparse."""
+    parser = argparse.ArgumentParser(program, description=description, add_help=False, **options)
+    parser.add_argument("-h", "--help", **_HELP)
+    return parser
+
+
+def run_subcommand(
+    commands: Mapping[str, Command], parser: argparse.ArgumentParser, argv: Sequence[str]
+) -> int:
+    """Parse ``argv``, run the subcommand that it names through `run_command`, and return the exit code."""
+    subparsers = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
     for name, command in commands.items():
-        own = below.add_parser(name, help=command.summary, allow_abbrev=False)
+        subparser = subparsers.add_parser(
+            name,
+            help=command.summary,
+            description=command.summary,
+            epilog=command.epilog,
+            add_help=False,
+            allow_abbrev=False,
+        )
+        subparser.add_argument("-h", "--help", **_HELP)
         for argument, options in command.arguments.items():
-            own.add_argument(argument, **options)
-    if argv and argv[0].startswith("validate"):  # whose file may also be given as --config FILE
+            subparser.add_argument(argument, **options)
+    if argv and argv[0].startswith("validate"):  # these also accept their file as --config FILE
         argv = [word.removeprefix("--config=") for word in argv if word != "--config"]
 
     def run() -> int:
@@ -89,11 +119,11 @@ def run_subcommand(commands: Mapping[str, Command], parser: argparse.ArgumentPar
 def run_command(command: Callable[[], int]) -> int:
     """Run a command and return its exit code, which is 0 only if it finished and its results were written.
 
-    Errors that the package raises on purpose are written to standard error as one message, and give their own
-    code. A signal gives 128 plus its number. Everything else is a defect and keeps its traceback.
+    A `CamacError` is printed to standard error as one message and sets the exit code. A signal gives 128 plus
+    its number. Any other exception is a bug and keeps its traceback.
 
-    Output that cannot be written never ends the command. A reader may leave (``| head``, ``>&-``): that is no
-    error. Characters that the terminal's encoding lacks are replaced by similar ones.
+    A failed write to standard output or error never stops the command, and a closed pipe (``| head``,
+    ``>&-``) is not an error. Characters that the terminal cannot encode are replaced by similar ones.
     """
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and not stream.closed:
@@ -116,12 +146,12 @@ def run_command(command: Callable[[], int]) -> int:
             if not error.code and (code := _early_exit_code(error) or _stdout_exit_code(stdout)):
                 return code
             raise
-        lost = _stdout_exit_code(stdout)
-        return code or lost
+        output_code = _stdout_exit_code(stdout)
+        return code or output_code
 
 
 def _early_exit_code(error: SystemExit) -> int:
-    """Report a ``sys.exit(0)`` in the middle of a command and return 1; argparse's after ``--help`` is 0."""
+    """Report a premature ``sys.exit(0)`` and return 1; return 0 if argparse exited, as after ``--help``."""
     frame, line = list(traceback.walk_tb(error.__traceback__))[-1]
     if frame.f_globals is vars(argparse):
         return 0
@@ -130,7 +160,7 @@ def _early_exit_code(error: SystemExit) -> int:
 
 
 def _stdout_exit_code(stdout: TolerantStream) -> int:
-    """Report results that could not be written and return the exit code for that, or 0."""
+    """Report a failed write to standard output and return its exit code; return 0 if there was none."""
     stdout.flush()
     error = stdout.loss()
     if error is None:
@@ -141,16 +171,16 @@ def _stdout_exit_code(stdout: TolerantStream) -> int:
 
 
 def _print_error(message: str) -> None:
-    """Write to standard error, after all standard output: in a log of both, that would follow at exit."""
+    """Write to standard error, flushing standard output first so that a combined log keeps its order."""
     sys.stdout.flush()
     sys.stderr.write(f"{message}\n")
 
 
 def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
-    """Return what replaces a character that the encoding lacks, and where to go on.
+    """Return a replacement for an unencodable character, and the position at which encoding resumes.
 
     Dashes and lines become ``-``, accented letters lose their accents, and other letters are escaped, so that
-    names stay different. Bytes of a file's name that are not text are written as they are.
+    distinct names stay distinct. Undecodable bytes in file names are written unchanged.
     """
     assert isinstance(error, UnicodeEncodeError)
     character = error.object[error.start]
@@ -158,7 +188,8 @@ def _replace_unencodable(error: UnicodeError) -> tuple[str | bytes, int]:
     if "\udc80" <= character <= "\udcff":
         return character.encode("utf-8", "surrogateescape"), after
     plain = (
-        _ASCII_EQUIVALENTS.get(character) or unicodedata.normalize("NFKD", character).encode("ascii", "ignore").decode()
+        _ASCII_EQUIVALENTS.get(character)
+        or unicodedata.normalize("NFKD", character).encode("ascii", "ignore").decode()
     )
     return plain or character.encode("ascii", "backslashreplace").decode(), after
 
@@ -169,56 +200,57 @@ codecs.register_error(ASCII_FALLBACK, _replace_unencodable)
 def parse_arguments(
     parser: argparse.ArgumentParser, argv: Sequence[str]
 ) -> tuple[argparse.Namespace, dict[str, Any]]:
-    """Return a program's own arguments, and settings by dotted path.
+    """Return the parsed arguments, and the setting overrides keyed by dotted path.
 
-    Values are read by the type of their setting, see `read_value`. Whether there are such settings is checked
-    with the rest of the configuration; retired ones without effect are left out.
+    Each value is parsed according to its setting's type; see `read_value`. Unknown dotted names are reported
+    later, when the configuration is validated. Retired settings that have no effect are dropped.
 
     Raises:
-        ConfigurationError: a setting has no or an unreadable value or is given twice, or something is neither
-            a setting nor known to ``parser``.
+        ConfigurationError: a setting is repeated or has a missing or invalid value, or an argument is
+            neither a setting nor known to ``parser``.
     """
-    own: list[str] = []
-    found: list[tuple[str, Any]] = []
+    parser_tokens: list[str] = []
+    pairs: list[tuple[str, Any]] = []
     rest = list(argv)
     while rest:
         token = rest.pop(0)
         option, equals, text = token.partition("=")
         if not option.startswith("--") or "." not in option:
-            own.append(token)  # argparse would take a setting's value such as -1.5 for an option
+            parser_tokens.append(token)  # argparse would take a setting's value such as -1.5 for an option
             continue
         if not equals and rest and not rest[0].startswith("--"):
             text = rest.pop(0)
         if not text.strip():
             raise ConfigurationError(f"{option}: needs a value, as in {option} VALUE; write null for none")
-        found.append((option[2:], read_value(option[2:], text)))
-    args, unknown = parser.parse_known_args(own)
+        pairs.append((option[2:], read_value(option[2:], text)))
+    args, unknown = parser.parse_known_args(parser_tokens)
     if unknown:
         raise _unknown_argument_error(unknown[0].partition("=")[0], vars(args))
-    found += [(name, value) for name, value in vars(args).items() if "." in name and value is not None]
-    names = [name for name, _ in found]
+    pairs += [(name, value) for name, value in vars(args).items() if "." in name and value is not None]
+    names = [name for name, _ in pairs]
     for name in names:
         if names.count(name) > 1:
-            raise ConfigurationError(f"--{name}: is given twice, maybe once by its short name")
-    overrides, retired = judged(dict(found))
+            raise ConfigurationError(f"--{name}: is given twice, possibly once through its shorthand option")
+    overrides, retired = judged(dict(pairs))
     for name, reason in retired.ignored.items():
         say_once(f"--{name}: {reason}")
     return args, overrides
 
 
 def check_no_settings(args: argparse.Namespace, overrides: Mapping[str, Any]) -> None:
-    """Raise `ConfigurationError` where settings are given to a command that has no use for any."""
+    """Raise `ConfigurationError` if there are overrides; for commands that take no settings."""
     if overrides:
         raise ConfigurationError(f"{args.command}: takes no settings, got --{', --'.join(overrides)}")
 
 
 def _unknown_argument_error(option: str, args: Mapping[str, Any]) -> ConfigurationError:
+    """Return the error for an unrecognized argument, with a suggestion if a similar name exists."""
     name = option.removeprefix("--")
     if name == option:
         return ConfigurationError(f"command line: must be --section.setting VALUE, got {option!r}")
     if name in settings():
-        return ConfigurationError(f"{option}: must be one of its settings, as {option}.NAME VALUE")
+        return ConfigurationError(f"{option}: is a section, not a setting. Use {option}.NAME VALUE")
     hint = nearest(name)
     if not hint.startswith(" Did"):
-        hint = did_you_mean(option, [f"--{own}" for own in args if "." not in own])
+        hint = did_you_mean(option, [f"--{dest}" for dest in args if "." not in dest])
     return ConfigurationError(f"{option}: is not a setting.{hint}")
