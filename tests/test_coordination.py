@@ -1,4 +1,4 @@
-"""What the coordination module promises; each part's details are tested in ``tests/coordination``."""
+"""The main guarantees of the coordination package. Detailed tests are in ``tests/coordination``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROBLEM = {"num_agents": 4, "topology": "ring", "max_episode_length": 10}
 
 
 class GreedyPolicy:
-    """A policy that always asks for as much as it can."""
+    """A policy that always requests the maximum."""
 
     def act(self, observation: np.ndarray) -> int:
         return 9
@@ -44,7 +44,7 @@ def test_messages_arrive_once_and_in_order(bus: MessageBus) -> None:
     assert bus.receive("c") == {"hello": True}
 
 
-def test_agents_tell_each_other_their_states(bus: MessageBus) -> None:
+def test_agents_exchange_states_by_message(bus: MessageBus) -> None:
     first, second, *_ = agents = team(bus)
     observations = first.env.step(None)
     assert [agent.act(observations[agent.id]) for agent in agents] == [9] * 4
@@ -55,7 +55,7 @@ def test_agents_tell_each_other_their_states(bus: MessageBus) -> None:
 
 
 @pytest.mark.parametrize("strategy", ["centralized", "distributed_consensus", "gossip"])
-def test_who_agrees_gets_what_it_agreed_on(bus: MessageBus, strategy: Any) -> None:
+def test_agreed_requests_and_grants_fit_the_capacity(bus: MessageBus, strategy: Any) -> None:
     agents = team(bus)
     protocol = Protocol(strategy)
     assert protocol.initiate(agents)
@@ -69,13 +69,13 @@ def test_who_agrees_gets_what_it_agreed_on(bus: MessageBus, strategy: Any) -> No
 
 
 @pytest.mark.parametrize("strategy", ["centralized", "distributed_consensus", "gossip"])
-def test_the_residual_is_the_distance_from_agreement(bus: MessageBus, strategy: Any) -> None:
-    """All agree here: together they ask for what there is, or for all that they want."""
+def test_residual_is_near_zero_when_all_agents_agree(bus: MessageBus, strategy: Any) -> None:
+    """All agents act in time here, so their requests add up to the capacity or to their full demand."""
     outcome = Protocol(strategy).coordinate(team(bus))
     assert outcome["residual"] <= 0.01
 
 
-def test_a_conflict_is_resolved_within_what_there_is() -> None:
+def test_resolved_shares_fit_the_capacity() -> None:
     conflict = [("a", "cpu", 6.0, 1.0), ("b", "cpu", 6.0, 3.0)]
     for strategy in ConflictResolver().get_available_strategies():
         shares = ConflictResolver(strategy).resolve(conflict)
@@ -83,7 +83,7 @@ def test_a_conflict_is_resolved_within_what_there_is() -> None:
         assert 0.0 < sum(shares.values()) <= 6.0 * (1 + 1e-9)
 
 
-def test_a_scheduler_gives_everybody_a_turn() -> None:
+def test_scheduler_gives_every_agent_a_turn() -> None:
     scheduler = Scheduler("round_robin", slots=1)
     assert [scheduler.schedule(["a", "b"]) for _ in range(3)] == [[("a",)], [("b",)], [("a",)]]
 

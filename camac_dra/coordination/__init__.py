@@ -1,6 +1,6 @@
-"""Agents as Ray actors, the bus between them, and the protocols by which they agree.
+"""Agents, the message bus between them, agreement protocols, and the plant interface.
 
-Everything is imported when it is first asked for: the bus's own processes need no environments.
+Names are imported lazily, so that the bus's own processes do not load the environment package.
 """
 
 from __future__ import annotations

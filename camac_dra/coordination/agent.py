@@ -1,4 +1,4 @@
-"""An agent in this process: a policy, a state, and a mailbox on a bus."""
+"""An in-process agent: a policy, a state, and a mailbox on a message bus."""
 
 from __future__ import annotations
 
@@ -30,35 +30,37 @@ from camac_dra.utils.errors import (
 )
 
 STATE_UPDATE = "state_update"
-"""Type of the messages whose `data` is the sender's state."""
-TOPIC = "state of an Agent"  # programs have topics of their own on the same bus
+"""The `type` of a message whose `data` is the sender's state."""
+TOPIC = "state of an Agent"  # distinctive, because user code publishes on the same bus
 STATE, TIME = "state", "time"  # keys of the published value
 
-_CACHE_SECONDS = 1.0  # seconds in which others' states are not read again without need
+_CACHE_SECONDS = 1.0  # how long the neighbours' states are cached
 _log = logging.getLogger(__name__)
 
 
 _LOCAL_AGENTS: WeakValueDictionary[tuple[int, str], Agent] = WeakValueDictionary()
-"""The agents of this process, by the identity of their bus, and their name."""
+"""The agents in this process, keyed by ``(id(bus), agent_id)``."""
 
 
 class Agent:
-    """Decides on observations, keeps a state, and talks to other agents.
+    """An agent that selects actions, keeps a state, and exchanges messages with other agents.
 
-    An agent acts in one environment: who makes another of its name for a new one, on the same bus, closes it.
-    An agent enters itself into ``env.agents`` and registers with its bus; `close` takes it out of both. It is
-    used from one thread.
+    On construction the agent adds itself to ``env.agents`` and registers with its bus; `close` undoes both.
+    An agent belongs to one environment: creating an agent with the same ID on the same bus, for another
+    environment, closes the older agent. Not thread-safe.
 
-    Every ``coordination.sync_interval`` steps it shares its state over the bus, beginning with the first, so
-    that its neighbours know of it without messages. Whoever was away knows theirs as soon as it is back.
+    The agent publishes its state on the bus at its first step and then every ``coordination.sync_interval``
+    steps, so its neighbours can read the state without any messages being sent. An agent that rejoins sees
+    its neighbours' latest states immediately.
 
     Attributes:
-        agent_id, id: its name, one of the environment's.
-        env: the environment.
-        model: what decides, as given.
-        bus: what carries its messages.
-        state: (*shape) float32, the last observation that was decided on, or what `update_state` was given.
-        messages: other messages that came, oldest first, as (sender, message); the oldest give way.
+        agent_id, id: the agent's ID, one of ``env.agent_ids``.
+        env: the environment that the agent acts in.
+        model: the model passed to the constructor.
+        bus: the bus that carries the agent's messages.
+        state: (*shape) float32, the array most recently passed to `act` or `update_state`.
+        messages: received messages other than state updates, as (sender, message) pairs, oldest first. When
+            the deque is full, the oldest are dropped.
     """
 
     def __init__(
@@ -71,33 +73,33 @@ class Agent:
         keep_messages: int = 1000,
         seed: int | None = None,
     ) -> None:
-        """Enter the environment and the bus.
+        """Create the agent, add it to the environment and register it with the bus.
 
         Args:
             agent_id: one of ``env.agent_ids``.
-            env: where it acts.
-            model: a `BaseModel`, another torch module that maps (rows, *shape) to scores of actions, or what
-                has a method ``act(observation)``. Where a model's outputs are no scores of actions, as those
-                of an `AttentionNetwork`, an action head with initial weights is put on top.
-            bus: None takes the process's default bus.
-            keep_messages: size of `messages`.
-            seed: of the weights of an added action head.
+            env: the environment to act in.
+            model: a `BaseModel`, another torch module that maps (rows, *shape) to action scores, or any
+                object with an ``act(observation)`` method. If a model does not output action scores (an
+                `AttentionNetwork`, for example), an untrained action head is added.
+            bus: the bus to use; None selects this process's default bus.
+            keep_messages: maximum length of `messages`.
+            seed: seed for the weights of an added action head; None gives different weights in every run.
 
         Raises:
-            AgentError: the environment has no such agent, or has one of that name already; or an argument is
-                of another kind.
-            ModelError: the model does not fit what agents see, or their actions.
+            AgentError: the environment does not define ``agent_id``, the ID is already in use there, or an
+                argument has the wrong type.
+            ModelError: the model does not match the observation space or the action space.
         """
         check_kind("env", env, Environment, AgentError)
         check_whole("keep_messages", keep_messages, 0, AgentError)
-        check_whole("seed", seed, 0, AgentError, optional="for others in every run")
+        check_whole("seed", seed, 0, AgentError, optional="for a random seed")
         if bus is not None:
             check_kind("bus", bus, MessageBus, AgentError)
         check_one_of("agent_id", agent_id, env.agent_ids, AgentError)
         if agent_id in env.agents:
             raise AgentError(
-                f"agent_id must be new to the environment, got {agent_id!r}, which is there: "
-                "close that agent first"
+                f"agent_id must be unique in the environment, got {agent_id!r}, which is already in use. "
+                "Close the existing agent first"
             )
         self.agent_id = self.id = agent_id
         self.env = env
@@ -109,33 +111,32 @@ class Agent:
         self._shape = env.observation_space.shape
         self.state: np.ndarray = np.zeros(self._shape, np.float32)
         self._sync = StateSync(agent_id, self.bus, env.coordination.sync_interval, topic=TOPIC)
-        self._steps = 0  # states that it has had
-        self._episode = 0  # `Environment.episodes_begun` at its last decision
-        # Times are in seconds since 1970, which other machines count too.
-        self._shared = 0.0, self.state  # what was shared last, and when
-        self._read_at = 0.0  # when it last read what others have shared
-        self._received_at: dict[str, float] = {}  # when a message brought the state of an agent
+        self._steps = 0  # number of state updates so far
+        self._episode = 0  # `Environment.episodes_begun` at the last decision
+        # These are Unix times, so that they can be compared across machines.
+        self._shared = 0.0, self.state  # (time, state) of the last publication
+        self._read_at = 0.0  # when the neighbours' published states were last read
+        self._received_at: dict[str, float] = {}  # when each agent's last state update arrived
         self._neighbor_states: dict[str, np.ndarray] = {}
         self.messages: deque[tuple[str | None, dict[str, Any]]] = deque(maxlen=keep_messages)
         self._counts: Counter[str] = Counter()
         previous = _LOCAL_AGENTS.get((id(self.bus), agent_id))
         if previous is not None and previous._is_active:
             previous.close()
-            _log.warning("%s acts in a new environment, and has left its earlier one", agent_id)
+            _log.warning("%s was recreated in a new environment; the previous agent was closed", agent_id)
         self.bus.register(agent_id)
         env.agents[agent_id] = _LOCAL_AGENTS[id(self.bus), agent_id] = self
 
     @property
     def neighbors(self) -> list[str]:
-        """Those whom it hears, by the topology."""
+        """The IDs of this agent's neighbours in the environment's topology."""
         return self.env.topology.get_neighbors(self.agent_id)
 
     @property
     def neighbor_states(self) -> dict[str, np.ndarray]:
-        """The last state that each neighbour has shared, and that any other agent has told in a message.
+        """The latest known state of each neighbour, and of any other agent that sent a state update.
 
-        What was shared is read when this is looked at: again after a second, or once this agent has shared
-        its own.
+        Published states are read on access, and cached for one second or until this agent publishes its own.
         """
         now = time.time()
         if self._read_at <= max(self._shared[0], now - _CACHE_SECONDS):
@@ -150,16 +151,19 @@ class Agent:
 
     @property
     def _is_active(self) -> bool:
-        """Whether it is in its environment: who has left has no voice on the bus."""
+        """Whether the agent is still in its environment. A closed agent must not publish."""
         return self.env.agents.get(self.agent_id) is self
 
     def act(self, observation: np.ndarray) -> Any:
-        """Return the policy's action for an observation (*shape), which becomes the agent's state.
+        """Select an action for an observation, and store the observation as the agent's state.
 
-        A recurrent policy's hidden state is cleared whenever the environment has begun a new episode.
+        A recurrent policy's hidden state is reset whenever the environment has started a new episode.
+
+        Args:
+            observation: (*shape), matching the environment's observation space.
 
         Raises:
-            AgentError: the observation has another shape or is not finite.
+            AgentError: the observation has the wrong shape or is not finite.
         """
         self.update_state(observation)
         self._counts["decisions"] += 1
@@ -173,35 +177,47 @@ class Agent:
         return policy.act(self.state, name)
 
     def update_state(self, new_state: np.ndarray) -> None:
-        """Replace the state by a copy of ``new_state`` (*shape).
+        """Replace the state with a copy of ``new_state`` (*shape), and publish it if a sync is due.
 
         Raises:
-            AgentError: it has another shape or is not finite; then the state is as it was.
+            AgentError: ``new_state`` has the wrong shape or is not finite. The state is left unchanged.
         """
         name = f"{self.agent_id}: state"
         state = check_array(name, new_state, AgentError, self._shape).astype(np.float32)
         check_each(name, state, np.isfinite(state), "finite", AgentError)
         self.state = state
         if self._steps % self._sync.sync_interval == 0:
-            with contextlib.suppress(BusClosedError):  # it decides without
+            with contextlib.suppress(BusClosedError):  # the agent can act without a bus
                 self.share_state()
         self._steps += 1
 
     def share_state(self) -> None:
-        """Have others know of its state at once, and not only every ``sync_interval`` steps."""
+        """Publish the current state now, without waiting for the next ``sync_interval``.
+
+        Does nothing after `close`.
+
+        Raises:
+            BusClosedError: the bus is closed.
+        """
         if self._is_active:
             self._shared = time.time(), self.state.copy()
             self._sync.update(dict(zip((TIME, STATE), self._shared, strict=True)))
             self._sync.share()
 
     def read_states(self, agent_ids: Sequence[str]) -> None:
-        """Take in the states that these agents have shared last, but for those that told a newer one."""
+        """Load the latest published states of the given agents into `neighbor_states`.
+
+        A published state does not replace a newer one that arrived in a message.
+
+        Raises:
+            BusClosedError: the bus is closed.
+        """
         local_agents = self.env.agents
         remote_ids = []
         states: dict[str, tuple[float, np.ndarray]] = {}
         for name in agent_ids:
             agent = local_agents.get(name)
-            if isinstance(agent, Agent) and agent.bus is self.bus:  # in this process: nothing has to travel
+            if isinstance(agent, Agent) and agent.bus is self.bus:  # same process: skip the bus
                 states[name] = agent._shared
             else:
                 remote_ids.append(name)
@@ -216,16 +232,28 @@ class Agent:
         }
 
     def send_message(self, recipient_id: str, content: dict[str, Any]) -> bool:
-        """Send a message; return whether the bus admitted it, after which it is not lost."""
+        """Send a message to another agent; see `MessageBus.send` for the delivery guarantees.
+
+        Returns:
+            True if the bus admitted the message, False if the recipient's queue stayed full until the
+                timeout.
+
+        Raises:
+            MessageError: ``content`` is not a dict, cannot be pickled, or is too large.
+            BusClosedError: the bus is closed.
+        """
         sent = self.bus.send(self.agent_id, recipient_id, content)
         self._counts["sent" if sent else "not_sent"] += 1
         return sent
 
     def receive_message(self, message: dict[str, Any], sender_id: str | None = None) -> None:
-        """Take in a message: a state goes into `neighbor_states`, everything else into `messages`.
+        """Handle one message: store a state update in `neighbor_states`, and any other in `messages`.
+
+        A state update has the form ``{"type": "state_update", "data": state}``. Without a ``sender_id``, it
+        is validated and then discarded.
 
         Raises:
-            AgentError: the message is no dict, or its data are no state where they should be one.
+            AgentError: the message is not a dict, or the data of a state update are not finite numbers.
         """
         if not isinstance(message, dict):
             raise AgentError(f"{self.agent_id}: message must be a dict, got {type(message).__name__}")
@@ -236,22 +264,31 @@ class Agent:
         self._counts["received"] += 1
 
     def poll(self, timeout: float = 0.0, max_messages: int | None = None) -> int:
-        """Take in what waits on the bus; return how many messages that were.
+        """Pass the pending messages on the bus to `receive_message`, and return their number.
 
-        Waits up to ``timeout`` seconds for the first. A message that `receive_message` refuses becomes a dead
-        letter on the bus; the others are taken in, and the agent goes on.
+        If `receive_message` raises, that message becomes a dead letter and the others are still handled.
+
+        Args:
+            timeout: seconds to wait for the first message.
+            max_messages: maximum number of messages to handle; None allows up to the bus's
+                ``max_queue_size``.
         """
         envelopes = self.bus.receive_envelopes(self.agent_id, max_messages, timeout)
         for envelope in envelopes:
             try:
                 self.receive_message(envelope.message, envelope.sender)
-            except Exception as error:  # noqa: BLE001 - the message's end, not the agent's
+            except Exception as error:  # noqa: BLE001 - a bad message must not stop the agent
                 self._counts["rejected"] += 1
                 self.bus.reject(envelope, f"{type(error).__name__}: {error}")
         return len(envelopes)
 
     def get_status(self) -> dict[str, Any]:
-        """Return who it is, how much it has done, and what waits for it."""
+        """Return the agent's ID and activity counters.
+
+        Returns:
+            A dict with `agent_id`; the sizes `neighbors`, `known_states` and `kept_messages`; the number of
+                `decisions`; and the message counts `sent`, `not_sent`, `received` and `rejected`.
+        """
         counts = ("decisions", "sent", "not_sent", "received", "rejected")
         return {
             "agent_id": self.agent_id,
@@ -262,10 +299,13 @@ class Agent:
         }
 
     def close(self) -> None:
-        """Leave environment and bus; messages that still wait become dead letters."""
-        if self._is_active:  # another may have its name by now
+        """Remove the agent from its environment and unregister it from the bus.
+
+        Undelivered messages to the agent become dead letters. Calling it again has no effect.
+        """
+        if self._is_active:  # a newer agent may be using this ID
             del self.env.agents[self.agent_id]
-            with contextlib.suppress(BusClosedError):  # with the bus went its mailboxes
+            with contextlib.suppress(BusClosedError):  # a closed bus has no mailboxes left
                 self.bus.unregister(self.agent_id)
 
     def __repr__(self) -> str:
@@ -283,11 +323,11 @@ class Agent:
 
 
 def _make_policy(model: Any, space: spaces.Space[Any], seed: int | None) -> Policy:
-    """Return what acts with ``model`` on one observation at a time."""
+    """Wrap ``model`` in a policy that acts on one observation at a time."""
     if isinstance(space, spaces.Discrete):
         return as_policy(model, int(space.n), seed=seed)
     if isinstance(model, Policy):
         return model
     raise AgentError(
-        f"model must have a method act(observation) where actions are {space}, got {type(model).__name__}"
+        f"model must have an act(observation) method for the action space {space}, got {type(model).__name__}"
     )

@@ -1,4 +1,4 @@
-"""Who gets how much of what several agents claim."""
+"""Division of a contested resource among the agents that claim it."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ _CLAIM = "(agent_id, resource_id, requested, weight)"
 
 
 class ConflictResolver:
-    """Shares a contested resource by one of the mechanisms of `camac_dra.environment.allocation`.
+    """Divides contested resources using a mechanism from `camac_dra.environment.allocation`.
 
-    Grants never exceed the request, and never the capacity (to a relative 1e-9). The order of the conflicts
-    is the order of arrival, which `first_come` goes by. Not safe for use by several threads at once.
+    A grant never exceeds its request, and the total never exceeds the capacity (within a relative tolerance
+    of 1e-9). The `first_come` mechanism treats the order of the conflicts as their order of arrival. Not
+    thread-safe.
 
     Attributes:
-        strategy: name of the mechanism in force.
+        strategy: name of the allocation mechanism.
     """
 
     def __init__(
@@ -31,17 +32,18 @@ class ConflictResolver:
         *,
         seed: int | None = None,
     ) -> None:
-        """Resolve by ``strategy``.
+        """Create a resolver.
 
         Args:
-            strategy: one of `get_available_strategies`.
-            capacity: what there is of every resource, or of each by name. None: the contested lot is the
-                largest single claim, so that `weighted_random` is a lottery for it.
-            seed: of the draws of `weighted_random`; None draws afresh in every run.
+            strategy: one of the names returned by `get_available_strategies`.
+            capacity: one capacity for all resources, or a mapping from resource name to capacity. If None,
+                the capacity is the largest single claim, which makes `weighted_random` a lottery for that
+                amount.
+            seed: seed for `weighted_random`; None gives different draws in every run.
 
         Raises:
-            AllocationError: an unknown strategy.
-            ResourceError: a capacity that is negative or NaN.
+            AllocationError: the strategy is unknown.
+            ResourceError: a capacity is negative or NaN.
         """
         self.strategy: str = check_one_of("strategy", strategy, STRATEGIES, AllocationError)
         self._capacity = capacity
@@ -54,12 +56,18 @@ class ConflictResolver:
         return list(STRATEGIES)
 
     def resolve(self, conflicts: Sequence[Conflict]) -> dict[str, float]:
-        """Return how much each agent gets, for claims to one resource; nobody's claim gives an empty dict.
+        """Divide one resource among the agents that claim it.
+
+        Args:
+            conflicts: the claims, each as (agent ID, resource ID, requested amount, agent weight).
+
+        Returns:
+            The amount granted to each agent, in the order of the claims. Empty if there are no claims.
 
         Raises:
-            AllocationError: claims to several resources (`resolve_all` takes those), an agent twice, or an
-                amount or weight out of range.
-            ResourceError: the capacity of the resource is not known.
+            AllocationError: the claims name several resources (use `resolve_all`), an agent appears twice, or
+                an amount or weight is out of range.
+            ResourceError: ``capacity`` is a mapping with no entry for the resource.
         """
         claims = _parse_claims(conflicts)
         if not claims:
@@ -67,8 +75,8 @@ class ConflictResolver:
         agents, resources, requests, weights = zip(*claims, strict=True)
         if len(set(resources)) > 1 or len(set(agents)) < len(agents):
             raise AllocationError(
-                f"conflicts must be about one resource (several: resolve_all), and name each agent once, "
-                f"got {conflicts}"
+                f"conflicts must refer to one resource and name each agent once, got {conflicts}. "
+                "Use resolve_all for several resources"
             )
         amounts = np.array(requests)[:, None]  # (N, 1)
         capacity = [self._capacity_of(resources[0], max(requests))]
@@ -76,16 +84,24 @@ class ConflictResolver:
         return dict(zip(agents, granted[:, 0].tolist(), strict=True))
 
     def resolve_all(self, conflicts: Sequence[Conflict]) -> dict[str, dict[str, float]]:
-        """Return by resource how much each agent gets of it; every resource is shared by itself.
+        """Divide several resources, each independently of the others.
 
-        Raises as `resolve` does.
+        Args:
+            conflicts: the claims, each as (agent ID, resource ID, requested amount, agent weight).
+
+        Returns:
+            The granted amounts, by resource and then by agent.
+
+        Raises:
+            AllocationError: an agent claims a resource twice, or an amount or weight is out of range.
+            ResourceError: ``capacity`` is a mapping with no entry for one of the resources.
         """
         claims = _parse_claims(conflicts)
         resources = dict.fromkeys(claim[1] for claim in claims)
         return {name: self.resolve([claim for claim in claims if claim[1] == name]) for name in resources}
 
     def _capacity_of(self, resource: str, largest: float) -> float:
-        """Return what there is to share of a resource."""
+        """Return the capacity of a resource, which defaults to the ``largest`` claim."""
         if not isinstance(self._capacity, Mapping):
             return largest if self._capacity is None else float(self._capacity)
         return float(self._capacity[check_one_of("resource", resource, self._capacity, ResourceError)])
@@ -98,7 +114,7 @@ def _parse_claims(conflicts: Sequence[Conflict]) -> list[Conflict]:
 
 
 def _parse_claim(conflict: Conflict) -> Conflict:
-    """Return a conflict that is well-formed, or say what is wrong with it."""
+    """Validate a claim and return it with its amount and weight as floats."""
     try:
         agent, resource, requested, weight = conflict
         requested, weight = float(requested), float(weight)
@@ -108,6 +124,6 @@ def _parse_claim(conflict: Conflict) -> Conflict:
     if not valid:
         raise AllocationError(f"a conflict must be {_CLAIM}, got {conflict!r}")
     if not (0.0 <= requested <= 1e100 and 1e-100 <= weight <= 1e100):
-        rule = "finite numbers from 0 up and above 0"
-        raise AllocationError(f"requested and weight of a conflict must be {rule}, got {conflict!r}")
+        rule = "a finite, non-negative request and a finite, positive weight"
+        raise AllocationError(f"a conflict must have {rule}, got {conflict!r}")
     return agent, resource, requested, weight

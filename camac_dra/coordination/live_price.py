@@ -1,4 +1,4 @@
-"""The price of a real plant: checked at every step, and never a reason to stop.
+"""Live prices for a real plant. Each reading is validated, and a bad one never stops the deployment.
 
 Axes: R resources.
 """
@@ -15,14 +15,14 @@ import numpy as np
 
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-MAX_PRICE = 100.0  # in mean weights: beyond that, a price is taken for a wrong unit or a glitch
-_MAX_LATE_SHARE = 0.9  # of the lowest cost of lateness: the highest price that agents with deadlines see
+MAX_PRICE = 100.0  # multiples of the mean weight; a higher price is treated as a unit error or a glitch
+_MAX_LATE_SHARE = 0.9  # price cap for agents with deadlines, as a fraction of the lowest lateness cost
 
 _log = logging.getLogger(__name__)
 
 
 class Fault(Enum):
-    """Kinds of trouble with a price; the values are those of `Plant.incidents`."""
+    """The ways in which a price reading can fail. The values are keys of `Plant.incidents`."""
 
     MISSING = "the price was missing"
     UNREADABLE = "the price was unreadable"
@@ -33,32 +33,32 @@ class Fault(Enum):
 
 @dataclass(frozen=True, slots=True)
 class NoPrice:
-    """A reading that gave no price."""
+    """A failed price reading."""
 
     fault: Fault
-    message: str  # the source, the trouble and the remedy
+    message: str  # names the source, the problem and the remedy
 
 
 PriceSource = Callable[[float], np.ndarray | NoPrice]
-"""Takes a Unix time and returns the price (R,) at that time; it does not raise."""
+"""A function from a Unix time to the price (R,) at that time. It must not raise."""
 
-_NOT_REPORTED = NoPrice(Fault.MISSING, "The plant reported no price: have it report one, or use --price FILE")
+_NOT_REPORTED = NoPrice(Fault.MISSING, "The plant reported no price. Make it report one, or use --price FILE")
 
 
 def base_price(problem: EnvironmentConfig) -> float:
-    """Return the training's price of resources that have none of their own."""
+    """Return the price used in training for resources that have no price series."""
     replay = problem.dynamics.replay
     return 0.0 if replay is None else replay.price_base
 
 
 class LivePrice:
-    """The last good price, and a count of the readings that gave none.
+    """Tracks the last valid price and counts the failed readings.
 
     Attributes:
-        value: (R,) the last good price; before the first one, the problem's mean weight.
-        known: whether the last reading was good.
-        expected: whether a plant that reports no price is at fault.
-        incidents: bad readings by kind.
+        value: (R,) the last valid price; initially the problem's mean weight.
+        known: whether the most recent reading was valid.
+        expected: whether a missing price counts as a fault.
+        incidents: the number of bad readings for each kind of fault.
     """
 
     def __init__(self, problem: EnvironmentConfig) -> None:
@@ -76,7 +76,7 @@ class LivePrice:
         self._cap = _MAX_LATE_SHARE * late_cost if self.expected else np.inf
 
     def update(self, reading: np.ndarray | NoPrice | None) -> None:
-        """Take a step's reading; None: the plant reported no price. Warns once per kind of fault."""
+        """Record one step's reading (None if the plant reported none). Warns once per kind of fault."""
         if reading is None and not self.expected:
             self.value = np.zeros_like(self.value)
             self.known = True
@@ -89,8 +89,8 @@ class LivePrice:
             if price.max() > self._cap:
                 self._record_fault(
                     Fault.CAPPED,
-                    f"The price {price.max():g} would make it cheaper to miss deadlines, so it counts as "
-                    f"{self._cap:g}. Check that it is in the unit of the training's prices",
+                    f"The price {price.max():g} would make it cheaper to miss deadlines, so it is capped at "
+                    f"{self._cap:g}. Check that it has the same unit as the prices used in training",
                 )
             return
         self._record_fault(price.fault, f"{price.message}. Decisions continue without a current price")
@@ -101,7 +101,7 @@ class LivePrice:
         self.incidents[fault.value] += 1
 
     def _validate(self, reading: np.ndarray | NoPrice) -> np.ndarray | NoPrice:
-        """Return a plausible price (R,), or its fault."""
+        """Return the reading (R,) if it is a plausible price, and a `NoPrice` otherwise."""
         if isinstance(reading, NoPrice):
             return reading
         if not np.isfinite(reading).all():
@@ -110,7 +110,7 @@ class LivePrice:
         if np.abs(reading).max() > self._limit:
             return NoPrice(
                 Fault.ABSURD,
-                f"The price must be within ±{self._limit:g}, got {reading.tolist()}: give it in the unit of "
-                f"the training's prices, in which a unit of work is worth {self._mean:g}",
+                f"The price must be within ±{self._limit:g}, got {reading.tolist()}. Use the same unit as "
+                f"the prices in training, where one unit of work has a value of {self._mean:g}",
             )
         return reading

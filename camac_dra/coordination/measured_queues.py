@@ -1,6 +1,6 @@
-"""The model of a real plant's queues: amounts are measured, and ages follow from their changes.
+"""The queue model of a real plant: amounts are measured, and the age of work is inferred from their changes.
 
-Axes: N agents, R resources, P steps of patience. Arrays have a first axis of one environment.
+Axes: N agents, R resources, P steps until the deadline. Arrays have a leading environment axis of size 1.
 """
 
 from __future__ import annotations
@@ -21,16 +21,17 @@ from camac_dra.utils.schema.traces import DynamicsConfig
 
 
 class MeasuredQueues(Queues):
-    """Queues as they are measured: new demand is the pending demand beyond the backlog.
+    """Queues driven by measurements: arrivals are the measured demand minus the known backlog.
 
-    With patience, work never looks younger than it may be. Overdue work stays at the head of its queue, and
-    is ``lost`` only in the step in which its deadline passes. Withdrawn demand is taken from the newest work.
+    With deadlines (`patience`), the age of work is never underestimated. Overdue work stays at the head of
+    its queue, and counts as ``lost`` only in the step in which its deadline passes. Withdrawn demand is
+    removed from the newest work first.
 
     Attributes:
         interval: seconds between measurements.
-        measured: the last measurement, in which ``arrivals`` are all pending demand.
-        timestamp: its Unix time.
-        served: (1, N, R) work done in the step being settled, if that was measured; None: as granted.
+        measured: the last measurement; its ``arrivals`` hold the total pending demand.
+        timestamp: the Unix time of that measurement.
+        served: (1, N, R) work measured as done in the current step; None assumes that the grants were used.
     """
 
     def __init__(
@@ -41,8 +42,8 @@ class MeasuredQueues(Queues):
         constraints: Constraints,
         num_envs: int,
     ) -> None:
-        """Show the ``training``'s clock; for agents that bid by slack, deadlines count in its steps too."""
-        # The options of the problem's own dynamics are not those of this class.
+        """Use the ``training`` clock. For agents that bid by slack, deadlines count in its steps too."""
+        # The options of the problem's configured dynamics do not apply to this class.
         super().__init__(problem.with_value("dynamics", DynamicsConfig()), constraints, num_envs)
         self.problem = problem
         self.interval = interval
@@ -64,7 +65,7 @@ class MeasuredQueues(Queues):
         return self.measured
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents ask for the measured demand."""
+        """Return an offer that lets agents request up to the measured demand."""
         return super().offer(*_reconcile(world, draw))
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
@@ -77,19 +78,25 @@ class MeasuredQueues(Queues):
         waiting = np.maximum(pending - served, 0.0)
         recent = with_new(world["recent"], draw.arrivals)
         overdue = np.maximum(waiting - young(recent, self.patience), 0.0)
-        already_counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)  # in an earlier step
+        already_counted = np.maximum(
+            waiting - young(recent, self.patience + 1), 0.0
+        )  # already reported as lost
         outcome = Outcome(draw.arrivals, served, waiting, overdue - already_counted)
         return {"waiting": waiting, "recent": recent}, outcome
 
     def clock(self, time: int) -> tuple[float, float]:
-        """Return sine and cosine of the time of day in the training's zone."""
+        """Return the sine and cosine of the time of day, in the time zone used in training."""
         timestamp = self.timestamp + (time - self._time) * self.interval
         angle = 2.0 * math.pi * self._training.day_fraction(timestamp)
         return math.sin(angle), math.cos(angle)
 
 
 def _reconcile(world: World, draw: Draw) -> tuple[World, Draw]:
-    """Return the world without withdrawn work's ages, and the new demand, negative if some was withdrawn."""
+    """Reconcile the modelled queues with the measured demand.
+
+    Returns the state with withdrawn work removed from its ages, and a draw whose arrivals are the new demand
+    (negative if demand was withdrawn).
+    """
     arrivals = draw.arrivals - world["waiting"]
     if "recent" in world:
         withdrawn = np.maximum(-arrivals, 0.0)

@@ -1,8 +1,8 @@
-"""The message bus: reliable messages between agents, and newest values beside them.
+"""The message bus: reliable messages between agents, plus a latest-value channel.
 
-A message goes from `MessageBus.send` into the sender's log (`bus.outbox`), with the next upload of its
-process (`bus.client`) to the recipient's shard (`bus.ray_carrier`, `bus.shard`), from there into the
-recipient's inbox (`bus.inbox`), and out of it with `MessageBus.receive`.
+`MessageBus.send` appends a message to the sender's log (`bus.outbox`). The process's next upload
+(`bus.client`) takes it to the recipient's shard (`bus.ray_transport`, `bus.shard`), which forwards it to the
+recipient's inbox (`bus.inbox`). `MessageBus.receive` reads it from there.
 """
 
 from __future__ import annotations
@@ -45,28 +45,33 @@ RETRY_SECONDS = 0.05
 
 
 class MessageBus(OpenBus):
-    """Carries messages (plain dicts, with arrays and tensors in them) between agents, whatever dies in
-    between.
+    """Delivers messages between agents exactly once and in order, even if processes crash.
 
-    Whoever sends, receives or is sent to is known from then on; ``register`` is for its options.
+    A message is a dict, and may contain arrays and tensors. Agents are registered on first use, as a sender
+    or as a recipient; call `register` only to set its options.
 
-    ``send`` returning True means admitted: the message is in this process's log, which holds up to
-    ``max_queue_size`` messages or 64 MiB for one recipient, from admission to acknowledgement. Every admitted
-    message ends in one of two ways: handed to the recipient's ``receive`` once, in the order in which its
-    sender sent it; or in ``dead_letters`` of the sender's process with a reason. That survives the death of
-    any actor of the bus. It survives the death of the recipient's process where that registers again with the
-    ``marks`` that it kept with its state (``acknowledge="manual"``: nothing is acknowledged before that state
-    is safe). It survives the death of the sender's process where the bus has a ``journal``: then True means
-    written and synced, and messages must be plain data.
+    If `send` returns True, the message is *admitted*: it stays in this process's log until it is
+    acknowledged. The log holds up to ``max_queue_size`` messages or 64 MiB per recipient. Every admitted
+    message is either returned by the recipient's `receive` exactly once, in the order in which its sender
+    sent it, or listed with a reason in `dead_letters` in the sender's process. This guarantee survives:
 
-    ``publish`` and ``latest`` carry newest values: one for each topic of a sender, as long as its process
-    lives. They may be lost, and never block.
+    - a crash of any of the bus's actors;
+    - a crash of the recipient's process, if the recipient uses ``acknowledge="manual"``, saves its `marks`
+      with its state before acknowledging, and passes them to `register` when it restarts;
+    - a crash of the sender's process, if the bus has a ``journal``. `send` then returns True only after the
+      message is synced to disk, and messages must be plain data.
 
-    A message is a snapshot of the moment of ``send``, of up to 16 MiB. A view of a tensor counts with its
-    own size. Classes and functions of a script or notebook travel with the message, as in Ray's own calls.
+    `publish` and `latest` form a latest-value channel, which keeps one value per sender and topic while the
+    sender's process is alive. Values may be lost, and publishing never blocks.
 
-    All methods may be called from any thread. A bus pickles to a handle on the same bus, for Ray tasks and
-    actors; the process that created it ends it with ``close``. A process that was forked is refused.
+    A message is copied when it is sent, and may be up to 16 MiB. A tensor view counts only its own elements.
+    Classes and functions defined in a script or notebook are sent along with the message, as in Ray's own
+    calls.
+
+    All methods are thread-safe. They raise `BusArgumentError` for an invalid argument, and all but `close`
+    and `dead_letters` require an open bus (`BusClosedError`). Pickling a bus gives a handle to the same bus,
+    which can be passed to Ray tasks and actors. The process that created the bus shuts it down with `close`,
+    or by using it as a context manager. A forked process cannot use its parent's bus.
     """
 
     def __init__(
@@ -81,16 +86,16 @@ class MessageBus(OpenBus):
         """Start a bus.
 
         Args:
-            timeout: seconds that calls wait unless told otherwise.
-            backend: `local` for a bus within this process.
-            max_queue_size: messages that may be under way to one recipient.
-            num_shards: actors that recipients are spread over; None: by the cores, up to 4.
-            journal: folder for what is not acknowledged yet.
+            timeout: default timeout of blocking calls, in seconds.
+            backend: `ray` to connect processes through Ray actors, or `local` to stay within this process.
+            max_queue_size: maximum number of unacknowledged messages from one process to one recipient.
+            num_shards: number of actors to spread the recipients over; None uses one per two cores, up to 4.
+            journal: folder in which unacknowledged messages are stored; None keeps them in memory only.
 
         Raises:
             BusArgumentError: an argument is out of range.
-            BusPlacementError: the bus's actors do not start.
-            JournalError: the journal cannot be written, or holds what is no message.
+            BusPlacementError: the bus's actors do not start in time.
+            JournalError: the journal cannot be written, or its folder contains an invalid journal file.
         """
         settings = BusSettings(timeout, backend, max_queue_size, num_shards)
         super().__init__(uuid.uuid4().hex, settings, settings.start(), journal)
@@ -104,14 +109,21 @@ class MessageBus(OpenBus):
         acknowledge: Literal["auto", "manual"] = "auto",
         marks: Mapping[str, Any] | None = None,
     ) -> None:
-        """Make this process the place where an agent receives.
+        """Register this process as the receiver of an agent's messages.
 
-        ``auto``: a message is acknowledged when it is handed over; ``manual``: when ``acknowledge`` says
-        so. What was not acknowledged by an earlier life of the agent is handed over again, except what
-        ``marks`` cover. Where another process serves the agent, it is asked for a sign of life first (2 s).
+        Messages that a previous instance of the agent did not acknowledge are delivered again, except for
+        those covered by ``marks``. If another process has registered the agent, it is pinged first, and loses
+        the agent unless it responds within 2 seconds.
+
+        Args:
+            agent_id: the agent's ID.
+            acknowledge: `auto` acknowledges each message on delivery; `manual` waits for a call to
+                `acknowledge`.
+            marks: delivery offsets saved from an earlier call to `marks`.
 
         Raises:
-            DuplicateAgentError: the agent is registered and its process lives.
+            DuplicateAgentError: the agent is already registered in a live process.
+            MessageDeliveryTimeout: the bus did not respond in time.
         """
         _check_name("agent_id", agent_id)
         if acknowledge not in ("auto", "manual"):
@@ -122,11 +134,9 @@ class MessageBus(OpenBus):
         )
 
     def _register_inbox(self, inbox: Inbox) -> None:
-        """Have the shard know that an inbox is here; wait while another process that has it may be dead."""
+        """Register an inbox with its shard, retrying while the shard probes any previous host."""
         deadline = time.monotonic() + max(self._settings.timeout, 5.0)
-        taken_before = (
-            False  # what a killed process had said last may arrive after the question whether it lives
-        )
+        taken_before = False  # ask twice: a killed process's last call may arrive after the ping
         try:
             while not inbox.hosted:
                 status, session = self._transport.register(inbox.shard, inbox.agent_id)
@@ -134,14 +144,14 @@ class MessageBus(OpenBus):
                     return
                 if status == "taken" and taken_before:
                     raise DuplicateAgentError(
-                        f"agent_id: must be new, got {inbox.agent_id!r}, which another process has "
-                        "registered and serves"
+                        f"agent_id: must be unique, got {inbox.agent_id!r}, which is already registered "
+                        "in another live process"
                     )
                 taken_before = taken_before or status == "taken"
                 self._client.check_open()
                 if time.monotonic() > deadline:
                     raise MessageDeliveryTimeout(
-                        f"register({inbox.agent_id!r}): the bus did not answer in time"
+                        f"register({inbox.agent_id!r}): the bus did not respond in time"
                     )
                 time.sleep(RETRY_SECONDS)
         except BaseException:
@@ -149,7 +159,7 @@ class MessageBus(OpenBus):
             raise
 
     def _inbox(self, agent_id: str) -> Inbox:
-        """Return the inbox of an agent; whoever receives is known from then on."""
+        """Return an agent's inbox, registering the agent on first use."""
         if type(agent_id) is not str or not agent_id:
             _check_name("agent_id", agent_id)
         inbox = self._client.inboxes.get(agent_id)
@@ -160,8 +170,13 @@ class MessageBus(OpenBus):
         return inbox
 
     def unregister(self, agent_id: str) -> None:
-        """End an agent's life: what it was not handed, and what is sent to it before it comes again, becomes
-        its senders' dead letters.
+        """Remove an agent from the bus, along with its published values.
+
+        Its undelivered messages, and any that are sent before it registers again, become dead letters in
+        their senders' processes.
+
+        Raises:
+            UnknownAgentError: the agent has not sent, published or received in this process.
         """
         _check_name("agent_id", agent_id)
         self._client.check_open()
@@ -180,10 +195,21 @@ class MessageBus(OpenBus):
         *,
         timeout: float | None = None,
     ) -> bool:
-        """Admit a message; return False where there is no room within ``timeout`` seconds.
+        """Send a message, waiting for room if the recipient's queue is full.
+
+        Args:
+            sender_id: the sending agent.
+            recipient_id: the receiving agent, which need not be registered yet.
+            message: the dict to send. Later changes to it do not affect the recipient's copy.
+            timeout: seconds to wait for room; None uses the bus's default, and 0 does not wait.
+
+        Returns:
+            True if the message was admitted, False if the queue stayed full.
 
         Raises:
-            MessageError: the message is no dict, cannot be encoded, or is too large.
+            MessageError: the message is not a dict, cannot be pickled or is too large; or the bus has a
+                journal and the message is not plain data.
+            JournalError: the journal cannot be written.
         """
         seconds = self._resolve_timeout(timeout)
         if type(sender_id) is not str or type(recipient_id) is not str or not (sender_id and recipient_id):
@@ -202,8 +228,19 @@ class MessageBus(OpenBus):
         *,
         timeout: float | None = None,
     ) -> list[bool]:
-        """Send (recipient, message) pairs in order; return for each what ``send`` would. One timeout for
-        all.
+        """Send several messages in order, with one timeout for the whole batch.
+
+        Args:
+            sender_id: the sending agent.
+            items: (recipient, message) pairs.
+            timeout: total seconds to wait for room; None uses the bus's default.
+
+        Returns:
+            For each item, whether it was admitted.
+
+        Raises:
+            MessageError: a message is invalid (see `send`). In that case nothing is sent.
+            JournalError: the journal cannot be written.
         """
         seconds = self._resolve_timeout(timeout)
         _check_name("sender_id", sender_id)
@@ -214,7 +251,17 @@ class MessageBus(OpenBus):
         return self._admit(sender_id, encoded, seconds)
 
     def broadcast(self, sender_id: str, message: dict[str, Any]) -> list[str]:
-        """Send to all known agents but the sender; return those for whom the message was admitted."""
+        """Send a message to every known agent except the sender.
+
+        Waits for room in full queues for up to the bus's default timeout.
+
+        Returns:
+            The sorted IDs of the recipients for which the message was admitted.
+
+        Raises:
+            MessageError: the message is invalid (see `send`).
+            JournalError: the journal cannot be written.
+        """
         _check_name("sender_id", sender_id)
         payload = self._encode(message)
         outbox = self._client.outbox
@@ -229,12 +276,12 @@ class MessageBus(OpenBus):
     def _encode(self, message: dict[str, Any]) -> bytes:
         if self._journal is None:
             return encode(message, self._portable)
-        payload = encode(message)  # plain data needs no definitions, and a refusal can name the class
+        payload = encode(message)  # not portable: plain data has no classes, and the error can name any
         self._journal.check_data(message, payload)
         return payload
 
     def _admit(self, sender: str, items: Sequence[tuple[str, bytes]], seconds: float) -> list[bool]:
-        """Put messages into the log, in order and as room is made; return which were in time."""
+        """Append messages to the log in order, waiting for room; return whether each was admitted."""
         self._client.check_open()
         if self._journal is not None:
             self._journal.check()
@@ -249,7 +296,7 @@ class MessageBus(OpenBus):
         return admitted
 
     def _send_until(self, deadline: float, sender: str, recipient: str, payloads: list[bytes]) -> int:
-        """Put messages into the log; return for how many there was room before the deadline."""
+        """Append messages for one recipient to the log; return how many fit before the deadline."""
         outbox = self._client.outbox
         count = outbox.send(sender, recipient, payloads)
         while count < len(payloads):
@@ -266,12 +313,21 @@ class MessageBus(OpenBus):
         return count
 
     def receive(self, agent_id: str, timeout: float | None = None) -> dict[str, Any] | None:
-        """Return the next message for an agent, or None after ``timeout`` (None: the bus's own; 0: do not
-        wait).
+        """Remove and return an agent's next message, or return None if none arrives in time.
+
+        A message that cannot be unpickled is skipped, and becomes a dead letter.
+
+        Args:
+            agent_id: the receiving agent, which is registered on first use.
+            timeout: seconds to wait; None uses the bus's default, and 0 does not wait.
+
+        Raises:
+            DuplicateAgentError: the agent is registered in another live process.
+            UnknownAgentError: the agent was unregistered, or moved to another process, during the wait.
         """
         seconds = self._resolve_timeout(timeout)
         inbox = self._client.inboxes.get(agent_id) if type(agent_id) is str else None
-        if inbox is not None and inbox.size and inbox.hosted:  # the usual case, at two thirds of the cost
+        if inbox is not None and inbox.size and inbox.hosted:  # fast path, a third cheaper
             message = self._client.take_one(inbox)
             if message is not None:
                 return message
@@ -281,7 +337,18 @@ class MessageBus(OpenBus):
     def receive_envelopes(
         self, agent_id: str, max_messages: int | None = None, timeout: float | None = None
     ) -> list[Envelope]:
-        """Wait for a message; return it with whatever else is there, and who sent each as which number."""
+        """Receive a batch of messages, each in an `Envelope` that names its sender.
+
+        Waits for the first message only. Raises the same errors as `receive`.
+
+        Args:
+            agent_id: the receiving agent, which is registered on first use.
+            max_messages: maximum size of the batch; None allows up to ``max_queue_size``.
+            timeout: seconds to wait; None uses the bus's default, and 0 does not wait.
+
+        Returns:
+            The envelopes in order of arrival, or an empty list on timeout.
+        """
         check_whole("max_messages:", max_messages, 1, BusArgumentError, optional="for all")
         max_count = max_messages or self._settings.max_queue_size
         batch = self._receive_batch(agent_id, max_count, self._resolve_timeout(timeout))
@@ -290,7 +357,7 @@ class MessageBus(OpenBus):
     def _receive_batch(
         self, agent_id: str, max_count: int, seconds: float
     ) -> list[tuple[Delivery, dict[str, Any]]]:
-        """Wait for a message for so many seconds; return up to ``most`` that are there."""
+        """Wait up to ``seconds`` for a message, then return up to ``max_count`` available messages."""
         inbox = self._inbox(agent_id)
         if not inbox.size:
             self._transport.pump(inbox.shard)
@@ -305,11 +372,21 @@ class MessageBus(OpenBus):
                     batch = self._client.take(inbox, max_count)
         if not batch and inbox.closed:
             self._client.check_open()
-            raise UnknownAgentError(f"{agent_id!r} does not receive any more: {inbox.closed}")
+            raise UnknownAgentError(f"{agent_id!r} can no longer receive messages: {inbox.closed}")
         return batch
 
     def acknowledge(self, agent_id: str, marks: Mapping[str, Any] | None = None) -> None:
-        """Confirm (``manual``) everything handed over so far, or what earlier ``marks`` cover of it."""
+        """Acknowledge the messages delivered to an agent that uses ``acknowledge="manual"``.
+
+        Senders then drop these messages from their logs, so call this only after saving the agent's state.
+
+        Args:
+            agent_id: the receiving agent.
+            marks: offsets from `marks` up to which to acknowledge; None acknowledges everything delivered.
+
+        Raises:
+            UnknownAgentError: the agent is not registered in this process.
+        """
         if marks is not None:
             marks = normalize_offsets(check_kind("marks:", marks, dict, BusArgumentError))
         inbox = self._client.inbox(_check_name("agent_id", agent_id))
@@ -318,26 +395,44 @@ class MessageBus(OpenBus):
         self._client.schedule_acks(inbox)
 
     def reject(self, envelope: Envelope, reason: str) -> None:
-        """Return a message that could not be handled to its sender's dead letters.
+        """Turn a message that could not be handled into a dead letter in its sender's process.
 
-        Where it is still to be acknowledged (``manual``) it goes back with the acknowledgement. In ``auto``
-        mode that was given already, and the dead letter is lost where this process dies at once.
+        In `manual` mode, the rejection is sent with the message's acknowledgement. In `auto` mode the message
+        is already acknowledged, so the dead letter is lost if this process crashes right afterwards.
+
+        Args:
+            envelope: an envelope returned by `receive_envelopes`.
+            reason: the text to record as `DeadLetter.reason`.
+
+        Raises:
+            UnknownAgentError: the recipient is not registered in this process.
         """
         check_kind("envelope:", envelope, Envelope, BusArgumentError)
         self._client.reject(self._client.inbox(envelope.recipient), envelope.delivery, str(reason))
 
     def marks(self, agent_id: str) -> dict[str, Any]:
-        """Return what was handed over so far, to be kept with the state that it led to (plain dicts)."""
+        """Return an agent's delivery offsets, which record how far it has read from each sending process.
+
+        The result is JSON-serializable. Save it atomically with the agent's state, then pass it to
+        `acknowledge`, and to `register` after a restart.
+
+        Raises:
+            UnknownAgentError: the agent is not registered in this process.
+        """
         inbox = self._client.inbox(_check_name("agent_id", agent_id))
         with inbox.lock:
             return inbox.offsets()
 
     def get_message_queue(self, agent_id: str) -> list[dict[str, Any]]:
-        """Return the messages that wait for an agent, without handing them over."""
+        """Return copies of an agent's pending messages, oldest first, without consuming them.
+
+        First waits, for up to the bus's default timeout, until this process's own messages to the agent have
+        arrived. The agent is registered on first use.
+        """
         inbox = self._inbox(agent_id)
         queue = self._client.outbox.queue_for(agent_id)
         deadline = time.monotonic() + self._settings.timeout
-        while True:  # until what this process has sent is there
+        while True:  # wait for this process's own messages to arrive
             self._transport.pump(inbox.shard)
             with queue.lock:
                 last = queue.last
@@ -346,37 +441,54 @@ class MessageBus(OpenBus):
                     return [pickle.loads(payload) for payload in inbox.peek()]
             time.sleep(RETRY_SECONDS)
 
-    # -- the newest values ----
+    # -- latest values ----
 
     def publish(
         self, sender_id: str, topic: str, message: dict[str, Any], *, version: int | None = None
     ) -> None:
-        """Make a value the newest of (sender, topic); never waits. Without a version: one more than the
-        last.
+        """Set the latest value of a sender's topic, without blocking.
 
-        Where another process receives for the sender, only its values count.
+        If the sender is registered in another process, only the values published by that process are shared.
+
+        Args:
+            sender_id: the publishing agent.
+            topic: the name of the topic.
+            message: the new value, a dict.
+            version: the value's version; None increments the previous one, starting at 1. A value with a
+                lower version than the current one is ignored.
+
+        Raises:
+            MessageError: the value is not a dict, cannot be pickled, or is too large.
         """
         _check_name("sender_id", sender_id)
         _check_name("topic", topic)
-        check_whole("version:", version, 0, BusArgumentError, optional="for the next")
+        check_whole("version:", version, 0, BusArgumentError, optional="for the next version")
         self._client.check_open()
         self._client.publish(sender_id, topic, encode(message, self._portable), version)
 
     def latest(self, sender_id: str, topic: str) -> tuple[int, dict[str, Any]] | None:
-        """Return version and value of (sender, topic), or None where nothing was published."""
+        """Return the latest (version, value) of a sender's topic, or None if nothing was published."""
         return self.latest_many([(sender_id, topic)])[0]
 
     def latest_many(
         self, keys: Sequence[tuple[str, str]], *, at_least: int | None = None, timeout: float = 0.0
     ) -> list[tuple[int, dict[str, Any]] | None]:
-        """Return version and value of each (sender, topic), as they are once all have a version of at least
-        ``at_least``, or after ``timeout`` seconds (a quarter more where an actor of the bus is down).
+        """Return the latest values of several topics, optionally waiting for a minimum version.
+
+        Args:
+            keys: (sender, topic) pairs.
+            at_least: the version that every topic should reach; None accepts any.
+            timeout: seconds to wait for that version. An unresponsive actor can add 0.25 seconds.
+
+        Returns:
+            For each key, (version, value), or None if no value is available. After a timeout, versions may be
+                lower than ``at_least``.
         """
         slots = [
             (_check_name("sender_id", sender), _check_name("topic", topic))
             for sender, topic in check_rows("keys:", keys, ("sender", "topic"), BusArgumentError)
         ]
-        check_whole("at_least:", at_least, 0, BusArgumentError, optional="for any")
+        check_whole("at_least:", at_least, 0, BusArgumentError, optional="for any version")
         seconds = check_seconds("timeout", timeout)
         self._client.check_open()
         local_topics = self._client.topics
@@ -398,7 +510,7 @@ class MessageBus(OpenBus):
 
 
 def default_bus() -> MessageBus:
-    """Return this process's own bus for agents that were made without one; it is local."""
+    """Return the process-wide local bus, which agents use when they are created without a bus."""
     with LOCK:
         bus = OPEN_BUSES.get("default")
         if not isinstance(bus, MessageBus) or bus._client.closed:

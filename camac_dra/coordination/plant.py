@@ -1,4 +1,4 @@
-"""What the agents allocate: a simulated environment, or something real behind an adapter.
+"""Plants: the systems whose capacity the agents allocate, either simulated or real.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -28,31 +28,34 @@ from camac_dra.utils.errors import ConfigurationError, PlantError, check_array, 
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _ROUNDING = 1e-9
-_MAX_AMOUNT = 1e15  # units that anybody needs: more is an error of measurement
+_MAX_AMOUNT = 1e15  # a larger amount is treated as a measurement error
 
 
 @dataclass(frozen=True, slots=True)
 class PlantState:
-    """What can be known before a decision."""
+    """A snapshot of the plant, taken before a decision."""
 
-    step: int  # decisions so far
-    observations: np.ndarray  # (N, *shape) float32, what each agent sees
+    step: int  # number of decisions so far
+    observations: np.ndarray  # (N, *shape) float32, one observation per agent
     present: np.ndarray  # (N,) bool
-    askable: np.ndarray  # (N, R) the most that each agent may ask for now
-    fair_share: np.ndarray  # (N, R) the unit of requests
-    capacity: np.ndarray  # (K, R) of each group, infinite where it does not bind
+    askable: np.ndarray  # (N, R) the largest request that each agent may make in this step
+    fair_share: np.ndarray  # (N, R) the unit in which actions express requests
+    capacity: np.ndarray  # (K, R) capacity of each group; infinite if unlimited
     weights: np.ndarray  # (N,) value of a served unit
-    menu: np.ndarray | None = None  # (N, L, R) what each level asks for, where levels choose among plans
-    pending: np.ndarray | None = None  # (N, R) what waits to be served; None: as ``askable``
-    price_known: bool = True  # False: the price shown is an old one, and no reason to hold work back
+    menu: np.ndarray | None = None  # (N, L, R) the request for each action level, if levels select plans
+    pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `askable`
+    price_known: bool = True  # if False, the price is stale and agents should not defer work for it
 
     def __post_init__(self) -> None:
-        """Raise `PlantError` where an amount is NaN or negative. An observation that is costs its agent."""
+        """Raise `PlantError` if an amount is NaN or negative.
+
+        Observations are not checked, because a bad observation affects only its own agent.
+        """
         for name in ("askable", "fair_share", "weights", "capacity"):
             _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
 
     def of(self, agents: np.ndarray) -> PlantState:
-        """Return what the agents with these numbers (n,) are told of it."""
+        """Return the state of the agents with the given indices (n,), with non-finite observations zeroed."""
         rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
         subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
         subset["observations"] = np.nan_to_num(subset["observations"], posinf=0.0, neginf=0.0)
@@ -61,35 +64,37 @@ class PlantState:
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """What became of a decision."""
+    """The outcome of one step of a plant."""
 
-    rewards: np.ndarray  # (N,) of each agent, before any credit assignment
-    grants: np.ndarray  # (N, R) what each got
+    rewards: np.ndarray  # (N,) per-agent rewards, before credit assignment
+    grants: np.ndarray  # (N, R) amounts granted
     served: np.ndarray  # (N, R)
-    demand: np.ndarray  # (N, R) what was pending
-    load: np.ndarray  # (K, R) what was asked for, as a share of the capacity
-    episodes: list[dict[str, float]] = field(default_factory=list)  # measures, where an episode ended
-    used: np.ndarray | None = None  # (N, R) what each used or held, where that is measured
-    limits: np.ndarray | None = None  # (N, R) that were set, where they may differ from the grants
-    # With patience, (N, R) each, in `Constraints.unit`, so that resources add up. No work counts twice.
+    demand: np.ndarray  # (N, R) pending demand
+    load: np.ndarray  # (K, R) total requests as a fraction of the capacity
+    episodes: list[dict[str, float]] = field(default_factory=list)  # metrics of any episode that ended
+    used: np.ndarray | None = None  # (N, R) amounts used or held, if measured
+    limits: np.ndarray | None = None  # (N, R) limits actually set, if they can differ from the grants
+    # Only with deadlines: (N, R) each, in `Constraints.unit` so that resources add up. No work counts twice.
     on_time: np.ndarray | None = None  # work served by its deadline
     late: np.ndarray | None = None  # work whose deadline passed in this step, or that was dropped
 
     @property
     def conflict(self) -> bool:
-        """Whether more was asked for than there was, in any group."""
+        """Whether the requests exceeded the capacity of any group."""
         return bool((self.load > 1.0 + _ROUNDING).any())
 
 
 class Plant(ABC):
-    """Something with capacity that N agents share, one decision at a time.
+    """Base class for a system whose capacity N agents share, one decision at a time.
 
-    The runtime calls `observe`, `allocate` and `apply` in turn, all from one thread, which is not the main
-    one. What raises is called again, so `apply` must bear to be told the same grants twice.
+    In each step the runtime calls `observe`, `allocate` and `apply`, in that order and from a single
+    background thread. A call that raises is retried, so `apply` must be safe to call twice with the same
+    grants. To connect a real system, subclass `MeasuredPlant`.
 
     Attributes:
-        env: the model of it, one copy: names, groups, topology, queues, observations.
-        interval: seconds that `apply` takes on purpose.
+        env: a single-environment model of the plant, with its names, groups, topology, queues and
+            observations.
+        interval: the seconds that `apply` deliberately waits in each step.
     """
 
     interval = 0.0
@@ -101,19 +106,25 @@ class Plant(ABC):
         *,
         endless: bool = False,
     ) -> None:
-        """Model the problem ``config``, the `environment` section or a whole configuration.
+        """Build the model of the plant.
 
-        An ``endless`` plant has no episodes.
+        Args:
+            config: the `environment` section, or a full configuration.
+            dynamics: the factory for the model's dynamics.
+            endless: if True, the plant runs continuously, without episodes.
+
+        Raises:
+            ConfigurationError: the configuration is invalid.
         """
-        # Agents agree before they come here, and credit matters to training only, and costs time.
+        # Requests arrive already agreed, and credit assignment is costly and only needed in training.
         section = environment_section(config).model_copy(update={"credit": "individual", "agreement": None})
         self.env = VectorEnvironment(section, num_envs=1, dynamics=dynamics, endless=endless)
         self._step = 0
-        self._last_requests: np.ndarray | None = None  # (N, R) what `allocate` was last asked for
-        self._last_grants: np.ndarray | None = None  # (N, R) what it answered
+        self._last_requests: np.ndarray | None = None  # (N, R) last argument of `allocate`
+        self._last_grants: np.ndarray | None = None  # (N, R) last result of `allocate`
 
     def observe(self) -> PlantState:
-        """Return what can be known now."""
+        """Return the plant's current state: observations, request limits, capacities and weights."""
         env = self.env
         state = env.state
         shape = (env.num_agents, env.num_resources)
@@ -130,9 +141,15 @@ class Plant(ABC):
         )
 
     def allocate(self, requests: np.ndarray) -> np.ndarray:
-        """Return what each agent may have (N, R) of what it asks for, by the mechanism in force.
+        """Compute the grants for the agents' requests, using the configured allocation mechanism.
 
-        Never above a request, never above a capacity, whatever is asked for. Nothing changes by it.
+        The plant itself is not changed until `apply` is called.
+
+        Args:
+            requests: (N, R) the requested amounts.
+
+        Returns:
+            (N, R) the grants, which never exceed a request or a capacity.
 
         Raises:
             ActionError: a request is negative or NaN, or the shape is wrong.
@@ -143,36 +160,44 @@ class Plant(ABC):
 
     @abstractmethod
     def apply(self, grants: np.ndarray) -> Effect:
-        """Give every agent what it is granted (N, R), wait for the end of the step, and return what came of
-        it.
+        """Apply the grants (N, R), wait for the end of the step, and return the step's outcome.
+
+        The runtime retries this call if it raises, so it must be safe to repeat with the same grants.
         """
 
     def watch(self) -> Effect:
-        """Wait for the end of the step without writing anything, and return what the plant did by itself.
+        """Wait for the end of the step without changing the plant, and return the observed outcome.
 
-        Raises `ConfigurationError` where this kind of plant does not say how.
+        In shadow mode, the runtime calls this instead of `apply`.
+
+        Raises:
+            ConfigurationError: the subclass does not override this method.
         """
         raise ConfigurationError(
             f"--shadow: {type(self).__name__} must define watch(), which waits for the end of the step, "
-            "writes nothing, and returns the Effect of what the plant did by itself"
+            "changes nothing, and returns the observed Effect"
         )
 
     def check_writable(self) -> None:  # noqa: B027 - most plants have nothing to check
-        """Raise `PlantError` if grants could not be set. It changes nothing, and is skipped in the shadow."""
+        """Check that grants can be applied, without changing anything. Not called in shadow mode.
+
+        Raises:
+            PlantError: the plant cannot be written to. The default implementation never raises.
+        """
 
     def incidents(self) -> dict[str, int]:
-        """Return what the final summary should mention, and how often it happened. Any thread may call it."""
+        """Return the count of each kind of incident, for the final summary. Thread-safe."""
         return {}
 
     def close(self) -> None:
-        """Release what the plant holds."""
+        """Release the plant's resources."""
         self.env.close()
 
     def _advance(self, grants: np.ndarray) -> Effect:
-        """Step the model.
+        """Step the model with the given grants.
 
-        Where the grants are those of the last `allocate`, what was asked for then is asked for again, so that
-        conflicts are seen; other grants are asked for as they are.
+        If the grants came from the last `allocate` call, the model is stepped with the original requests, so
+        that it sees their conflicts. Otherwise the grants themselves are used as the requests.
         """
         as_allocated = self._last_grants is not None and np.array_equal(grants, self._last_grants)
         requests = self._last_requests if as_allocated and self._last_requests is not None else grants
@@ -206,19 +231,27 @@ class Plant(ABC):
 
 
 class SimulatedPlant(Plant):
-    """The simulated environment: episode after episode, the first those of `evaluate` with one episode."""
+    """A plant backed by the simulated environment, which runs one episode after another.
+
+    The first episode is the same as in a one-episode `evaluate` run with the same seed.
+    """
 
     def __init__(self, config: EnvironmentConfig | Mapping[str, Any], seed: int) -> None:
-        """Play the episodes that follow ``reset(seed)``."""
+        """Create the environment and reset it.
+
+        Args:
+            config: the `environment` section, or a full configuration.
+            seed: the seed that determines the sequence of episodes.
+        """
         super().__init__(config)
         self.env.reset(seed)
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Step the environment; asking for too much costs what it costs there (contention)."""
+        """Step the environment with the grants (N, R). Excess requests incur its usual contention loss."""
         return self._advance(grants)
 
     def watch(self) -> Effect:
-        """Step the environment; left to itself, it gives everybody the fair share."""
+        """Step the environment with the default allocation, which is each agent's fair share."""
         self._last_grants = None
         effect = self._advance(np.minimum(self.env.state.offer.most[0], self.env.state.fair_share[0]))
         return replace(effect, used=effect.grants)
@@ -226,29 +259,34 @@ class SimulatedPlant(Plant):
 
 @dataclass(frozen=True, slots=True)
 class Measurement:
-    """What was measured of a real plant at the start of a step; None: as nominal, or everybody."""
+    """A measurement of a real plant at the start of a step.
 
-    demand: np.ndarray  # (N, R) what is pending, in the resources' units
-    used: np.ndarray | None = None  # (N, R) since the last one; for the shadow. None: what queues shrank by
+    Only ``demand`` is required. By default, capacities are nominal and all agents are present.
+    """
+
+    demand: np.ndarray  # (N, R) pending demand, in the resources' units
+    # (N, R) usage since the previous measurement. If None, shadow mode uses the decrease in demand.
+    used: np.ndarray | None = None
     capacity: np.ndarray | None = None  # (K, R)
-    price: np.ndarray | None = None  # (R,) in the unit of the training's prices; may be negative
+    price: np.ndarray | None = None  # (R,) in the same unit as the prices in training; may be negative
     present: np.ndarray | None = None  # (N,) bool
 
 
 class MeasuredPlant(Plant):
-    """Base of adapters to real plants: say how to measure and how to set, the rest is done here.
+    """Base class for adapters to real plants. Subclasses implement `measure` and `actuate`.
 
-    Each step sets the grants, waits for the rest of ``interval``, and measures. Queues, observations and
-    limits are those that policies were trained with. Times of measurement are regular: a step that took
-    longer than the interval is followed by the next one at once. In the shadow nothing is ever set.
-    There are no episodes: waiting work keeps its age for as long as the plant runs.
+    Each step applies the grants, waits for the rest of ``interval``, and takes a measurement. Queues,
+    observations and limits are computed the same way as in training. Measurements are evenly spaced; if a
+    step overruns the interval, the next one starts immediately. In shadow mode, `actuate` is never called.
+    There are no episodes, so waiting work keeps its age for as long as the plant runs.
 
-    Raises `PlantError` if a measurement is not finite, negative, or of the wrong shape. After the first
-    measurement, a bad price raises nothing: see `PlantState.price_known` and `incidents`.
+    A measurement that is negative, not finite or of the wrong shape raises `PlantError`. A bad price raises
+    only in the first measurement; later ones are reported through `PlantState.price_known` and `incidents`.
 
     Attributes:
-        training_clock: the step length and time zone of the training.
-        demand_includes_usage: whether demand includes running work, as with pods, or is a queue.
+        training_clock: the step length and time zone used in training.
+        demand_includes_usage: True if the measured demand includes running work (as with pods), False if it
+            counts only queued work.
     """
 
     demand_includes_usage: ClassVar[bool] = False
@@ -262,13 +300,19 @@ class MeasuredPlant(Plant):
         sleep: Callable[[float], None] = time.sleep,
         wall_clock: Callable[[], float] = time.time,
     ) -> None:
-        """Model the plant by ``config`` and take its first measurement.
+        """Build the model of the plant and take the first measurement.
+
+        This calls `measure`, so a subclass must finish its own set-up before calling it.
 
         Args:
-            config: names, nominal capacities, groups, topology; `dynamics` gives only the clock.
-            interval: seconds per step, 0 or more.
-            clock, sleep: the time, in seconds.
-            wall_clock: the Unix time, for the time of day and for prices.
+            config: names, nominal capacities, groups and topology. Only the clock is taken from `dynamics`.
+            interval: seconds per step, zero or more.
+            clock: returns monotonic time in seconds.
+            sleep: waits for a number of seconds.
+            wall_clock: returns the Unix time, which determines the time of day and the price.
+
+        Raises:
+            PlantError: ``interval`` is negative or not finite, or the first measurement is invalid.
         """
         if not 0.0 <= interval < math.inf:
             raise PlantError(f"interval must be a finite number of seconds, zero or more, got {interval}")
@@ -276,7 +320,7 @@ class MeasuredPlant(Plant):
         self.interval = interval
         self.training_clock = TrainingClock.of(section)
         queues = partial(MeasuredQueues, self.training_clock, interval)
-        # What is asked for is a message; only what is granted is used.
+        # A request to a real plant consumes nothing, so there is no contention loss.
         super().__init__(section.with_value("contention", 0.0), queues, endless=True)
         self._measured_queues = cast(MeasuredQueues, self.env.dynamics)
         self._clock = clock
@@ -289,21 +333,24 @@ class MeasuredPlant(Plant):
 
     @property
     def reports_price(self) -> bool:
-        """Whether the plant's own last measurement had a price."""
+        """Whether the plant's most recent measurement included a price."""
         return self._measurement.price is not None
 
     def set_price_source(self, source: PriceSource) -> None:
-        """Take prices from ``source`` instead of the measurements; call it before the first step."""
+        """Take prices from ``source`` instead of the measurements. Call this before the first step."""
         self._price_source = source
         self._reset_model()
 
     def set_interval(self, seconds: float) -> None:
-        """Make steps this long; call it before the first step. Deadlines keep their number of steps."""
+        """Set the step length in seconds. Call this before the first step.
+
+        Deadlines keep their length in steps.
+        """
         self._next += seconds - self.interval
         self.interval = self._measured_queues.interval = seconds
 
     def observe(self) -> PlantState:
-        """Return the state, and whether its price is current."""
+        """Return the plant's current state, with `PlantState.price_known` set from the last reading."""
         return replace(super().observe(), price_known=self._live_price.known)
 
     def incidents(self) -> dict[str, int]:
@@ -312,14 +359,24 @@ class MeasuredPlant(Plant):
 
     @abstractmethod
     def measure(self) -> Measurement:
-        """Return what is pending now; called once per step, and again where it raised."""
+        """Measure the plant's pending demand and, optionally, its usage, capacity, price and agents.
+
+        Called once on construction and once per step. The runtime retries the step if this raises.
+        """
 
     @abstractmethod
     def actuate(self, grants: np.ndarray) -> None:
-        """Let every agent use what it is granted (N, R) until the next call."""
+        """Enforce the grants (N, R) on the real plant until the next call.
+
+        A retried step calls this again with the same grants, so it must be idempotent.
+        """
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Set the grants, wait for the end of the step, measure."""
+        """Enforce the grants (N, R), wait for the end of the step, and return the measured outcome.
+
+        Raises:
+            PlantError: the measurement is invalid. The model does not advance, so the call can be retried.
+        """
         self.actuate(grants)
         self._wait_and_measure()
         self._measured_queues.served = self._work_done(grants)
@@ -329,7 +386,11 @@ class MeasuredPlant(Plant):
             self._measured_queues.served = None
 
     def watch(self) -> Effect:
-        """Wait for the end of the step and measure."""
+        """Wait for the end of the step without actuating, and return the measured usage as the grants.
+
+        Raises:
+            PlantError: the measurement is invalid. The model does not advance, so the call can be retried.
+        """
         before = self._measurement.demand
         self._wait_and_measure()
         used = self._measurement.used
@@ -339,14 +400,14 @@ class MeasuredPlant(Plant):
         return replace(self._advance(used), grants=used, used=used)
 
     def _wait_and_measure(self) -> None:
-        """Wait for the end of the step and measure. The model goes on only after that, since it may fail."""
+        """Wait for the end of the step and measure. This can fail, so call it before advancing the model."""
         self._sleep(max(0.0, self._next - self._clock()))
         self._measurement = self._measure_and_validate()
         self._next = max(self._next, self._clock()) + self.interval
         self._publish_measurement()
 
     def _work_done(self, grants: np.ndarray) -> np.ndarray | None:
-        """Return the work (1, N, R) done in the step just measured; None: usage is not measured.
+        """Return the work (1, N, R) done in the step just measured, or None if usage is unknown.
 
         An unused grant serves nothing while the work is still reported, so that work keeps its age.
         """
@@ -381,7 +442,7 @@ class MeasuredPlant(Plant):
         self._measured_queues.timestamp = now
 
     def _measure_and_validate(self, *, first: bool = False) -> Measurement:
-        """Measure, and check every amount; a bad price is NaN, or an error in the ``first`` measurement."""
+        """Take and validate a measurement. A bad price becomes NaN, except that the ``first`` one raises."""
         measurement = self.measure()
         groups = self.env.constraints.capacity.shape
         cells = (self.env.num_agents, self.env.num_resources)
@@ -401,13 +462,13 @@ class MeasuredPlant(Plant):
 
 
 def _check_amounts(name: str, value: Any, shape: tuple[int, ...]) -> np.ndarray:
-    """Return an array of that shape, or say what is wrong: capacities may be infinite, prices negative."""
-    values = check_array(name, value, PlantError, shape).copy()  # plants may measure into the same again
+    """Return a validated copy of an array. Capacities may be infinite, and prices may be negative."""
+    values = check_array(name, value, PlantError, shape).copy()  # plants may reuse their buffers
     if name.endswith("price"):
         check_each(name, values, np.isfinite(values), "finite", PlantError)
         return values
     valid = (values >= 0.0) & (np.isfinite(values) | name.endswith("capacity"))
-    check_each(name, values, valid, "zero or more, and no NaN", PlantError)
+    check_each(name, values, valid, "non-negative and not NaN", PlantError)
     if name.endswith(("demand", "used")):
         check_each(name, values, values <= _MAX_AMOUNT, f"at most {_MAX_AMOUNT:g}", PlantError)
     return values

@@ -1,4 +1,4 @@
-"""Coordination of agents in one process: exchange, decide, agree, allocate, one call per step."""
+"""Coordination of agents in one process: each call polls messages, acts, agrees and allocates."""
 
 from __future__ import annotations
 
@@ -24,31 +24,29 @@ from camac_dra.utils.schema import CoordinationConfig
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
 STRATEGIES: tuple[Strategy, ...] = get_args(Strategy)
 
-_MAX_LOGGED_FAULTS = 5  # agents in a warning
-_POLL_FRACTION = (
-    0.5  # share of a decision's time in which messages are taken in; what is left waits for the next
-)
+_MAX_LOGGED_FAULTS = 5  # agents named in one warning
+_POLL_FRACTION = 0.5  # fraction of the timeout for reading messages; the rest wait for the next step
 
 _log = logging.getLogger(__name__)
 
 
 class Protocol:
-    """Lets agents of one environment agree on what they ask for, and carries it out.
+    """Coordinates agents in one environment, so that their requests fit the available capacity.
 
-    `coordinate` is one step: agents take in their messages, decide on what they see, agree by the strategy,
-    and the environment grants what fits, never more than a capacity. Agents of the environment that are not
-    among those given ask for nothing.
+    Each call to `coordinate` runs one step. The agents read their messages, act on their observations, and
+    agree on their requests using the chosen strategy. The environment then grants the requests, never
+    exceeding a capacity. Agents that are not passed to `coordinate` request nothing.
 
-    These agents are in one process and need no messages to agree. They come to what the same agents come to
-    that are deployed, each in a process of its own, and hear of the others' demand by messages; how many
-    rounds and messages that takes is part of the outcome.
+    The agents share a process, so the agreement is computed directly, without messages. The result is the
+    same as when they are deployed in separate processes and exchange their demand by messages. The outcome
+    reports how many rounds and messages that would take.
 
-    Used from one thread. One protocol serves one team of agents at a time.
+    Not thread-safe. A protocol coordinates one group of agents at a time.
 
     Attributes:
-        strategy: how they agree.
-        resolver: what `resolve_conflicts` goes by.
-        scheduler: the order in which agents decide.
+        strategy: the name of the agreement protocol.
+        resolver: the resolver used by `resolve_conflicts`.
+        scheduler: determines the order in which the agents act.
     """
 
     def __init__(
@@ -60,24 +58,25 @@ class Protocol:
         resolver: ConflictResolver | None = None,
         scheduler: Scheduler | None = None,
     ) -> None:
-        """Agree by ``strategy``.
+        """Create a protocol.
 
         Args:
             strategy: `centralized`, `distributed_consensus` or `gossip`.
-            objective: what gives way where requests do not fit: all in proportion, the cheaper more,
-                or what has less weight times what waits.
-            timeout: seconds that a decision may take. Whoever had no turn to decide by then asks for its fair
-                share; a model that is at work is waited for.
-            resolver: for `resolve_conflicts`; None: by `weighted_random`.
-            scheduler: None: all at once.
+            objective: how to reduce requests that exceed the capacity. `proportional` scales them all
+                equally, `weighted` cuts low-weight agents more, and `max_weight` favours agents with a high
+                product of weight and queue length.
+            timeout: time limit for one decision, in seconds. Agents that have not had their turn by then
+                request their fair share. A model that is already running is not interrupted.
+            resolver: the resolver for `resolve_conflicts`; None uses `weighted_random`.
+            scheduler: the order in which agents act; None uses `simultaneous`.
 
         Raises:
-            ProtocolError: an unknown strategy.
-            ConfigurationError: another setting is out of range.
+            ProtocolError: the strategy is unknown, or ``resolver`` or ``scheduler`` has the wrong type.
+            ConfigurationError: ``objective`` or ``timeout`` is invalid.
         """
-        if str(strategy) == "none":  # as in a configuration
+        if str(strategy) == "none":  # valid in a configuration file, so give a specific hint
             raise ProtocolError(
-                "strategy: 'none' means that agents do not agree: step the environment without a Protocol"
+                "strategy: 'none' means that agents do not coordinate. Step the environment directly instead"
             )
         self.strategy: Strategy = check_one_of("strategy", strategy, STRATEGIES, ProtocolError)
         settings = {"protocol": strategy, "objective": objective, "message_timeout": timeout}
@@ -87,18 +86,23 @@ class Protocol:
         )
         self.scheduler = check_kind("scheduler", scheduler or Scheduler(), Scheduler, ProtocolError)
         self._team: list[Agent] = []
-        self._indices: dict[str, int] = {}  # of these agents in the environment, ascending
+        self._indices: dict[str, int] = {}  # each agent's index in the environment, ascending
         self._agreement: ProtocolAgreement
-        self._topology_version = 0  # version of the topology that it is of
+        self._topology_version = 0  # topology version that the agreement was built for
 
     def initiate(self, agents: Sequence[Agent] | None = None) -> bool:
-        """Make ready for decisions of these agents (None: of those coordinated last); return whether it is.
+        """Prepare to coordinate a group of agents. `coordinate` calls this automatically.
 
-        `coordinate` does it by itself. It is not ready where there are no agents.
+        Args:
+            agents: the agents to coordinate; None reuses the previous group.
+
+        Returns:
+            True if the protocol is ready, False if there are no agents.
 
         Raises:
-            ProtocolError: agents of several environments or buses, or one twice.
-            ConfigurationError: the topology does not suit the strategy.
+            ProtocolError: the agents use different environments or buses, an agent appears twice, or the
+                environment's action type is `bids`.
+            ConfigurationError: the strategy is `distributed_consensus` and the topology is not connected.
         """
         team = self._team if agents is None else _check_agents(agents)
         if not team:
@@ -107,8 +111,9 @@ class Protocol:
         core = env.core
         if core.config.action_type == "bids":
             raise ProtocolError(
-                "environment.action_type: 'bids' needs no Protocol: step the environment with them, and it "
-                "finds the price; `python -m camac_dra.run deploy` lets agents find it by messages"
+                "environment.action_type: 'bids' needs no Protocol, because the environment computes the "
+                "clearing price. Step the environment with the bids, or use `python -m camac_dra.run deploy` "
+                "to let the agents compute the price by exchanging messages"
             )
         names = {agent.id for agent in team}
         self._indices = {name: index for index, name in enumerate(core.agent_ids) if name in names}
@@ -119,18 +124,25 @@ class Protocol:
         return True
 
     def coordinate(self, agents: Sequence[Agent]) -> dict[str, Any]:
-        """Make one decision of these agents and carry it out in their environment.
+        """Run one coordinated step in the agents' environment, starting a new episode if necessary.
+
+        If an agent's model raises or returns an invalid action, that agent requests its fair share.
+
+        Args:
+            agents: the agents that take part. They must share one environment and one bus.
 
         Returns:
-            `allocation`: by agent and resource, what it was granted; `requests`: what it asked for after
-            agreeing; `intended`: before; `rewards`, `dones`: by agent, as `Environment.step`; `rounds`,
-            `messages`, `bytes`: what it takes these agents to agree where each is by itself; `residual`: the
-            share of them that had no turn in time, so that nobody knows what they want; `faults`: by agent,
-            what was wrong with its decision, instead of which its fair share is asked for. A new episode
-            begins where none is running.
+            A dict with these keys:
+
+            - `allocation`: the granted amounts, by agent and resource.
+            - `requests`, `intended`: the requests after and before the agreement, in the same form.
+            - `rewards`, `dones`: by agent, as returned by `Environment.step`.
+            - `rounds`, `messages`, `bytes`: the cost of the agreement if each agent had its own process.
+            - `residual`: the fraction of the agents that had no turn before the timeout.
+            - `faults`: the error for each agent that fell back to its fair share.
 
         Raises:
-            ProtocolError: agents of several environments or buses, or one twice.
+            ProtocolError, ConfigurationError: see `initiate`.
         """
         agents = _check_agents(agents)
         if not agents:
@@ -162,13 +174,15 @@ class Protocol:
         }
 
     def resolve_conflicts(self, conflicts: Sequence[Conflict]) -> dict[str, float]:
-        """Return how much each agent gets of a contested resource, see `ConflictResolver.resolve`."""
+        """Return the amount of a contested resource granted to each agent; see `ConflictResolver.resolve`."""
         return self.resolver.resolve(conflicts)
 
     def synchronize(self) -> bool:
-        """Have every agent know the states of all; return whether they do: who has left tells none.
+        """Share every coordinated agent's current state with all the others.
 
-        Without agents there is nothing to do.
+        Returns:
+            False if any of the agents has been closed and so could not share its state. Otherwise True, even
+                if there are no agents.
         """
         names = [agent.id for agent in self._team]
         for agent in self._team:
@@ -178,14 +192,16 @@ class Protocol:
         return all(agent.env.agents.get(agent.id) is agent for agent in self._team)
 
     def _poll_messages(self, until: float) -> None:
-        """Have agents take in what waits for them on the bus; what is left at that time waits on."""
+        """Let the agents read their messages until time ``until``. Unread messages stay queued."""
         for agent in self._team:
             while time.monotonic() < until and agent.poll():
                 pass
 
     def _decide(self, env: Environment, deadline: float) -> tuple[np.ndarray, dict[str, str], int]:
-        """Return what each agent intends to ask for (N, R), who did not decide and why, and how many of those
-        had no turn in time.
+        """Let each agent act in turn.
+
+        Returns the intended requests (N, R), the error of each agent that failed to act, and the number of
+        agents that had no turn before the deadline.
         """
         observations = env.step(None) if env.running else env.reset()
         by_id = {agent.id: agent for agent in self._team if agent.id in observations}
@@ -208,16 +224,16 @@ class Protocol:
                 intended[index] = reader.of_agents(
                     action, index, max_request[index], share[index], agent_menu
                 )
-            except Exception as error:  # noqa: BLE001 - a model's fault is no reason to stop the others
+            except Exception as error:  # noqa: BLE001 - one failing model must not stop the others
                 faults[name] = f"{type(error).__name__}: {error}"
                 intended[index] = np.minimum(max_request, share)[index]
         if faults:
             shown = dict(islice(faults.items(), _MAX_LOGGED_FAULTS))
-            _log.warning("%d agents did not decide and ask for their fair share: %s", len(faults), shown)
+            _log.warning("%d agents failed to act and fall back to their fair share: %s", len(faults), shown)
         return intended, faults, late
 
     def _agree(self, env: Environment, intended: np.ndarray) -> np.ndarray:
-        """Return what the agents agree to ask for (N, R)."""
+        """Return the agreed requests (N, R)."""
         core = env.core
         state = env.core.state
         queues = in_fair_shares(state.offer.most, core.constraints.fair_share)  # (1, N, R)
@@ -233,9 +249,9 @@ def _check_agents(agents: Sequence[Agent]) -> list[Agent]:
 
 
 def _shared_environment(team: Sequence[Agent]) -> Environment:
-    """Return the environment that all agents share, as they do a bus."""
+    """Return the agents' environment, after checking that they all share it and one bus."""
     if len({agent.id for agent in team}) != len(team):
-        raise ProtocolError(f"agents must be given once each, got {[agent.id for agent in team]}")
+        raise ProtocolError(f"agents must not contain duplicates, got {[agent.id for agent in team]}")
     envs = {id(agent.env) for agent in team}
     buses = {id(agent.bus) for agent in team}
     if len(envs) > 1 or len(buses) > 1:

@@ -1,4 +1,4 @@
-"""In which order agents take their turns, and who has to wait for the next step."""
+"""The order in which agents take their turns within a step."""
 
 from __future__ import annotations
 
@@ -23,37 +23,42 @@ ORDERS: tuple[Order, ...] = get_args(Order)
 
 
 class Scheduler:
-    """Puts agents in order, step by step; agents of one turn act at the same time.
+    """Assigns agents to turns in each step. Agents in the same turn act simultaneously.
 
-    Orders:
+    The available orders are:
 
-    - `simultaneous`: all at once, one turn.
-    - `round_robin`: in a circle. Who had no turn for the longest goes first, so nobody ever had more than one
-      turn more than anybody else; where all have one in every step, who was first goes last next time.
-    - `random`: drawn anew in each step.
-    - `priority`: highest first, equal ones as they are given. Who is always low may never have a turn.
+    - `simultaneous`: all agents act in a single turn.
+    - `round_robin`: the agent that has waited longest goes first, so turn counts differ by at most one. If
+      every agent gets a turn, the first agent goes last in the next step.
+    - `random`: a new random order in each step.
+    - `priority`: highest priority first, with ties in the order given. With limited ``slots``, a low-priority
+      agent may never get a turn.
 
-    Not safe for use by several threads at once.
+    Not thread-safe.
+
+    Attributes:
+        order: the name of the order in use.
     """
 
     def __init__(
         self, order: Order = "simultaneous", *, slots: int | None = None, seed: int | None = None
     ) -> None:
-        """Schedule by ``order``.
+        """Create a scheduler.
 
         Args:
             order: one of `ORDERS`.
-            slots: how many agents have a turn in one step; None: all of them.
-            seed: of what `random` draws; None: other draws in every run.
+            slots: maximum number of agents that get a turn in one step; None means all of them.
+            seed: seed for the `random` order; None gives different orders in every run.
 
         Raises:
-            ConfigurationError: an unknown order, or a setting that is out of range or has no effect with it.
+            ConfigurationError: the order is unknown, ``slots`` or ``seed`` is out of range, or ``slots`` is
+                combined with `simultaneous`.
         """
         if slots is not None and order == "simultaneous":
-            raise ConfigurationError(f"slots must be left out with order 'simultaneous', got {slots}")
+            raise ConfigurationError(f"slots must be omitted with order 'simultaneous', got {slots}")
         self.order: Order = check_one_of("order", order, ORDERS, ConfigurationError)
         self._slots: int | None = check_whole("slots", slots, 1, ConfigurationError, optional="for all")
-        check_whole("seed", seed, 0, ConfigurationError, optional="for other draws in every run")
+        check_whole("seed", seed, 0, ConfigurationError, optional="for a random seed")
         self._rng = np.random.default_rng(seed)
         self._last_turn: dict[str, int] = {}  # number of each agent's last turn, for `round_robin`
         self._turns = itertools.count(1)
@@ -61,21 +66,21 @@ class Scheduler:
     def schedule(
         self, agents: Sequence[str], *, priorities: Mapping[str, float] | None = None
     ) -> list[tuple[str, ...]]:
-        """Return the turns of one step, first to last.
+        """Return the turns of one step in order, each as a tuple of agent IDs.
 
         Args:
-            agents: those that are ready; others keep their place in the circle.
-            priorities: by agent, for `priority`; 0 where left out.
+            agents: the IDs of the agents that are ready. Other agents keep their round-robin position.
+            priorities: each agent's priority, for the `priority` order. The default is 0.
 
         Raises:
-            ConfigurationError: an agent twice, or a priority that is no number.
+            ConfigurationError: an agent appears twice, an ID is not a string, or a priority is not a number.
         """
         agent_ids = check_list("agents", agents, "agents' ids", ConfigurationError)
         ready = list(
             dict.fromkeys(check_text("an agent's id", name, ConfigurationError) for name in agent_ids)
         )
         if len(ready) != len(agent_ids):
-            raise ConfigurationError(f"agents must be named once each, got {agent_ids}")
+            raise ConfigurationError(f"agents must not contain duplicates, got {agent_ids}")
         if self.order == "simultaneous":
             return [tuple(ready)] if ready else []
         if self.order == "round_robin":
@@ -89,6 +94,6 @@ class Scheduler:
             }
             ready.sort(key=lambda agent: -ranks.get(agent, 0.0))
         chosen = ready[: self._slots]
-        moved_back = chosen[:1] if chosen == ready else []  # else the same one would always be first
+        moved_back = chosen[:1] if chosen == ready else []  # rotate the first agent to the back
         self._last_turn.update((agent, next(self._turns)) for agent in [*chosen, *moved_back])
         return [(agent,) for agent in chosen]

@@ -1,4 +1,4 @@
-"""Agents' states, shared with those who need them over the bus's newest-value channel."""
+"""State sharing between agents over the bus's latest-value channel."""
 
 from __future__ import annotations
 
@@ -12,29 +12,29 @@ TOPIC = "shared state"
 
 
 class StateSync:
-    """What one agent knows of everybody's state.
+    """One agent's view of its own state and of the states that other agents have published.
 
-    What it knows of another's state is what that one had at some time, as a whole, and never an older one
-    than before. Used from one thread.
+    Each remote state is a complete snapshot of that agent's state at some moment, and is never replaced by an
+    older one. Not thread-safe.
 
     Attributes:
-        agent_id: whose own state it shares.
-        sync_interval: steps between two exchanges.
+        agent_id: the agent whose state this object publishes.
+        sync_interval: the number of steps between exchanges.
     """
 
     def __init__(
         self, agent_id: str, bus: MessageBus, sync_interval: int = 10, *, topic: str = TOPIC
     ) -> None:
-        """Begin with nothing known.
+        """Start with an empty local state and no remote states.
 
         Args:
-            agent_id: whose own state it shares.
-            bus: that it is shared over.
-            sync_interval: steps between two exchanges.
-            topic: only those of the same topic know of each other.
+            agent_id: the agent whose state this object publishes.
+            bus: the bus to publish on and read from.
+            sync_interval: the number of steps between exchanges in `tick`.
+            topic: the bus topic. Only instances with the same topic see each other's states.
 
         Raises:
-            StateSyncError: an argument is of another kind, or the interval is below 1.
+            StateSyncError: an argument has the wrong type, or ``sync_interval`` is less than 1.
         """
         self.agent_id = check_text("agent_id", agent_id, StateSyncError)
         self.sync_interval: int = check_whole("sync_interval", sync_interval, 1, StateSyncError)
@@ -43,26 +43,38 @@ class StateSync:
         self._states: dict[str, dict[str, Any]] = {agent_id: {}}
 
     def update(self, state: Mapping[str, Any]) -> None:
-        """Write keys of the own state, which others see after the next exchange."""
+        """Merge ``state`` into the local state. Other agents see the change after the next exchange.
+
+        Raises:
+            StateSyncError: ``state`` is not a dict.
+        """
         self._states[self.agent_id] |= check_kind("state", state, dict, StateSyncError)
 
     def get(self, agent_id: str) -> dict[str, Any] | None:
-        """Return what is known of an agent's state; None where nothing is."""
+        """Return a shallow copy of an agent's last known state, or None if it is unknown."""
         state = self._states.get(agent_id)
         return None if state is None else dict(state)
 
     def tick(self, step: int, others: Iterable[str] = ()) -> None:
-        """Share the own state and read the others', in every `sync_interval`-th step."""
+        """Publish the local state and read the states of ``others``, once every `sync_interval` steps.
+
+        Args:
+            step: the current step. The exchange runs if it is a multiple of `sync_interval`.
+            others: the IDs of the agents whose states to read.
+
+        Raises:
+            StateSyncError: ``step`` is not a non-negative integer.
+        """
         if check_whole("step", step, 0, StateSyncError) % self.sync_interval == 0:
             self.share()
             self.read(others)
 
     def share(self) -> None:
-        """Have others find the own state as it is now."""
+        """Publish the local state now. This does not block."""
         self._bus.publish(self.agent_id, self._topic, self._states[self.agent_id])
 
     def read(self, others: Iterable[str]) -> None:
-        """Take in what others have shared last."""
+        """Fetch the latest states of ``others``, keeping the last known state if none is published."""
         names = [name for name in others if name != self.agent_id]
         values = self._bus.latest_many([(name, self._topic) for name in names])
         self._states |= {

@@ -18,22 +18,22 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 @dataclass(frozen=True, slots=True)
 class TrainingClock:
-    """The clock of a problem's own dynamics, which a real plant shows too."""
+    """The clock of the simulated dynamics, which a real plant reproduces for its agents."""
 
-    step_seconds: float | None = None  # None: unknown
-    steps_per_day: float | None = None  # None: no daily cycle, or unknown
-    timezone: tzinfo | None = UTC  # None: this machine's local zone
-    error: str | None = None  # the reason if the training's data could not be read
+    step_seconds: float | None = None  # None if unknown
+    steps_per_day: float | None = None  # None if unknown or if there is no daily cycle
+    timezone: tzinfo | None = UTC  # None means this machine's local time zone
+    error: str | None = None  # set if the training data could not be read
 
     @classmethod
     def of(cls, problem: EnvironmentConfig) -> TrainingClock:
-        """Read the problem's data; if they are not on this machine, use its settings alone."""
+        """Derive the clock from the problem's data, or from its settings if the data is unavailable."""
         try:
             kind = dynamics_class(problem)
             if not issubclass(kind, Queues):
                 return cls()
             queues = kind(problem, Constraints.from_config(problem), 1)
-        except Exception as error:  # noqa: BLE001 - a user's own dynamics may raise anything
+        except Exception as error:  # noqa: BLE001 - user-defined dynamics may raise anything
             replay = problem.dynamics.replay
             if replay is None:
                 return cls(error=str(error))
@@ -43,20 +43,20 @@ class TrainingClock:
 
     @property
     def zone_name(self) -> str:
-        """The time zone, for messages."""
+        """The name of the time zone, for use in messages."""
         if self.timezone is None:
             return f"this machine's time zone ({datetime.now().astimezone().tzname()})"
         return str(self.timezone)
 
     def day_fraction(self, timestamp: float) -> float:
-        """Return the share of the local day that has passed at a Unix time."""
+        """Return the fraction of the local day that has passed at a Unix time."""
         local = datetime.fromtimestamp(timestamp, self.timezone)
         midnight = local.replace(hour=0, minute=0, second=0, microsecond=0)
         return (local - midnight).total_seconds() / SECONDS["d"]
 
 
 def _training_timezone(queues: Queues) -> tzinfo | None:
-    """Return the zone of the training's clock: None for dates without a zone, and UTC without dates."""
+    """Return the training time zone: None for naive timestamps, and UTC if there are no timestamps."""
     if queues.trace_length is None or queues.step_seconds is None:
         return queues.timezone or UTC
     dynamics = queues.problem.dynamics

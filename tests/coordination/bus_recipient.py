@@ -1,4 +1,4 @@
-"""A recipient in a process of its own, which may be killed: its state and the bus's marks are one file."""
+"""A recipient in a separate process that can be killed. It saves its state and offsets in one file."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from camac_dra.coordination import MessageBus
 
 
 class Recipient:
-    """Receives for one agent; keeps what it received, atomically with the marks, before it acknowledges."""
+    """Receives for one agent, and saves the messages atomically with the offsets before acknowledging."""
 
     def __init__(self, bus: MessageBus, agent_id: str, folder: str) -> None:
         self._bus = bus
@@ -38,7 +38,7 @@ class Recipient:
             self._bus.acknowledge(self._agent_id, marks)
 
     def pid(self) -> int:
-        """Return the process to kill."""
+        """Return the process ID."""
         return os.getpid()
 
     def count(self) -> int:
@@ -57,11 +57,11 @@ class Caller:
         return getattr(self._bus, method)(*arguments, **options)
 
     def pid(self) -> int:
-        """Return the process to kill."""
+        """Return the process ID."""
         return os.getpid()
 
     def modules(self) -> list[str]:
-        """Return what this process has imported."""
+        """Return the names of the modules that this process has imported."""
         import sys
 
         return list(sys.modules)

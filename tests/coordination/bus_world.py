@@ -1,8 +1,8 @@
-"""A world of processes and shards without I/O or clocks, in which anything may die at any moment.
+"""A simulation of processes and shards, without I/O or clocks, in which anything can crash at any moment.
 
-Its network carries what clients and shards say one piece at a time, in whatever order a test chooses, and
-loses what is under way when either end dies. Recipients keep a snapshot (what they have handled, with the
-bus's marks); senders keep a journal. Both survive them.
+The simulated network delivers one upload or download at a time, in the order that the test chooses, and loses
+data in flight when either end dies. Recipients keep a snapshot (their handled messages and offsets), and
+senders keep a journal. Both survive a crash.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ GRACE = 1.0
 
 
 class Journal:
-    """What one process would have on its disk."""
+    """An in-memory stand-in for one process's journal."""
 
     def __init__(self) -> None:
         self.messages: dict[Any, dict[int, Any]] = defaultdict(dict)
@@ -57,7 +57,7 @@ class Process:
 
 
 class World:
-    """Agents, one process each; ``processes`` is keyed by the agent's name."""
+    """A set of agents with one process each. ``processes`` is keyed by agent name."""
 
     def __init__(self, agents: str, num_shards: int, max_queue_size: int) -> None:
         self.max_queue_size = max_queue_size
@@ -67,7 +67,7 @@ class World:
         self.history = History()
         self.processes: dict[str, Process] = {}
         self.handled: dict[str, list[tuple[str, int]]] = {agent: [] for agent in agents}  # (sender, value)
-        self.snapshots: dict[str, tuple[int, dict[str, Any]]] = {}  # (how many were handled, marks)
+        self.snapshots: dict[str, tuple[int, dict[str, Any]]] = {}  # (number handled, offsets)
         self.values: dict[tuple[str, str], int] = defaultdict(int)
         for agent in agents:
             self._start(agent, Journal())
@@ -101,10 +101,10 @@ class World:
             self.now += 0.5
         assert core.confirm_registration(inbox, link.session)
 
-    # -- what may happen ----
+    # -- events ----
 
     def connect(self, agent: str, number: int) -> None:
-        """Begin a session; nothing of an older one arrives after it."""
+        """Start a new session, discarding any uploads from the previous one."""
         process = self.processes[agent]
         process.in_flight[number].clear()
         self.shards[number].hello(self.now, process.core.begin_session(number))
@@ -123,17 +123,17 @@ class World:
         self._start(agent, process.journal)
 
     def leave_and_return(self, agent: str) -> None:
-        """Unregister an agent, whose process lives on, and register it again without any marks."""
+        """Unregister an agent and register it again in the same process, without offsets."""
         core = self.processes[agent].core
         number = core.inboxes[agent].shard
         if not core.links[number].ready:
             self.connect(agent, number)
         count = len(self.handled[agent])
-        marks = core.inboxes[agent].offsets()
+        offsets = core.inboxes[agent].offsets()
         self.shards[number].unregister(core.name, agent, core.unregister(agent))
         self.snapshots[agent] = count, NO_OFFSETS
         self.register(agent)
-        self.snapshots[agent] = count, marks  # for another process
+        self.snapshots[agent] = count, offsets  # for a restart in another process
 
     def send(self, sender: str, recipient: str) -> bool:
         value = self.values[sender, recipient]
@@ -145,7 +145,7 @@ class World:
         return True
 
     def handle(self, agent: str, max_count: int, reject: bool = False) -> None:
-        """Receive, and change the state of the agent; reject the last message where told to."""
+        """Receive messages into the agent's state, rejecting the last one if ``reject`` is set."""
         core = self.processes[agent].core
         inbox = core.inboxes[agent]
         deliveries = inbox.take(max_count)
@@ -157,7 +157,7 @@ class World:
                 self.handled[agent].append((message["from"], message["value"]))
 
     def snapshot(self, agent: str) -> None:
-        """Keep the agent's state with its marks, then acknowledge."""
+        """Save the agent's state with its offsets, then acknowledge."""
         core = self.processes[agent].core
         inbox = core.inboxes[agent]
         self.snapshots[agent] = len(self.handled[agent]), inbox.offsets()
@@ -165,14 +165,14 @@ class World:
         core.schedule_acks(inbox)
 
     def push(self, agent: str, number: int) -> None:
-        """Send what there is to be said, once what was sent before has arrived."""
+        """Start the next upload, unless one is still in flight."""
         process = self.processes[agent]
         upload = None if process.in_flight[number] else process.core.collect(number)
         if upload is not None:
             process.in_flight[number].append(upload)
 
     def deliver_upload(self, agent: str, number: int) -> None:
-        """Let an upload arrive."""
+        """Deliver the upload that is in flight."""
         process = self.processes[agent]
         if process.in_flight[number]:
             upload = process.in_flight[number].pop()
@@ -187,7 +187,7 @@ class World:
                 process.core.deliver(number, download)
 
     def pass_time(self, seconds: float) -> None:
-        """Let time pass for shards and processes."""
+        """Advance the clock for all shards and processes."""
         self.now += seconds
         for shard in self.shards:
             for process in self.processes.values():
@@ -197,7 +197,7 @@ class World:
         for process in self.processes.values():
             process.core.clean_up(self.now)
 
-    # -- the end ----
+    # -- final checks ----
 
     def unsettled(self) -> int:
         return sum(process.core.stats()["outstanding"] for process in self.processes.values())
@@ -208,7 +208,7 @@ class World:
             self.history.dead(letter.sender, letter.recipient, letter.message["value"])
 
     def heal_connections(self) -> None:
-        """Let everything be carried, to the shards and back."""
+        """Reconnect all clients, and deliver the pending uploads and downloads."""
         for _ in range(3):
             for agent, process in self.processes.items():
                 for number, link in enumerate(process.core.links):
@@ -220,7 +220,7 @@ class World:
                     self.deliver_download(agent, number)
 
     def heal(self) -> None:
-        """Let everything be carried, handled and acknowledged."""
+        """Run until all messages are delivered, handled and acknowledged."""
         for _ in range(60):
             self.heal_connections()
             for agent in self.processes:
@@ -233,7 +233,7 @@ class World:
             self.pass_time(0.5)
 
     def check(self) -> None:
-        """Hold what was handled against the promise."""
+        """Assert that the handled messages satisfy the delivery guarantee."""
         for process in self.processes.values():
             self.record_dead_letters(process)
         for agent, handled in self.handled.items():

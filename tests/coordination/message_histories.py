@@ -1,9 +1,9 @@
-"""A checker of message histories: what was lost, duplicated, reordered, or never sent.
+"""A checker that finds lost, duplicated, reordered and invented messages in a history.
 
-The method is Jepsen's (Kingsbury): clients record what they did and what they saw, every message carries a
-value that no other has, and after the faults are over the histories of all clients are held against the
-promise. The promise here is that of ``MessageBus``: every admitted message is handed over exactly once, in
-the order in which its sender sent it to that recipient, or is among the dead letters, and never both.
+The method is Jepsen's (Kingsbury): clients record their operations, every message carries a unique value, and
+after the faults end the combined history is checked against the guarantee. For ``MessageBus``, every admitted
+message is either delivered exactly once, in the order in which its sender sent it to that recipient, or
+becomes a dead letter, but never both.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ SHOWN = 5
 
 @dataclass(frozen=True)
 class Report:
-    """What a check has found; each entry is (sender, recipient, value)."""
+    """The violations found by a check. Each entry is (sender, recipient, value)."""
 
     lost: list[tuple[str, str, Any]]  # admitted, neither received nor dead
     duplicated: list[tuple[str, str, Any]]  # received more than once
     reordered: list[tuple[str, str, Any]]  # received after one that was sent later
-    never_sent: list[tuple[str, str, Any]]  # received though nobody sent it, or though it was refused
+    never_sent: list[tuple[str, str, Any]]  # received, but never sent or not admitted
     contradictory: list[tuple[str, str, Any]]  # received and dead
     sent: int = 0
     received: int = 0
@@ -40,7 +40,7 @@ class Report:
 
     @property
     def ok(self) -> bool:
-        """Whether the promise was kept."""
+        """Whether the history satisfies the guarantee."""
         return not (self.lost or self.duplicated or self.reordered or self.never_sent or self.contradictory)
 
     def __str__(self) -> str:
@@ -60,21 +60,20 @@ class Report:
 
 @dataclass
 class History:
-    """What clients of a bus did and saw, in the order of each client; methods may be called from any thread.
+    """The sends, receipts and dead letters recorded by a bus's clients. Thread-safe.
 
-    Values must be unique per (sender, recipient) and hashable. Record sends of one (sender, recipient) in
-    order.
+    Values must be hashable, and unique per (sender, recipient). Record each pair's sends in order.
     """
 
     events: list[tuple[str, str, str, Any]] = field(default_factory=list)  # (kind, sender, recipient, value)
 
     def sent(self, sender: str, recipient: str, value: Hashable, admitted: bool | None = True) -> None:
-        """Record a send: admitted, refused (False), or without an answer (None), after a crash say."""
+        """Record a send as admitted (True), refused (False) or unknown (None, such as after a crash)."""
         kind = MAYBE if admitted is None else SENT if admitted else REFUSED
         self.events.append((kind, sender, recipient, value))
 
     def received(self, sender: str, recipient: str, value: Hashable) -> None:
-        """Record that a message was handed over."""
+        """Record that a message was delivered."""
         self.events.append((RECEIVED, sender, recipient, value))
 
     def dead(self, sender: str, recipient: str, value: Hashable) -> None:
@@ -86,7 +85,7 @@ class History:
         self.events.extend(other.events)
 
     def check(self) -> Report:
-        """Hold the history against the promise."""
+        """Check the history against the delivery guarantee."""
         routes: dict[Route, dict[str, list[Any]]] = defaultdict(lambda: {kind: [] for kind in KINDS})
         orders: dict[Route, dict[Any, int]] = defaultdict(dict)
         for kind, sender, recipient, value in list(self.events):

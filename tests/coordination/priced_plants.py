@@ -18,7 +18,7 @@ HOUR = 3600.0
 def traced(
     folder: Path, *, slack: bool = False, replay: dict | None = None, **more: Any
 ) -> EnvironmentConfig:
-    """Return a problem of agents a and b with 10 GPUs, hourly steps, prices, and 3 hours of patience."""
+    """Return a problem with agents a and b, 10 GPUs, hourly steps, prices, and a 3-hour deadline."""
     times = [f"2024-05-01T{hour:02}:00:00" for hour in range(8)]
     demand = folder / "demand.csv"
     price = folder / "trained_price.csv"
@@ -67,7 +67,7 @@ class Service(MeasuredPlant):
         pass
 
     def step(self, grant: float = 0.0, then: float | None = None) -> Effect:
-        """Grant a so much; ``then`` is its pending demand afterwards, by default the rest."""
+        """Give agent a ``grant`` GPUs. ``then`` is its next pending demand, by default the remainder."""
         self.pending = self.pending - grant if then is None else then
         return self.apply(np.array([[grant], [0.0]]))
 

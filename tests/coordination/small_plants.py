@@ -1,4 +1,4 @@
-"""What the tests of real plants share: a small problem, and web servers on loopback."""
+"""Shared helpers for the tests of real plants: a small problem, and web servers on loopback."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Request(BaseHTTPRequestHandler):
     body: Any
 
     def reply(self, body: Any, status: int = 200, **headers: str) -> None:
-        """Send bytes as they are, and anything else as JSON. Headers are written with _ for -."""
+        """Send bytes unchanged, and anything else as JSON. Underscores in header names become hyphens."""
         data = body if isinstance(body, bytes) else json.dumps(body).encode()
         self.send_response(status)
         for name, value in {"Content_Length": str(len(data)), **headers}.items():

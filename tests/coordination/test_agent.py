@@ -1,4 +1,4 @@
-"""Agents in one process: deciding, talking, and what they refuse."""
+"""In-process agents: acting, messaging and input validation."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def team(env: Environment, bus: MessageBus) -> list[Agent]:
     return [Agent(name, env, model, bus=bus) for name in env.agent_ids]
 
 
-def test_agents_decide_and_the_environment_steps(env, bus) -> None:
+def test_agent_actions_step_the_environment(env, bus) -> None:
     agents = team(env, bus)
     assert list(env.agents.values()) == agents
     observations = env.step(None)
@@ -48,7 +48,7 @@ def test_agents_decide_and_the_environment_steps(env, bus) -> None:
     assert agents[0].get_status()["decisions"] == 1
 
 
-def test_any_model_can_decide(env, bus) -> None:
+def test_agent_accepts_every_supported_kind_of_model(env, bus) -> None:
     size = env.observation_space.shape[0]
     actions = int(env.action_space.n)
     observation = env.reset()["agent_0"]
@@ -66,7 +66,7 @@ def test_any_model_can_decide(env, bus) -> None:
         assert env.agents["agent_1"].act(observation) == int(plain(torch.from_numpy(observation)).argmax())
 
 
-def test_states_are_told_to_neighbours(env, bus) -> None:
+def test_state_update_messages_reach_neighbours(env, bus) -> None:
     agents = team(env, bus)
     agents[0].update_state(np.full_like(agents[0].state, 2.0))
     assert agents[0].neighbors == ["agent_1", "agent_3"]
@@ -80,7 +80,7 @@ def test_states_are_told_to_neighbours(env, bus) -> None:
 
 
 class TickingClock:
-    """A clock that moves by a second when it is looked at."""
+    """A clock that advances by one second on every read."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -95,11 +95,11 @@ def filled_state(agent: Agent, number: float) -> np.ndarray:
 
 
 def known_states(agent: Agent) -> dict[str, float]:
-    """Return the first number of each state that an agent knows."""
+    """Return the first element of each neighbour state that an agent knows."""
     return {name: float(state[0]) for name, state in agent.neighbor_states.items()}
 
 
-def test_neighbours_know_each_others_states_every_few_steps_without_messages(bus) -> None:
+def test_neighbours_see_published_states_every_sync_interval(bus) -> None:
     env = Environment({"environment": RING, "coordination": {"sync_interval": 3}})
     agents = team(env, bus)
     assert agents[0].get_status()["known_states"] == 0
@@ -112,7 +112,7 @@ def test_neighbours_know_each_others_states_every_few_steps_without_messages(bus
         assert (status["known_states"], status["neighbors"], status["received"]) == (2, 2, 0)
 
 
-def test_who_was_away_knows_its_neighbours_states_again_and_they_its_own(bus) -> None:
+def test_rejoining_agent_exchanges_states_with_its_neighbours(bus) -> None:
     env = Environment({"environment": RING, "coordination": {"sync_interval": 3}})
     agents = team(env, bus)
     for agent in agents:
@@ -122,16 +122,16 @@ def test_who_was_away_knows_its_neighbours_states_again_and_they_its_own(bus) ->
     assert "agent_1" not in bus.broadcast("agent_0", {"note": "who is there?"})
     back = Agent("agent_1", env, agents[1].model, bus=bus)
     assert known_states(back) == {"agent_0": 1.0, "agent_2": 1.0}
-    for step in range(3):  # after so many, everybody has shared once more
+    for step in range(3):  # one sync interval, so that every agent publishes again
         for agent in (back, *agents[::2]):
             agent.update_state(filled_state(agent, 5.0 + step))
     assert known_states(agents[0])["agent_1"] == 5.0
     assert set(known_states(back).values()) == {7.0}
 
 
-def test_agents_of_other_processes_share_their_states_over_the_bus(bus, monkeypatch) -> None:
+def test_agents_in_other_processes_share_states_over_the_bus(bus, monkeypatch) -> None:
     monkeypatch.setattr(module, "time", TickingClock())
-    first, second = (Environment(RING) for _ in range(2))  # as each process has its own
+    first, second = (Environment(RING) for _ in range(2))  # each process has its own environment
     model = DQNAgent(64, 10, seed=0)
     reader = Agent("agent_0", first, model, bus=bus)
     other = Agent("agent_1", second, model, bus=bus)
@@ -139,15 +139,15 @@ def test_agents_of_other_processes_share_their_states_over_the_bus(bus, monkeypa
         other.update_state(filled_state(other, number))
     assert known_states(reader) == {"agent_1": 1.0}
     other.share_state()
-    assert known_states(reader) == {"agent_1": 2.0}  # also where it has no state of its own to share
+    assert known_states(reader) == {"agent_1": 2.0}  # even though the reader has published nothing
     reader.receive_message({"type": "state_update", "data": filled_state(reader, 3.0)}, "agent_1")
-    assert known_states(reader) == {"agent_1": 3.0}  # what came later is newer
+    assert known_states(reader) == {"agent_1": 3.0}  # the more recent state wins
     other.update_state(filled_state(other, 4.0))
     other.share_state()
     assert known_states(reader) == {"agent_1": 4.0}
 
 
-def test_agents_decide_on_after_their_bus_was_closed(env) -> None:
+def test_agents_keep_acting_after_the_bus_is_closed(env) -> None:
     with MessageBus(backend="local") as bus:
         agents = team(env, bus)
     for agent in agents:
@@ -155,7 +155,7 @@ def test_agents_decide_on_after_their_bus_was_closed(env) -> None:
         assert agent.get_status()["decisions"] == 1
 
 
-def test_other_messages_are_kept(env, bus) -> None:
+def test_messages_other_than_state_updates_are_kept(env, bus) -> None:
     agents = team(env, bus)
     agents[0].send_message("agent_1", {"note": "hello"})
     assert agents[1].poll(timeout=1.0) == 1
@@ -164,7 +164,7 @@ def test_other_messages_are_kept(env, bus) -> None:
     assert agents[1].messages[-1] == (None, {"note": "by hand"})
 
 
-def test_a_poisoned_message_is_a_dead_letter_and_the_agent_lives(env, bus) -> None:
+def test_invalid_message_becomes_a_dead_letter_and_the_agent_continues(env, bus) -> None:
     agents = team(env, bus)
     agents[0].send_message("agent_1", {"type": "state_update", "data": "no numbers"})
     agents[0].send_message("agent_1", {"note": "fine"})
@@ -177,8 +177,8 @@ def test_a_poisoned_message_is_a_dead_letter_and_the_agent_lives(env, bus) -> No
     assert agents[1].get_status()["rejected"] == 1
 
 
-def test_agents_that_are_made_again_for_a_new_environment_leave_the_old_one(env, bus) -> None:
-    """As where somebody runs a cell of a notebook twice."""
+def test_recreating_agents_in_a_new_environment_closes_the_old_ones(env, bus) -> None:
+    """This happens when a notebook cell is run twice."""
     again = Environment(env.config)
     model = DQNAgent(env.observation_space.shape[0], 10)
     before = [Agent(name, env, model, bus=bus) for name in env.agent_ids]
@@ -189,7 +189,7 @@ def test_agents_that_are_made_again_for_a_new_environment_leave_the_old_one(env,
     assert not before[1].messages
 
 
-def test_who_has_left_takes_nobody_of_its_name_along(env, bus, caplog) -> None:
+def test_closing_an_old_agent_again_does_not_affect_its_replacement(env, bus, caplog) -> None:
     before = team(env, bus)
     for agent in before:
         agent.close()
@@ -202,10 +202,10 @@ def test_who_has_left_takes_nobody_of_its_name_along(env, bus, caplog) -> None:
     for agent in after:
         agent.close()
     team(Environment(env.config), bus)
-    assert not caplog.messages  # nobody had to leave for them
+    assert not caplog.messages  # no agent had to be closed automatically
 
 
-def test_programs_keep_their_own_topics_and_states(env, bus) -> None:
+def test_agent_state_does_not_collide_with_user_topics(env, bus) -> None:
     agents = team(env, bus)[:2]
     elsewhere = Environment(env.config)
     agents[0].close()
@@ -219,7 +219,7 @@ def test_programs_keep_their_own_topics_and_states(env, bus) -> None:
     assert known_states(agents[1]) == {"agent_0": 2.0}
 
 
-def test_leaving_takes_an_agent_out_of_environment_and_bus(env, bus) -> None:
+def test_close_removes_the_agent_from_environment_and_bus(env, bus) -> None:
     agents = team(env, bus)
     agents[3].close()
     agents[3].close()
@@ -236,7 +236,9 @@ def test_leaving_takes_an_agent_out_of_environment_and_bus(env, bus) -> None:
         (np.full(64, np.nan), r"agent_0: state must be finite, got nan at \[0\]"),
     ],
 )
-def test_states_without_sense_change_nothing(env, bus, state: np.ndarray, message: str) -> None:
+def test_invalid_state_is_rejected_and_the_old_state_is_kept(
+    env, bus, state: np.ndarray, message: str
+) -> None:
     agent = team(env, bus)[0]
     before = agent.state
     for act in (agent.update_state, agent.act):
@@ -245,13 +247,13 @@ def test_states_without_sense_change_nothing(env, bus, state: np.ndarray, messag
     assert agent.state is before
 
 
-def test_wrong_agents_are_refused(env, bus) -> None:
+def test_invalid_arguments_are_rejected(env, bus) -> None:
     size = env.observation_space.shape[0]
     actions = int(env.action_space.n)
     with pytest.raises(AgentError, match=r"got 'agent_9'\. Did you mean"):
         Agent("agent_9", env, DQNAgent(size, actions), bus=bus)
     Agent("agent_0", env, DQNAgent(size, actions), bus=bus)
-    with pytest.raises(AgentError, match="got 'agent_0', which is there: close that"):
+    with pytest.raises(AgentError, match=r"got 'agent_0', which is already in use. Close the existing"):
         Agent("agent_0", env, DQNAgent(size, actions), bus=bus)
     with pytest.raises(ModelError, match=f"must decide on Discrete.{actions}."):
         Agent("agent_1", env, DQNAgent(size, actions + 1), bus=bus)
@@ -271,7 +273,7 @@ def test_wrong_agents_are_refused(env, bus) -> None:
         env.agents["agent_0"].receive_message("hello")
 
 
-def test_a_recurrent_policy_forgets_when_the_environment_begins_an_episode(env, bus):
+def test_recurrent_policy_resets_its_hidden_state_each_episode(env, bus):
     team = Team.of(env.core)
     policy = JointPolicy([make_actor(build_config(None, {"model.recurrent_size": 4}), team)], team)
     agents = [Agent(name, env, policy, bus=bus) for name in env.agent_ids]

@@ -1,4 +1,4 @@
-"""What agents agree on, and how each hears what the others want."""
+"""Agreement objectives and communication partners."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ AMOUNTS = arrays.arrays(np.float64, (5, 2), elements=st.floats(0.0, 20.0))
 
 
 def agreed(name, requests, weights=1.0, queues=None, capacity=np.inf, groups=None) -> np.ndarray:
-    """Return what agents take (1, N, R) of their requests (1, N, R)."""
+    """Return the agreed amounts (1, N, R) for the requests (1, N, R)."""
     weights = np.broadcast_to(weights, requests.shape[:2])
     demand = OBJECTIVES[name].demand(requests, weights, np.ones_like(requests) if queues is None else queues)
     groups = groups or Groups.from_membership(np.ones((1, requests.shape[1])))
@@ -30,21 +30,19 @@ def agreed(name, requests, weights=1.0, queues=None, capacity=np.inf, groups=Non
 
 
 class TestObjectives:
-    """Who gives way."""
+    """How each objective reduces excess requests."""
 
-    def test_in_proportion_all_keep_the_same_share(self) -> None:
+    def test_proportional_scales_all_requests_equally(self) -> None:
         requests = np.array([[[6.0], [3.0], [1.0]]])
         kept = agreed("proportional", requests, capacity=5.0)
         np.testing.assert_allclose(kept.ravel(), [3.0, 1.5, 0.5])
 
-    def test_what_is_worth_more_keeps_more(self) -> None:
-        """Above their worth agents spend what their requests are worth: 4, 8 and 16 share in that
-        proportion.
-        """
+    def test_weighted_favours_higher_weights(self) -> None:
+        """At high prices, agents spend their requests' values (4, 8 and 16), and share in that ratio."""
         kept = agreed("weighted", np.full((1, 3, 1), 4.0), weights=[1.0, 2.0, 4.0], capacity=3.5)
         np.testing.assert_allclose(kept.ravel(), [0.5, 1.0, 2.0], rtol=1e-6)
 
-    def test_full_queues_come_first(self) -> None:
+    def test_max_weight_favours_longer_queues(self) -> None:
         kept = agreed("max_weight", np.ones((1, 2, 1)), queues=np.array([[[4.0], [1.0]]]), capacity=1.0)
         assert kept[0, 0, 0] > 2.0 * kept[0, 1, 0]
 
@@ -56,7 +54,7 @@ class TestObjectives:
         arrays.arrays(np.float64, (3, 2), elements=st.floats(0.0, 60.0)),
         arrays.arrays(np.int8, (3, 5), elements=st.integers(0, 1)),
     )
-    def test_it_fits_every_capacity_and_wastes_none(
+    def test_result_fits_every_capacity_and_wastes_none(
         self, name, requests, weights, queues, capacity, members
     ) -> None:
         groups = Groups.from_membership(members)
@@ -65,17 +63,17 @@ class TestObjectives:
         load = members @ kept
         asked = members @ requests
         assert (load <= capacity * (1 + 1e-6) + 1e-9).all()
-        if members.sum(axis=0).max() <= 1:  # else who is cut by one group leaves room in another
+        if members.sum(axis=0).max() <= 1:  # with overlaps, a cut in one group leaves room in another
             np.testing.assert_allclose(load, np.minimum(asked, capacity), rtol=1e-6, atol=1e-6)
 
-    def test_a_group_without_a_limit_binds_nobody(self) -> None:
+    def test_unlimited_resource_is_not_reduced(self) -> None:
         requests = np.full((1, 3, 2), 7.0)
         kept = agreed("weighted", requests, capacity=[[3.0, np.inf]])
         assert kept[..., 0].sum() == pytest.approx(3.0)
         np.testing.assert_array_equal(kept[..., 1], 7.0)
 
 
-def test_agents_of_one_process_speak_with_one_voice() -> None:
+def test_agents_in_one_process_form_one_party() -> None:
     names = [f"agent_{i}" for i in range(6)]
     partners = Partners.of(
         "distributed_consensus", Topology.generate("ring", names), np.array([0, 0, 1, 1, 2, 2])
@@ -90,13 +88,13 @@ def test_agents_of_one_process_speak_with_one_voice() -> None:
     ]
 
 
-def test_agents_that_cannot_reach_each_other_are_refused() -> None:
+def test_disconnected_topology_is_rejected() -> None:
     apart = Topology(["a", "b", "c", "d"], [("a", "b"), ("c", "d")])
     with pytest.raises(ConfigurationError, match="needs a connected topology, got separate parts"):
         Partners.of("distributed_consensus", apart, np.arange(4))
 
 
-def test_an_agreement_is_made_of_a_whole_configuration() -> None:
+def test_make_agreement_accepts_a_full_configuration() -> None:
     config = validated({"environment": {"num_agents": 3}, "coordination": {"protocol": "gossip"}})
     agreement = make_agreement(config)
     assert agreement is not None

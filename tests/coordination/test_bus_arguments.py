@@ -1,4 +1,4 @@
-"""Arguments of the bus that are not what they should be: the project's errors, and nothing has happened."""
+"""Invalid bus arguments raise the package's own errors and have no side effects."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def bus() -> Iterator[MessageBus]:
         lambda bus, name: bus.kill_shard(name),
     ],
 )
-def test_names_that_are_no_text(bus: MessageBus, call: Callable[..., Any], name: Any) -> None:
+def test_non_string_names_are_rejected(bus: MessageBus, call: Callable[..., Any], name: Any) -> None:
     with pytest.raises(BusError, match=r"\w+: must be .*got "):
         call(bus, name)
     assert bus.receive("b", timeout=0.0) is None
@@ -53,7 +53,7 @@ def test_names_that_are_no_text(bus: MessageBus, call: Callable[..., Any], name:
 
 @pytest.mark.parametrize("items", WRONG_ITEMS)
 @pytest.mark.parametrize("method", ["send_many", "latest_many"])
-def test_lists_of_something_else(bus: MessageBus, method: str, items: Any) -> None:
+def test_malformed_item_lists_are_rejected(bus: MessageBus, method: str, items: Any) -> None:
     call = getattr(bus, method)
     with pytest.raises((BusArgumentError, UnknownAgentError), match=r": must be .*got "):
         call("a", items) if method == "send_many" else call(items)
@@ -74,7 +74,9 @@ def test_lists_of_something_else(bus: MessageBus, method: str, items: Any) -> No
         ("marks", lambda bus, value: bus.acknowledge("a", value)),
     ],
 )
-def test_numbers_that_are_none(bus: MessageBus, name: str, call: Callable[..., Any], value: Any) -> None:
+def test_invalid_numeric_arguments_are_rejected(
+    bus: MessageBus, name: str, call: Callable[..., Any], value: Any
+) -> None:
     with pytest.raises(BusArgumentError, match=rf"^{name}: must be .*, got "):
         call(bus, value)
     assert bus.receive("b", timeout=0.0) is None
@@ -82,15 +84,15 @@ def test_numbers_that_are_none(bus: MessageBus, name: str, call: Callable[..., A
 
 
 @pytest.mark.parametrize("value", ["x", -1, True, [1]])
-def test_settings_of_another_kind(value: Any) -> None:
+def test_settings_of_the_wrong_type_are_rejected(value: Any) -> None:
     with pytest.raises(BusArgumentError, match=r"num_shards: must be .*, got "):
         MessageBus(backend="local", num_shards=value)
     if value != "x":
-        with pytest.raises(JournalError, match=r"journal: must be a folder .* got "):
+        with pytest.raises(JournalError, match=r"journal: must be a writable folder, got "):
             MessageBus(backend="local", journal=value)
 
 
-def test_a_wrong_timeout_is_refused_also_where_a_message_waits() -> None:
+def test_invalid_timeout_is_rejected_even_if_a_message_is_waiting() -> None:
     with MessageBus(backend="local") as bus:
         bus.register("b")
         bus.send("a", "b", {"said": 1})

@@ -1,4 +1,4 @@
-"""What Ray's processes go through: kill -9 of actors and of recipients, sharing, too little room."""
+"""The bus on real Ray processes: killed actors and recipients, sharing between processes, and shutdown."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def wait_until(condition: Callable[[], bool], seconds: float = 30.0) -> bool:
 
 
 def actor_pids(class_name: str) -> list[int]:
-    """Return the processes of living actors of a class."""
+    """Return the process IDs of the live actors of a class."""
     from ray._private import state
 
     return [
@@ -45,14 +45,14 @@ def actor_pids(class_name: str) -> list[int]:
 
 
 def kill_one(class_name: str) -> None:
-    """Kill -9 a process of such an actor, once there is one that has not been killed before."""
+    """Wait for a live actor of the class, and kill its process with SIGKILL."""
     assert wait_until(lambda: bool(actor_pids(class_name)))
     os.kill(actor_pids(class_name)[0], signal.SIGKILL)
 
 
 @pytest.fixture(scope="module")
 def shared_bus(ray_session: Any) -> Iterator[MessageBus]:
-    """Give one bus to all tests that need none of their own: starting it takes longer than they do."""
+    """Share one bus between tests, because starting it takes longer than running them."""
     with MessageBus(timeout=60.0, num_shards=1) as opened:
         yield opened
 
@@ -67,7 +67,7 @@ def remote(cluster: Any, cls: type, *arguments: Any, **options: Any) -> Any:
 
 
 @pytest.mark.slow
-def test_nothing_is_lost_doubled_or_reordered_when_actors_and_recipients_are_killed(
+def test_delivery_is_exactly_once_and_ordered_when_shards_and_recipients_are_killed(
     ray_cluster: Any, tmp_path: Path
 ) -> None:
     kills = {MESSAGES // 6: "ShardActor", MESSAGES // 3: "Recipient", MESSAGES // 2: "ShardActor"}
@@ -101,10 +101,10 @@ def test_nothing_is_lost_doubled_or_reordered_when_actors_and_recipients_are_kil
     assert bus_stats["shard_restarts"] >= 1
 
 
-def test_an_actor_of_the_bus_that_dies_makes_nobody_wait_and_is_back_with_all_that_it_knew(
+def test_killed_shard_does_not_block_callers_and_recovers_its_state(
     bus: MessageBus, ray_cluster: Any
 ) -> None:
-    for number in range(5_000):  # 20 MB, which the actor must hear again
+    for number in range(5_000):  # 20 MB, which must be resent to the restarted actor
         bus.publish("a", f"topic {number}", {"x": "y" * 4_000}, version=4)
     assert bus.send("a", "b", {"n": 0})
     assert bus.receive("b") == {"n": 0}
@@ -132,14 +132,16 @@ def test_a_bus_passed_to_other_processes_is_the_same_bus(bus: MessageBus, ray_cl
     assert ray_cluster.get(caller.call.remote("send", "there", "here", {"n": 2}))
     assert bus.receive("here") == {"n": 2}
     assert "here" in ray_cluster.get(caller.call.remote("broadcast", "there", {"n": 3}))
-    with pytest.raises(DuplicateAgentError, match="got 'there', which another process has registered"):
+    with pytest.raises(
+        DuplicateAgentError, match="got 'there', which is already registered in another live process"
+    ):
         bus.register("there")
     ray_cluster.get(caller.call.remote("close"))
-    assert bus.receive("here") == {"n": 3}, "a handle that closes leaves the bus alone"
+    assert bus.receive("here") == {"n": 3}, "closing a handle does not close the bus"
     ray_cluster.kill(caller)
 
 
-def test_an_agent_whose_process_was_killed_registers_elsewhere(bus: MessageBus, ray_cluster: Any) -> None:
+def test_agent_can_register_elsewhere_after_its_process_is_killed(bus: MessageBus, ray_cluster: Any) -> None:
     caller = remote(ray_cluster, Caller, bus)
     ray_cluster.get(caller.call.remote("register", "m", acknowledge="manual"))
     assert bus.send_many("a", [("m", {"n": n}) for n in range(3)]) == [True] * 3
@@ -152,7 +154,7 @@ def test_an_agent_whose_process_was_killed_registers_elsewhere(bus: MessageBus, 
     bus.acknowledge("m")
 
 
-def test_every_actor_is_gone_after_close(ray_cluster: Any) -> None:
+def test_close_stops_all_shard_actors(ray_cluster: Any) -> None:
     before = set(actor_pids("ShardActor"))
     bus = MessageBus(num_shards=3)
     assert len(set(actor_pids("ShardActor")) - before) == 3
@@ -160,7 +162,7 @@ def test_every_actor_is_gone_after_close(ray_cluster: Any) -> None:
     ray_cluster.get(caller.call.remote("register", "there"))
     bus.close()
     assert wait_until(lambda: set(actor_pids("ShardActor")) <= before)
-    with pytest.raises(Exception, match=r"cannot be used: its actor for shard .* is gone for good"):
+    with pytest.raises(Exception, match=r"cannot be used: its actor for shard .* has stopped permanently"):
         wait_until(lambda: ray_cluster.get(caller.call.remote("stats")) is None)
     ray_cluster.kill(caller)
 
@@ -177,7 +179,7 @@ def test_shards_import_neither_torch_nor_rllib(root: Path) -> None:
 
 
 def in_another_process(cluster: Any, script: str) -> subprocess.CompletedProcess[str]:
-    """Run a script that joins the Ray of the tests."""
+    """Run a script in a subprocess that joins the tests' Ray cluster."""
     return subprocess.run(
         [sys.executable, "-c", script],
         env={**os.environ, "RAY_ADDRESS": cluster.get_runtime_context().gcs_address},
@@ -187,8 +189,8 @@ def in_another_process(cluster: Any, script: str) -> subprocess.CompletedProcess
     )
 
 
-def test_a_bus_whose_cluster_is_gone_says_so_and_starts_no_other(ray_cluster: Any) -> None:
-    # The threads of the bus take the cluster for alive until a second after its end.
+def test_calls_after_ray_shutdown_raise_and_start_no_new_cluster(ray_cluster: Any) -> None:
+    # The bus's threads notice the shutdown only after one second.
     script = """
 import threading, time, ray
 from camac_dra.coordination import MessageBus
@@ -226,7 +228,9 @@ for thread in threading.enumerate():
 print(set(errors), failed, ray.is_initialized(), [t.name for t in threading.enumerate() if "camac" in t.name])
 """
     completed = in_another_process(ray_cluster, script)
-    reason = "the message bus cannot be used: ray.shutdown() was called under it: close the bus before"
+    reason = (
+        "the message bus cannot be used: ray.shutdown() was called while it was open. Close the bus first"
+    )
     assert completed.stdout.splitlines()[-1:] == [f"{ {reason} } [] False []"], (
         completed.stdout + completed.stderr
     )
@@ -260,7 +264,7 @@ print("reader waits:", reader.is_alive())
 
 
 def test_no_thread_is_inside_ray_when_its_core_worker_is_freed(ray_cluster: Any) -> None:
-    """Such a thread wakes up in freed memory, and hangs or crashes depending on what is there by then."""
+    """Such a thread would wake up in freed memory, and then hang or crash."""
     completed = in_another_process(ray_cluster, SHUTS_DOWN)
     assert (completed.returncode, completed.stdout) == (0, "inside Ray: []\nreader waits: False\n"), (
         completed.stderr
@@ -301,25 +305,29 @@ with MessageBus(timeout=30.0, num_shards=1) as bus:
 """
 
 
-def test_classes_of_a_script_reach_another_process_and_come_back(ray_cluster: Any) -> None:
+def test_classes_defined_in_a_script_survive_a_round_trip_to_another_process(ray_cluster: Any) -> None:
     completed = in_another_process(ray_cluster, SENDS_ITS_CLASSES)
     assert completed.stdout.splitlines()[-2:] == ["True 15 3 True", "True 22 []"], (
         completed.stdout + completed.stderr
     )
 
 
-def test_a_local_bus_does_not_reach_other_processes() -> None:
+def test_local_bus_cannot_be_unpickled_once_closed() -> None:
     with MessageBus(backend="local") as bus:
         passed = pickle.dumps(bus)
         assert pickle.loads(passed) is bus
-    with pytest.raises(BusClosedError, match="a message bus that was closed cannot be passed on"):
+    with pytest.raises(
+        BusClosedError, match="a closed message bus cannot be pickled or passed to another process"
+    ):
         pickle.dumps(bus)
-    with pytest.raises(BusClosedError, match=r"a local bus lives in one process .* backend='ray'"):
+    with pytest.raises(
+        BusClosedError, match=r"a local bus works only in the process that created it .* backend='ray'"
+    ):
         pickle.loads(passed)
 
 
 ENDS = """
-from camac_dra.coordination import MessageBus  # before Ray, whose own end would come first then
+from camac_dra.coordination import MessageBus  # imported before Ray, so Ray's exit handler would run first
 import atexit, threading, ray
 def look(): print("left:", [t.name for t in threading.enumerate() if t.name.startswith("camac-bus")])
 atexit.register(look)
@@ -328,7 +336,7 @@ bus.send("a", "b", {"n": 1})
 """
 
 
-def test_a_process_that_just_ends_closes_its_bus_before_ray(ray_cluster: Any) -> None:
-    """A thread that asks Ray after its end would end the process with exit code 1."""
+def test_bus_closes_before_ray_at_interpreter_exit(ray_cluster: Any) -> None:
+    """A thread that calls Ray after its shutdown would end the process with exit code 1."""
     completed = in_another_process(ray_cluster, ENDS)
     assert (completed.returncode, completed.stdout) == (0, "left: []\n"), completed.stderr

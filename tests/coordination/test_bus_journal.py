@@ -1,4 +1,4 @@
-"""The journal: what was synced is there again until it is settled, and what is read cannot run code."""
+"""The journal keeps synced messages until they are settled, and reading it cannot execute code."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from camac_dra.coordination.bus.journal import Journal
 from camac_dra.coordination.bus.outbox import encode
 from camac_dra.utils.errors import JournalError, MessageError
 
-SENDER_SESSION = "life"
+SENDER_SESSION = "session"
 SENDER = """
 import os, signal, sys
 from camac_dra.coordination import MessageBus
@@ -40,13 +40,13 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def add(journal: Journal, recipient: str, *numbers: int) -> None:
-    """Add messages whose numbers are what they say."""
+    """Add one message per number, using it as both the sequence number and the content."""
     for number in numbers:
         journal.add(recipient, SENDER_SESSION, number, [("a", encode({"n": number}))])
 
 
 def recovered(folder: Path) -> dict[str, list[int]]:
-    """Return what a new journal in the folder takes over, by recipient; keep it there."""
+    """Return the messages that a new journal recovers, by recipient, and leave them in the folder."""
     journal = Journal(folder)
     by_recipient = {}
     for recipient, runs, settled in journal.recover():
@@ -58,7 +58,7 @@ def recovered(folder: Path) -> dict[str, list[int]]:
     return by_recipient
 
 
-def test_synced_messages_are_there_again_until_they_are_settled(tmp_path: Path) -> None:
+def test_synced_messages_are_recovered_until_they_are_settled(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     assert journal.recover() == []
     add(journal, "b", 1, 2, 3)
@@ -72,7 +72,7 @@ def test_synced_messages_are_there_again_until_they_are_settled(tmp_path: Path) 
         assert recovered(tmp_path) == {"b": [3, 4, 5]}, "settled in the middle of a run"
 
 
-def test_what_is_settled_needs_no_file(tmp_path: Path) -> None:
+def test_fully_settled_journal_leaves_no_file(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1)
@@ -82,7 +82,7 @@ def test_what_is_settled_needs_no_file(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_files_of_living_processes_are_left_alone(tmp_path: Path) -> None:
+def test_journals_of_live_processes_are_not_taken_over(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1)
@@ -92,7 +92,9 @@ def test_files_of_living_processes_are_left_alone(tmp_path: Path) -> None:
     assert recovered(tmp_path) == {"b": [1]}
 
 
-def test_processes_start_and_end_beside_each_other(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recovery_tolerates_processes_that_are_starting_or_exiting(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     connect = sqlite3.connect
     starting = tmp_path / "starting.sqlite"
     ending = tmp_path / "ending.sqlite"
@@ -111,8 +113,8 @@ def test_processes_start_and_end_beside_each_other(tmp_path: Path, monkeypatch: 
     assert starting.exists()
 
 
-def test_a_quiet_stream_loses_nothing_beside_a_slow_one(tmp_path: Path) -> None:
-    """Its newest messages are there, whatever was settled and written between them."""
+def test_settled_traffic_does_not_drop_other_streams_messages(tmp_path: Path) -> None:
+    """Each stream keeps its unsettled messages, however much is written and settled in between."""
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "slow", 1)  # never acknowledged
@@ -129,7 +131,7 @@ def test_a_quiet_stream_loses_nothing_beside_a_slow_one(tmp_path: Path) -> None:
     assert recovered(tmp_path) == {"slow": [1], "b": [7, 8, 9]}
 
 
-def test_threads_that_wait_together_lose_nothing(tmp_path: Path) -> None:
+def test_concurrent_syncs_lose_no_messages(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
 
@@ -148,7 +150,7 @@ def test_threads_that_wait_together_lose_nothing(tmp_path: Path) -> None:
 
 
 class InterruptedDatabase:
-    """A database that is interrupted by hand once, at the n-th statement."""
+    """A database that raises `KeyboardInterrupt` once, at the n-th statement."""
 
     def __init__(self, database: sqlite3.Connection, after: int) -> None:
         self._database = database
@@ -164,7 +166,7 @@ class InterruptedDatabase:
 
 
 @pytest.offset.parametrize("after", range(1, 6))
-def test_a_write_that_a_signal_interrupts_is_done_again(tmp_path: Path, after: int) -> None:
+def test_interrupted_write_is_retried(tmp_path: Path, after: int) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     add(journal, "b", 1, 2)
@@ -181,7 +183,7 @@ def test_a_write_that_a_signal_interrupts_is_done_again(tmp_path: Path, after: i
     assert recovered(tmp_path) == {"b": [2, 3, 4, 5], "c": [1, 2]}
 
 
-def test_a_disk_that_fails_is_said_to_everybody(tmp_path: Path) -> None:
+def test_write_failure_is_raised_on_every_sync(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     journal._database.execute("PRAGMA max_page_count = 4")
@@ -192,8 +194,8 @@ def test_a_disk_that_fails_is_said_to_everybody(tmp_path: Path) -> None:
     journal.close()
 
 
-def test_what_a_broken_journal_refuses_is_not_sent(tmp_path: Path) -> None:
-    """Whoever tries again would send it twice."""
+def test_messages_are_not_sent_while_the_journal_is_failing(tmp_path: Path) -> None:
+    """Otherwise a caller that retries would send the message twice."""
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus._journal is not None
         bus._journal._database.execute("PRAGMA max_page_count = 4")
@@ -206,7 +208,7 @@ def test_what_a_broken_journal_refuses_is_not_sent(tmp_path: Path) -> None:
         assert bus.receive("b", timeout=0.0) is None
 
 
-def test_a_disk_that_has_room_again_is_written_to(tmp_path: Path) -> None:
+def test_journal_resumes_when_disk_space_is_available(tmp_path: Path) -> None:
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus._journal is not None
         bus._journal._database.execute("PRAGMA max_page_count = 4")
@@ -222,7 +224,7 @@ def test_a_disk_that_has_room_again_is_written_to(tmp_path: Path) -> None:
     assert recovered(tmp_path)["b"][1:] == [2]
 
 
-def test_a_stream_may_fall_silent_any_number_of_times(tmp_path: Path) -> None:
+def test_repeated_settling_keeps_only_the_unsettled_message(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     for number in range(1, 4):
@@ -233,17 +235,17 @@ def test_a_stream_may_fall_silent_any_number_of_times(tmp_path: Path) -> None:
     assert recovered(tmp_path) == {"b": [3]}
 
 
-def test_who_takes_over_a_journal_may_die_at_that(tmp_path: Path) -> None:
+def test_interrupted_takeover_does_not_duplicate_messages(tmp_path: Path) -> None:
     with MessageBus(backend="local", journal=tmp_path) as bus:
         bus.send_many("a", [("b", {"n": n}) for n in range(3)])
     (file,) = tmp_path.glob("*.sqlite")
-    shutil.copy(file, tmp_path / "heir.sqlite")  # which had all of it, and had not yet deleted the other
+    shutil.copy(file, tmp_path / "heir.sqlite")  # as if a takeover crashed before deleting the original
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert [envelope.message["n"] for envelope in bus.receive_envelopes("b")] == [0, 1, 2]
         bus.flush(5.0)
 
 
-def test_what_was_said_in_an_earlier_life_comes_first(tmp_path: Path) -> None:
+def test_recovered_messages_are_delivered_before_newer_ones(tmp_path: Path) -> None:
     for numbers in (range(5), range(5, 7)):
         with MessageBus(backend="local", journal=tmp_path) as bus:
             assert all(bus.send("a", "b", {"n": n}) for n in numbers)
@@ -255,17 +257,17 @@ def test_what_was_said_in_an_earlier_life_comes_first(tmp_path: Path) -> None:
 
 
 @pytest.offset.parametrize("table", ["runs (recipient, life, first, count, packed)", "letters (of, it)"])
-def test_a_journal_of_a_later_version_is_refused_and_stays(tmp_path: Path, table: str) -> None:
+def test_journal_from_a_later_version_is_rejected_and_left_intact(tmp_path: Path, table: str) -> None:
     with sqlite3.connect(tmp_path / "later.sqlite") as database:
         database.execute(f"CREATE TABLE {table}")
     database.close()
     content = (tmp_path / "later.sqlite").read_bytes()
-    with pytest.raises(JournalError, match=r"later\.sqlite: its tables are of another version: \w+; have"):
+    with pytest.raises(JournalError, match=r"later\.sqlite: its tables belong to another version: \w+; have"):
         MessageBus(backend="local", journal=tmp_path)
     assert [path.read_bytes() for path in tmp_path.iterdir()] == [content]
 
 
-def test_nothing_is_written_after_the_end(tmp_path: Path) -> None:
+def test_sync_after_close_raises(tmp_path: Path) -> None:
     journal = Journal(tmp_path)
     journal.recover()
     journal.close()
@@ -273,7 +275,7 @@ def test_nothing_is_written_after_the_end(tmp_path: Path) -> None:
         journal.sync()
 
 
-def test_a_killed_process_loses_nothing_that_was_admitted(root: Path, tmp_path: Path) -> None:
+def test_killed_process_loses_no_admitted_message(root: Path, tmp_path: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-c", SENDER, str(tmp_path)], cwd=root, capture_output=True, text=True, timeout=60
     )
@@ -281,13 +283,13 @@ def test_a_killed_process_loses_nothing_that_was_admitted(root: Path, tmp_path: 
     numbers_recovered = recovered(tmp_path)["b"]
     assert numbers_recovered[-190:] == list(range(10, 200))
     assert numbers_recovered == list(range(numbers_recovered[0], 200)), (
-        "marks may be lost with the process, messages not"
+        "a crash may lose offsets, but not messages"
     )
 
 
-def test_a_folder_that_cannot_be_written(tmp_path: Path) -> None:
+def test_unwritable_folder_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
-    with pytest.raises(JournalError, match=r"journal: must be a folder that can be written, got .*file"):
+    with pytest.raises(JournalError, match=r"journal: must be a writable folder, got .*file"):
         Journal(tmp_path / "file")
 
 
@@ -302,7 +304,7 @@ class RunsCommand:
 
 
 @pytest.offset.parametrize("wrap", [lambda bad: bad, lambda bad: pickle.dumps({"n": bad})])
-def test_what_is_read_from_the_disk_runs_no_code(tmp_path: Path, wrap: Any) -> None:
+def test_reading_a_journal_executes_no_code(tmp_path: Path, wrap: Any) -> None:
     journal = Journal(tmp_path / "journal")
     journal.recover()
     bad = RunsCommand(f"touch {tmp_path / 'ran'}")
@@ -310,19 +312,19 @@ def test_what_is_read_from_the_disk_runs_no_code(tmp_path: Path, wrap: Any) -> N
     journal.sync()
     journal.close()
     with pytest.raises(
-        JournalError, match=r"must hold messages of plain data, got .*system is no plain data; "
+        JournalError, match=r"must hold messages of plain data, got .*system is not plain data; "
     ):
         MessageBus(backend="local", journal=tmp_path / "journal")
     assert not (tmp_path / "ran").exists()
 
 
-def test_a_bus_with_a_journal_takes_plain_data(tmp_path: Path) -> None:
+def test_bus_with_a_journal_accepts_only_plain_data(tmp_path: Path) -> None:
     message = {"array": np.arange(3), "set": {1}, "large": np.zeros(10**5)}
     with MessageBus(backend="local", journal=tmp_path) as bus:
         assert bus.send("a", "b", message)
-        with pytest.raises(MessageError, match=r"must be plain data .* got \['at'\]: pathlib\..* is no"):
+        with pytest.raises(MessageError, match=r"must be plain data .* got \['at'\]: pathlib\..* is not"):
             bus.send("a", "b", {"at": tmp_path})
-        with pytest.raises(MessageError, match=r"must be plain data .* collections\.Counter is no"):
+        with pytest.raises(MessageError, match=r"must be plain data .* collections\.Counter is not"):
             bus.send("a", "b", Counter("aab"))
     with MessageBus(backend="local", journal=tmp_path) as bus:
         received = bus.receive("b")

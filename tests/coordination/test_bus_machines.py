@@ -1,4 +1,4 @@
-"""The bus's state machines keep the promise, whatever dies, overtakes or gets lost, and whenever."""
+"""The bus's state machines keep the delivery guarantee under arbitrary crashes, reordering and loss."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ shards = st.integers(0, SHARDS - 1)
 
 
 class BusMachine(RuleBasedStateMachine):
-    """Three agents in a process each, on two shards, with queues of five."""
+    """Three agents with one process each, on two shards, with queues of five messages."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +78,7 @@ class BusMachine(RuleBasedStateMachine):
 
     @rule(agent=agents, number=shards)
     def lose_connection(self, agent: str, number: int) -> None:
-        """What was under way is lost though both ends live."""
+        """Lose the data in flight while both ends stay alive."""
         self.world.processes[agent].in_flight[number].clear()
         self.world.connect(agent, number)
 
@@ -89,7 +89,7 @@ class BusMachine(RuleBasedStateMachine):
 
     @invariant()
     def every_queue_is_bounded(self) -> None:
-        """A process admits five for a recipient, until they are acknowledged."""
+        """A process holds at most five unacknowledged messages per recipient."""
         for process in self.world.processes.values():
             assert all(queue.outstanding <= CAPACITY for queue in process.core.outbox.queues.values())
 
@@ -103,8 +103,8 @@ TestBusMachine = BusMachine.TestCase
 TestBusMachine.settings = settings(max_examples=60, stateful_step_count=60, deadline=None)
 
 
-def test_what_was_rejected_is_no_dead_letter_before_it_is_acknowledged() -> None:
-    """Else a recipient that dies in between is handed it once more, and it is dead and received."""
+def test_rejected_message_is_not_a_dead_letter_until_acknowledged() -> None:
+    """Otherwise a recipient that crashes in between would receive a message that is also a dead letter."""
     machine = BusMachine()
     machine.send(sender="a", recipient="a", count=2)
     machine.deliver_everything()
@@ -115,7 +115,7 @@ def test_what_was_rejected_is_no_dead_letter_before_it_is_acknowledged() -> None
     machine.teardown()
 
 
-def test_what_was_rejected_and_acknowledged_is_a_dead_letter() -> None:
+def test_rejected_and_acknowledged_message_is_a_dead_letter() -> None:
     machine = BusMachine()
     machine.send(sender="a", recipient="b", count=2)
     machine.deliver_everything()
@@ -127,7 +127,7 @@ def test_what_was_rejected_and_acknowledged_is_a_dead_letter() -> None:
     machine.teardown()
 
 
-def test_what_was_acknowledged_while_a_connection_was_lost_holds_up_nothing() -> None:
+def test_acknowledgement_during_a_lost_connection_does_not_block_delivery() -> None:
     machine = BusMachine()
     machine.send(sender="c", recipient="c", count=1)
     machine.world.heal_connections()
@@ -141,7 +141,7 @@ def test_what_was_acknowledged_while_a_connection_was_lost_holds_up_nothing() ->
     machine.teardown()
 
 
-def test_an_agent_that_left_and_returned_is_handed_nothing_twice() -> None:
+def test_reregistered_agent_receives_no_duplicates() -> None:
     machine = BusMachine()
     for agent in AGENTS:
         machine.send(sender="a", recipient=agent, count=1)
@@ -154,8 +154,8 @@ def test_an_agent_that_left_and_returned_is_handed_nothing_twice() -> None:
     machine.teardown()
 
 
-def test_many_lives_of_a_sender_between_two_acknowledgements() -> None:
-    """What is not acknowledged is not forgotten, however often its sender dies."""
+def test_unacknowledged_messages_survive_repeated_sender_crashes() -> None:
+    """The sender crashes twelve times before the recipient acknowledges anything."""
     world = World("ab", 1, 100)
     for _ in range(12):
         world.send("a", "b")
@@ -167,19 +167,19 @@ def test_many_lives_of_a_sender_between_two_acknowledgements() -> None:
     world.check()
 
 
-def test_the_newest_value_is_the_one_that_came_last_whatever_clocks_say() -> None:
-    """A restarted agent on a machine whose clock is behind is heard at once."""
+def test_latest_value_follows_arrival_order_across_sender_restarts() -> None:
+    """A restarted agent's value is visible at once, even with a lower version (from a slow clock, say)."""
     world = World("ab", 1, 100)
     for sender_session, version in enumerate([1000, 1]):
-        world.processes["a"].core.publish("a", "state", encode({"life": sender_session}), version)
+        world.processes["a"].core.publish("a", "state", encode({"session": sender_session}), version)
         world.heal_connections()
         ((seen_version, value),) = filter(None, world.shards[0].topics.read([("a", "state")]))
-        assert (seen_version, pickle.loads(value)) == (version, {"life": sender_session})
+        assert (seen_version, pickle.loads(value)) == (version, {"session": sender_session})
         world.kill_agent("a")
 
 
-def test_a_restarted_shard_is_told_everything_piece_by_piece() -> None:
-    """One upload and one answer stay small, whatever there is to be told."""
+def test_state_is_resent_to_a_restarted_shard_in_bounded_batches() -> None:
+    """Each upload and download stays small, however much data is pending."""
     world = World("ab", 1, 1000)
     large = encode({"x": b"z" * 2**20})
     core = world.processes["a"].core
@@ -193,7 +193,7 @@ def test_a_restarted_shard_is_told_everything_piece_by_piece() -> None:
     uploads = 0
     while (upload := core.collect(0)) is not None:
         assert len(pickle.dumps(upload)) < 7 * 2**20
-        assert uploads or (upload.segments and upload.values), "neither waits for all of the other"
+        assert uploads or (upload.segments and upload.values), "the first upload carries both kinds"
         world.shards[0].push(world.now, upload)
         uploads += 1
     assert uploads > 10
@@ -205,7 +205,7 @@ def test_a_restarted_shard_is_told_everything_piece_by_piece() -> None:
     assert len(world.shards[0].topics) == 40
 
 
-def test_agents_that_come_and_go_leave_nothing_behind() -> None:
+def test_unregistered_agents_leak_no_state() -> None:
     world = World("ab", 1, 1000)
     core = world.processes["b"].core
     sizes = []

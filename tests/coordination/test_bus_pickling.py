@@ -47,7 +47,7 @@ def batch() -> torch.Tensor:
 
 
 def delivered(bus: MessageBus, value: Any) -> Any:
-    """Return a value as its recipient gets it."""
+    """Send a value over the bus, and return the recipient's copy."""
     assert bus.send("a", "b", {"value": value})
     message = bus.receive("b", timeout=0)
     assert message is not None
@@ -74,7 +74,9 @@ VIEWS: dict[str, Callable[[torch.Tensor], torch.Tensor]] = {
 
 
 @pytest.mark.parametrize("name", VIEWS)
-def test_a_view_travels_with_its_own_size(bus: MessageBus, batch: torch.Tensor, name: str) -> None:
+def test_tensor_view_is_sent_without_the_rest_of_its_storage(
+    bus: MessageBus, batch: torch.Tensor, name: str
+) -> None:
     view = VIEWS[name](batch)
     before = (view.data_ptr(), view.stride(), view.untyped_storage().nbytes(), view.grad_fn)
     assert len(encode({"value": view})) < SMALL_BYTES
@@ -84,7 +86,9 @@ def test_a_view_travels_with_its_own_size(bus: MessageBus, batch: torch.Tensor, 
     assert (view.data_ptr(), view.stride(), view.untyped_storage().nbytes(), view.grad_fn) == before
 
 
-def test_views_inside_other_values_travel_with_their_own_size(bus: MessageBus, batch: torch.Tensor) -> None:
+def test_nested_views_are_sent_without_the_rest_of_their_storage(
+    bus: MessageBus, batch: torch.Tensor
+) -> None:
     row = batch[1]
     row.source = batch[2]  # type: ignore[attr-defined]
     sparse = torch.sparse_coo_tensor([[0, 5]], batch[3, :2], (10**6,), check_invariants=True)
@@ -100,7 +104,7 @@ def test_views_inside_other_values_travel_with_their_own_size(bus: MessageBus, b
     np.testing.assert_array_equal(column, batch.numpy()[:9, 4])
 
 
-def test_a_journal_keeps_a_row_of_a_batch_too_large_for_a_message(tmp_path: Path) -> None:
+def test_journal_stores_one_row_of_an_oversized_batch(tmp_path: Path) -> None:
     batch = torch.zeros(100_000, 64)
     batch[5] = 1.0
     with MessageBus(backend="local", journal=tmp_path) as bus:
@@ -112,7 +116,7 @@ def test_a_journal_keeps_a_row_of_a_batch_too_large_for_a_message(tmp_path: Path
 
 
 @pytest.mark.parametrize("order", ["C", "F"])
-def test_a_large_array_is_a_snapshot_that_the_bus_does_not_keep_alive(order: Any) -> None:
+def test_large_array_is_copied_and_not_kept_alive(order: Any) -> None:
     array = np.arange(90_000.0).reshape(300, 300).copy(order)
     expected = array.copy()
     payload = encode({"value": array})
@@ -129,7 +133,7 @@ def test_arrays_keep_their_dtype(bus: MessageBus, dtype: str) -> None:
     np.testing.assert_array_equal(delivered(bus, array), array, strict=True)
 
 
-def test_local_classes_and_functions_arrive_as_themselves(bus: MessageBus) -> None:
+def test_local_classes_and_functions_keep_their_identity(bus: MessageBus) -> None:
     class Side(enum.Enum):
         BUY = 1
 
@@ -144,7 +148,7 @@ def test_local_classes_and_functions_arrive_as_themselves(bus: MessageBus) -> No
     assert type(got[Side.BUY][0]) is pair
 
 
-def test_a_message_outlives_its_local_class(bus: MessageBus) -> None:
+def test_message_is_readable_after_its_local_class_is_collected(bus: MessageBus) -> None:
     kind = dataclasses.make_dataclass("Offer", ["units"])
     reference = weakref.ref(kind)
     bus.send("a", "b", {"offer": kind(5)})
@@ -156,7 +160,7 @@ def test_a_message_outlives_its_local_class(bus: MessageBus) -> None:
     assert message["offer"].units == 5
 
 
-def test_receiving_leaves_the_senders_class_as_it_is(bus: MessageBus) -> None:
+def test_receiving_does_not_modify_the_senders_class(bus: MessageBus) -> None:
     class Counted:
         count = 0
 
@@ -166,7 +170,7 @@ def test_receiving_leaves_the_senders_class_as_it_is(bus: MessageBus) -> None:
     assert Counted.count == 1
 
 
-def test_a_class_that_cannot_travel_is_refused_only_for_other_processes(
+def test_unpicklable_class_is_rejected_only_for_other_processes(
     bus: MessageBus, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     guarded = type("Guarded", (), {"__module__": "__main__", "lock": threading.Lock()})
@@ -176,7 +180,7 @@ def test_a_class_that_cannot_travel_is_refused_only_for_other_processes(
         encode({"offer": guarded()}, portable=True)
 
 
-def test_a_journal_refuses_a_local_class(tmp_path: Path) -> None:
+def test_journal_rejects_a_local_class(tmp_path: Path) -> None:
     kind = dataclasses.make_dataclass("Offer", ["units"])
     with MessageBus(backend="local", journal=tmp_path) as bus:
         with pytest.raises(MessageError, match=r"local class .* dataclasses.asdict"):

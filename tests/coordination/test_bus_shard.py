@@ -1,4 +1,4 @@
-"""A shard step by step: who receives, who begins anew, restarts. Time is what the tests say it is."""
+"""A shard's state machine, step by step and with explicit times: hosts, resends and restarts."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def push(shard: Shard, client: str, now: float = 0.0, **fields: Any) -> None:
 def run(
     first: int, *, settled: int = 0, sender_session: str = "one", starts_resend: bool | None = None
 ) -> Segment:
-    """Return a letter on its way to r; by itself the first begins anew."""
+    """Return a one-message segment for agent r. By default, the first unsettled one starts a resend."""
     return Segment(
         "r",
         EnvelopeRun(sender_session, first, 1, b""),
@@ -41,7 +41,7 @@ def arrived(shard: Shard, client: str) -> list[int]:
 
 @pytest.fixture
 def shard() -> Shard:
-    """Return a shard with clients one, two, and three, which receives for r."""
+    """Return a shard with the clients one, two and three. Client three hosts agent r."""
     new_shard = Shard(now=0.0)
     for client in ("one", "two", "three"):
         connect(new_shard, client)
@@ -50,12 +50,12 @@ def shard() -> Shard:
     return new_shard
 
 
-def test_what_is_said_to_nobody_is_asked_for_when_somebody_receives(shard: Shard) -> None:
+def test_messages_to_an_unhosted_agent_are_resent_once_it_registers(shard: Shard) -> None:
     shard.forget("three")
     push(shard, "one", segments=[run(1), run(2)])
     assert shard.register(0.0, "two", 1, "r") == "ok"
     assert collect(shard, "one").resend == ["r"]
-    push(shard, "one", segments=[run(3)])  # was on its way
+    push(shard, "one", segments=[run(3)])  # already in flight
     assert arrived(shard, "two") == []
     push(shard, "one", segments=[run(1), run(2), run(3)])
     assert arrived(shard, "two") == [1, 2, 3]
@@ -63,13 +63,13 @@ def test_what_is_said_to_nobody_is_asked_for_when_somebody_receives(shard: Shard
     assert collect(shard, "one").acks == [Ack("r", "one", 3)]
 
 
-def test_whom_a_restarted_shard_does_not_know_begins_anew(shard: Shard) -> None:
+def test_unknown_sender_is_asked_to_resend(shard: Shard) -> None:
     push(shard, "one", segments=[run(4, starts_resend=False), run(5, starts_resend=False)])
     assert arrived(shard, "three") == []
     assert collect(shard, "one").resend == ["r"]
 
 
-def test_who_took_over_a_log_hears_what_is_settled_of_it(shard: Shard) -> None:
+def test_acknowledgements_go_to_the_client_that_adopted_the_log(shard: Shard) -> None:
     push(shard, "two", segments=[run(1, sender_session="dead")])
     push(shard, "three", acks=[Ack("r", "dead", 1)])
     assert collect(shard, "two").acks == [Ack("r", "dead", 1)]
@@ -84,11 +84,11 @@ def test_a_live_host_keeps_its_agent_and_a_silent_one_loses_it(shard: Shard) -> 
     assert shard.register(6.0 + CHALLENGE_SECONDS + 0.1, "two", 1, "r") == "ok"
     assert collect(shard, "three").fenced == ["r"]
     push(shard, "one", 9.0, segments=[run(1)])
-    push(shard, "three", 9.0, acks=[Ack("r", "one", 1)])  # the late answer of a host that was given up
+    push(shard, "three", 9.0, acks=[Ack("r", "one", 1)])  # a late acknowledgement from the replaced host
     assert collect(shard, "one").acks == []
 
 
-def test_what_a_dead_sender_has_said_still_arrives(shard: Shard) -> None:
+def test_dead_senders_queued_messages_are_still_delivered(shard: Shard) -> None:
     push(shard, "one", segments=[run(1)])
     for client in ("two", "three"):
         assert shard.alive(DEAD_AFTER_SECONDS, client, 1)
@@ -97,7 +97,7 @@ def test_what_a_dead_sender_has_said_still_arrives(shard: Shard) -> None:
     assert arrived(shard, "three") == [1]
 
 
-def test_what_an_agent_leaves_behind_is_returned_and_what_comes_late(shard: Shard) -> None:
+def test_unregistered_agents_undelivered_messages_are_rejected(shard: Shard) -> None:
     push(shard, "one", segments=[run(1), run(2), run(3)])
     shard.unregister("three", "r", {"handed": {"one": 2}, "returned": [["one", 1, "no"]]})
     shard.tick(1.0)
@@ -113,7 +113,7 @@ def test_what_an_agent_leaves_behind_is_returned_and_what_comes_late(shard: Shar
     assert shard.recipients() == []
 
 
-def test_what_is_sent_to_an_agent_that_came_back_and_died_waits_for_it(shard: Shard) -> None:
+def test_messages_wait_for_an_agent_that_reregistered_and_then_crashed(shard: Shard) -> None:
     shard.unregister("three", "r", NO_OFFSETS)
     assert shard.register(1.0, "three", 1, "r") == "ok"
     shard.forget("three")
@@ -124,15 +124,15 @@ def test_what_is_sent_to_an_agent_that_came_back_and_died_waits_for_it(shard: Sh
     assert collect(shard, "one").resend == ["r"]
 
 
-def test_values_of_an_earlier_life_end_with_it(shard: Shard) -> None:
-    """Their versions may be higher than all that follow."""
+def test_previous_hosts_values_are_dropped_when_an_agent_moves(shard: Shard) -> None:
+    """Their versions may be higher than any that the new host publishes."""
     push(shard, "three", values=[TopicValue("r", "state", 100, b"old", "three")])
     assert shard.register(1.0, "two", 1, "r") == "wait"
     assert shard.register(1.1 + CHALLENGE_SECONDS, "two", 1, "r") == "ok"
     assert shard.topics.read([("r", "state")]) == [None]
 
 
-def test_a_restarted_shard_gives_nobody_up_before_all_could_report() -> None:
+def test_restarted_shard_rejects_no_messages_during_its_grace_period() -> None:
     shard = Shard(now=0.0, grace=1.0)
     shard.hello(0.0, Hello("one", 1, [], [], {"r": NO_OFFSETS}))
     connect(shard, "two")
@@ -142,10 +142,10 @@ def test_a_restarted_shard_gives_nobody_up_before_all_could_report() -> None:
     connect(shard, "three", 0.6, hosted=["r"])
     download = collect(shard, "one")
     assert (download.resend, download.acks, download.moved) == (["r"], [], ["r"])
-    assert shard.register(1.5, "two", 1, "r") == "wait", "three is asked first"
+    assert shard.register(1.5, "two", 1, "r") == "wait", "the current host is pinged first"
 
 
-def test_only_who_receives_for_an_agent_speaks_for_it(shard: Shard) -> None:
+def test_only_an_agents_host_can_publish_for_it(shard: Shard) -> None:
     push(shard, "three", values=[TopicValue("r", "state", 1, b"new", "three")])
     old = TopicValue("r", "state", 9, b"old", "two")
     free = TopicValue("s", "state", 2, b"free", "two")
@@ -160,8 +160,8 @@ def test_uploads_of_an_older_session_are_ignored(shard: Shard) -> None:
     assert arrived(shard, "three") == []
 
 
-def test_an_agent_that_returned_elsewhere_is_not_given_up_because_it_once_left() -> None:
-    """Not even where the shard, and the process to which it returned, die after that."""
+def test_agent_that_moved_to_another_host_is_not_treated_as_unregistered() -> None:
+    """This holds even if the shard and the new host both crash afterwards."""
     here, there, sender = (BusClient(name, 1, 10, lambda shard: None) for name in ("one", "two", "three"))
 
     def connect_all(shard: Shard, *clients: BusClient) -> None:

@@ -1,4 +1,4 @@
-"""Sharing of contested resources, with and without a known capacity, and the record of it."""
+"""Division of contested resources, with and without a known capacity."""
 
 import numpy as np
 import pytest
@@ -23,7 +23,7 @@ CLAIMS = [("a", "cpu", 6.0, 1.0), ("b", "cpu", 3.0, 2.0), ("c", "cpu", 3.0, 4.0)
         ("weighted_max_min", {"a": 1.0, "b": 2.0, "c": 3.0}),
     ],
 )
-def test_claims_are_shared_as_the_mechanism_says(strategy, expected):
+def test_each_strategy_gives_the_expected_shares(strategy, expected):
     assert ConflictResolver(strategy, 6.0).resolve(CLAIMS) == pytest.approx(expected)
     assert ConflictResolver(strategy, 6.0).resolve(claim for claim in CLAIMS) == pytest.approx(expected)
 
@@ -37,7 +37,7 @@ def test_without_a_capacity_weighted_random_is_a_lottery_for_the_largest_claim()
     assert share == pytest.approx(0.75, abs=0.04)  # four standard deviations
 
 
-def test_equal_seeds_draw_alike():
+def test_same_seed_gives_the_same_draws():
     def draws(seed):
         resolver = ConflictResolver("weighted_random", 7.0, seed=seed)
         return [resolver.resolve(CLAIMS) for _ in range(20)]
@@ -52,15 +52,15 @@ def test_capacity_may_be_given_by_resource():
     assert resolver.resolve([("a", "memory", 1.0, 1.0)]) == {"a": 1.0}
 
 
-def test_several_resources_are_shared_in_one_call_each_by_itself():
+def test_resolve_all_divides_each_resource_independently():
     claims = [("a", "cpu", 8.0, 1.0), ("a", "memory", 3.0, 1.0), ("b", "cpu", 8.0, 1.0)]
     resolver = ConflictResolver("proportional", {"cpu": 10, "memory": 4})
     assert resolver.resolve_all(claims) == {"cpu": {"a": 5.0, "b": 5.0}, "memory": {"a": 3.0}}
-    with pytest.raises(AllocationError, match=r"one resource \(several: resolve_all\)"):
+    with pytest.raises(AllocationError, match=r"one resource .* Use resolve_all for several resources"):
         resolver.resolve(claims)
 
 
-def test_nobody_claims_nothing():
+def test_no_claims_give_an_empty_result():
     assert ConflictResolver().resolve([]) == ConflictResolver().resolve_all([]) == {}
 
 
@@ -69,7 +69,7 @@ def test_nobody_claims_nothing():
     st.floats(0, 1e6),
     st.sampled_from(STRATEGIES),
 )
-def test_nobody_gets_more_than_asked_and_all_together_no_more_than_there_is(amounts, capacity, strategy):
+def test_grants_never_exceed_requests_or_capacity(amounts, capacity, strategy):
     claims = [(f"a{i}", "r", amount, weight) for i, (amount, weight) in enumerate(amounts)]
     grants = ConflictResolver(strategy, capacity, seed=0).resolve(claims)
     assert list(grants) == [claim[0] for claim in claims]
@@ -80,22 +80,22 @@ def test_nobody_gets_more_than_asked_and_all_together_no_more_than_there_is(amou
 @pytest.mark.parametrize(
     ("claims", "message"),
     [
-        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "about one resource .*, got .*disk"),
+        ([("a", "cpu", 1.0, 1.0), ("b", "disk", 1.0, 1.0)], "refer to one resource .*, got .*disk"),
         ([("a", "cpu", 1.0, 1.0), ("a", "cpu", 2.0, 1.0)], "name each agent once, got"),
-        ([("a", "cpu", np.nan, 1.0)], "must be finite numbers from 0 up and above 0, got .*nan"),
-        ([("a", "cpu", -1.0, 1.0)], "must be finite numbers from 0 up and above 0, got .*-1.0"),
-        ([("a", "cpu", 1.0, 0.0)], "must be finite numbers from 0 up and above 0, got .*0.0"),
+        ([("a", "cpu", np.nan, 1.0)], "non-negative request and a finite, positive weight, got .*nan"),
+        ([("a", "cpu", -1.0, 1.0)], "non-negative request and a finite, positive weight, got .*-1.0"),
+        ([("a", "cpu", 1.0, 0.0)], "non-negative request and a finite, positive weight, got .*0.0"),
         ([("a", "cpu", 1.0)], "must be .agent_id, resource_id, requested, weight., got"),
         ([("a", "cpu", "much", 1.0)], "must be .agent_id, resource_id, requested, weight., got"),
         ([(1, "cpu", 1.0, 1.0)], "must be .agent_id, resource_id, requested, weight., got"),
     ],
 )
-def test_malformed_conflicts_are_named(claims, message):
+def test_malformed_conflicts_are_rejected(claims, message):
     with pytest.raises(AllocationError, match=message):
         ConflictResolver("proportional", 1.0).resolve(claims)
 
 
-def test_wrong_settings_are_named():
+def test_invalid_settings_are_rejected():
     with pytest.raises(AllocationError, match=r"got 'weighted_randon'\. Did you mean 'weighted_random'"):
         ConflictResolver("weighted_randon")
     with pytest.raises(ResourceError, match="capacity must be an amount of at least 0, got -1"):

@@ -1,4 +1,4 @@
-"""How parties hear what all want, on a clock of their own: what it takes, and what the silent cost."""
+"""The demand exchange in virtual time: its cost, and the delay that silent parties cause."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.environment.topology import Topology
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
 
-SECONDS = 4.0  # that a decision may take
-SLACK_SECONDS = 0.01  # that it takes more where somebody is silent and nobody waits for it
+SECONDS = 4.0  # time limit of a decision
+SLACK_SECONDS = 0.01  # extra time to check on a silent party that is not waited for
 both_protocols = pytest.mark.parametrize("protocol", ["distributed_consensus", "gossip"])
 
 
 @dataclass
 class Decision:
-    """What became of a decision: by party, the sum that it knows and what that took."""
+    """The result of one decision: its duration, and each party's total demand and communication cost."""
 
     seconds: float
     totals: dict[int, float]
@@ -34,7 +34,7 @@ class Decision:
 
 
 class Parties:
-    """Parties that want their number plus one, and ten more in each decision."""
+    """Parties whose demand starts at their index plus one, and grows by ten in each decision."""
 
     def __init__(
         self, protocol: str, kind: str = "ring", count: int = 6, faults: MessageFaults | None = None
@@ -56,7 +56,7 @@ class Parties:
         return Exchange(channel, self.partners, usual)
 
     def total_demand(self, excluding: Collection[int] = ()) -> float:
-        """Return what all want in the decision that was made last."""
+        """Return the true total demand in the last decision."""
         return sum(
             party + 10.0 * self.step - 9.0 for party in range(len(self.names)) if party not in excluding
         )
@@ -68,7 +68,7 @@ class Parties:
         cut: Collection[int] = (),
         seconds: Callable[[int], float] = lambda party: SECONDS,
     ) -> Decision:
-        """Make a decision without the silent and those that are known to be gone."""
+        """Run one decision without the ``silent`` parties and those known to be ``gone``."""
         names = [frozenset(self.names[party] for party in parties) for parties in (gone, cut)]
         active = [party for party in range(len(self.names)) if party not in {*silent, *gone}]
         start_time = self.time.now
@@ -89,7 +89,7 @@ class Parties:
 
 @both_protocols
 @pytest.mark.parametrize(("kind", "count"), [("ring", 6), ("fully_connected", 5), ("star", 7), ("ring", 1)])
-def test_all_know_the_sum_and_it_costs_what_the_environment_says(protocol, kind, count) -> None:
+def test_all_parties_learn_the_total_within_the_predicted_cost(protocol, kind, count) -> None:
     environment = {"num_agents": count, "topology": kind}
     agreement = make_agreement({"environment": environment, "coordination": {"protocol": protocol}})
     assert agreement is not None
@@ -105,26 +105,23 @@ def test_all_know_the_sum_and_it_costs_what_the_environment_says(protocol, kind,
 @both_protocols
 @pytest.mark.parametrize("kind", ["ring", "star", "fully_connected"])
 @pytest.mark.parametrize("count", [2, 4, 10])
-def test_who_is_silent_makes_one_decision_late_and_the_next_ones_are_as_fast_as_before(
-    protocol, kind, count
-) -> None:
+def test_silent_party_delays_only_one_decision(protocol, kind, count) -> None:
     parties = Parties(protocol, kind, count)
     usual = max(parties.decide().seconds for _ in range(5))
     late, *others = [parties.decide(silent=[1]) for _ in range(10)]
     assert late.seconds < SECONDS / 4
     assert max(decision.seconds for decision in others) < usual + SLACK_SECONDS
-    for decision in (late, *others):  # everybody knows what all others want
+    for decision in (late, *others):  # only the silent party's demand is missing
         assert {round(cost.residual * count) for cost in decision.costs.values()} == {1}
-    assert set(others[-1].totals.values()) == {
-        parties.total_demand(excluding=[1]) + 2.0 + 40.0
-    }  # what it wanted last
+    last_known_demand = 2.0 + 40.0
+    assert set(others[-1].totals.values()) == {parties.total_demand(excluding=[1]) + last_known_demand}
     back = [parties.decide() for _ in range(6)]
     assert max(decision.seconds for decision in back) < usual + SLACK_SECONDS
     assert all(decision.knows_all() for decision in back[2:])
 
 
 @both_protocols
-def test_a_bus_that_is_down_makes_one_decision_late(protocol) -> None:
+def test_bus_outage_delays_only_one_decision(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 8)
     usual = max(parties.decide().seconds for _ in range(5))
     parties.bus.down = True
@@ -138,7 +135,7 @@ def test_a_bus_that_is_down_makes_one_decision_late(protocol) -> None:
 
 
 @both_protocols
-def test_who_is_known_to_be_dead_wants_nothing_and_its_heir_is_heard(protocol) -> None:
+def test_dead_party_has_no_demand_and_its_replacement_is_heard(protocol) -> None:
     parties = Parties(protocol)
     usual = max(parties.decide().seconds for _ in range(5))
     dead = [parties.decide(gone=[2]) for _ in range(3)]
@@ -152,7 +149,7 @@ def test_who_is_known_to_be_dead_wants_nothing_and_its_heir_is_heard(protocol) -
 
 @both_protocols
 @pytest.mark.parametrize("count", [6, 10])
-def test_lost_and_late_messages_cost_little(protocol, count) -> None:
+def test_lost_and_late_messages_cause_little_delay(protocol, count) -> None:
     parties = Parties(protocol, "ring", count, MessageFaults(drop=0.2, delay=0.001, seed=1))
     for _ in range(10):
         decision = parties.decide()
@@ -163,11 +160,11 @@ def test_lost_and_late_messages_cost_little(protocol, count) -> None:
 
 
 @both_protocols
-def test_nothing_passes_a_cut_and_each_side_agrees(protocol) -> None:
+def test_each_side_of_a_partition_agrees_separately(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 6)
     late, *others = [parties.decide(cut=[0, 1, 2]) for _ in range(4)]
     assert late.seconds < SECONDS / 4
-    assert {others[-1].totals[party] for party in range(3)} == {6.0 + 90.0 + 3.0}  # one each for the unheard
+    assert {others[-1].totals[party] for party in range(3)} == {6.0 + 90.0 + 3.0}  # 1 per unreachable party
     assert {others[-1].totals[party] for party in range(3, 6)} == {15.0 + 90.0 + 3.0}
     assert all(decision.knows_all() for decision in [parties.decide() for _ in range(6)][2:])
 
@@ -175,7 +172,7 @@ def test_nothing_passes_a_cut_and_each_side_agrees(protocol) -> None:
 @both_protocols
 @pytest.mark.parametrize("kind", ["fully_connected", "star"])
 @pytest.mark.parametrize("count", [2, 5])
-def test_who_had_no_time_hears_of_all_again(protocol, kind, count) -> None:
+def test_party_that_missed_its_deadline_catches_up(protocol, kind, count) -> None:
     parties = Parties(protocol, kind, count)
     parties.decide(seconds=lambda party: 0.0 if party == 0 else SECONDS)
     later = [parties.decide() for _ in range(6)]
@@ -193,7 +190,7 @@ def test_who_had_no_time_hears_of_all_again(protocol, kind, count) -> None:
         {"step": "soon", "parties": [1], "demand": None},
     ],
 )
-def test_messages_without_sense_are_ignored(message) -> None:
+def test_malformed_messages_are_ignored(message) -> None:
     names = ["agent_0", "agent_1"]
     partners = Partners.of("distributed_consensus", Topology.generate("ring", names), np.arange(2))
     with MessageBus(backend="local") as bus:

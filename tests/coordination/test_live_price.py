@@ -1,4 +1,4 @@
-"""The price of a real plant: bad readings are counted, and never stop it."""
+"""Live prices: bad readings are counted and never stop the plant."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.coordination.small_plants import problem
         ([1.0, 2.0], Fault.UNREADABLE, "for each resource"),
         ("cheap", Fault.UNREADABLE, "finite number"),
         ([50.5], Fault.ABSURD, "within ±50, got [50.5]"),
-        ([-50.5], Fault.ABSURD, "unit of the training"),
+        ([-50.5], Fault.ABSURD, "same unit as the prices in training"),
     ],
 )
 def test_a_bad_price_keeps_the_last_good_one_and_warns_once(tmp_path, caplog, bad, fault, advice) -> None:
@@ -39,12 +39,12 @@ def test_a_bad_price_keeps_the_last_good_one_and_warns_once(tmp_path, caplog, ba
     assert advice in warning
 
 
-def test_before_the_first_good_price_the_mean_weight_is_shown(tmp_path: Path) -> None:
+def test_mean_weight_is_used_until_the_first_valid_price(tmp_path: Path) -> None:
     assert Service(traced(tmp_path), price=[210.0]).shown_price == (0.5, False)
     assert Service(traced(tmp_path, slack=True)).shown_price == (0.5, False)
 
 
-def test_other_agents_see_a_price_of_zero_on_a_plant_without_one(tmp_path: Path) -> None:
+def test_non_slack_agents_see_zero_if_the_plant_has_no_price(tmp_path: Path) -> None:
     for section in (traced(tmp_path), problem(gpu=10.0)):
         plant = Service(section)
         plant.step()

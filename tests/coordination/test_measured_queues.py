@@ -37,7 +37,7 @@ def hour_shown(plant: Service, ahead: int = 0) -> float:
     return round(math.atan2(sine, cosine) / math.tau * 24.0 % 24.0, 6)
 
 
-def test_overdue_work_stays_most_urgent_and_is_late_once(tmp_path: Path) -> None:
+def test_overdue_work_stays_most_urgent_and_counts_as_late_once(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=4.0)
     seen = [(timeliness(plant.step()), due(plant)) for _ in range(9)]  # beyond two episodes
     assert seen[:3] == [((0, 0), [0, 4, 4]), ((0, 0), [4, 4, 4]), ((0, 4), [4, 4, 4])]
@@ -48,7 +48,7 @@ def test_overdue_work_stays_most_urgent_and_is_late_once(tmp_path: Path) -> None
     assert due(plant) == [0, 2, 2]
 
 
-def test_withdrawn_demand_makes_no_work_look_younger(tmp_path: Path) -> None:
+def test_withdrawn_demand_is_removed_from_the_newest_work(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=4.0)
     plant.step(then=7.0)
     assert due(plant) == [0, 4, 7]
@@ -59,7 +59,7 @@ def test_withdrawn_demand_makes_no_work_look_younger(tmp_path: Path) -> None:
     assert due(plant) == [0, 0, 2]
 
 
-def test_a_backlog_limit_does_not_renew_patience(tmp_path: Path) -> None:
+def test_backlog_limit_does_not_extend_deadlines(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path, backlog_limit=1.0), pending=9.0)
     assert [timeliness(plant.step()) for _ in range(4)] == [(0, 0), (0, 0), (0, 9), (0, 0)]
 
@@ -68,7 +68,7 @@ def test_a_backlog_limit_does_not_renew_patience(tmp_path: Path) -> None:
     ("includes_usage", "grant", "used", "then", "expected"),
     [
         (False, 4.0, 1.0, 3.0, (1, 3)),  # granted, but still in the queue
-        (False, 4.0, 1.0, 0.0, (4, 0)),  # it needed less than it said
+        (False, 4.0, 1.0, 0.0, (4, 0)),  # it needed less than it reported
         (True, 4.0, 1.0, 1.0, (4, 0)),  # three pods ended, and one still runs
         (True, 4.0, 1.0, 4.0, (1, 3)),  # three pods did not fit
         (True, 0.0, 4.0, 4.0, (4, 0)),  # running pods outlast their grant
@@ -99,14 +99,14 @@ def test_the_simulated_plant_reports_dropped_work_as_late(tmp_path: Path) -> Non
     assert Service(problem(gpu=10.0)).step().late is None
 
 
-def test_the_clock_shows_the_trainings_zone(tmp_path: Path) -> None:
+def test_clock_uses_the_training_time_zone(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path, replay={"timezone": "America/Los_Angeles"}))
     assert (hour_shown(plant), hour_shown(plant, ahead=2)) == (5.0, 7.0)  # summer time
     plant.step()
     assert (hour_shown(plant), plant.env.dynamics.steps_per_day) == (6.0, 24.0)
 
 
-def test_a_trace_without_a_zone_is_local_and_no_trace_is_utc(tmp_path, monkeypatch) -> None:
+def test_clock_is_local_for_naive_timestamps_and_utc_otherwise(tmp_path, monkeypatch) -> None:
     try:
         with monkeypatch.context() as patch:
             patch.setenv("TZ", "JST-9")
@@ -123,7 +123,7 @@ def test_a_trace_without_a_zone_is_local_and_no_trace_is_utc(tmp_path, monkeypat
         time.tzset()
 
 
-def test_the_main_problem_runs_on_a_real_plant() -> None:
+def test_gpu_carbon_configuration_runs_on_a_real_plant() -> None:
     two = {"agent_names": ["vc3sl / large", "vc3sl / small"], "patience": 12, "weights": [0.2, 0.2]}
     main = build_config(Path(__file__).parents[2] / "rllib_configs" / "gpu_carbon.yaml", {}).environment
     plant = Service(main.held_out().model_copy(update={**two, "num_agents": 2}), price=[0.3])
@@ -133,11 +133,11 @@ def test_the_main_problem_runs_on_a_real_plant() -> None:
 
 
 @pytest.mark.parametrize(("slack", "steps"), [(True, 3), (False, 6)])
-def test_only_slack_agents_count_patience_in_the_trainings_steps(tmp_path, slack: bool, steps: int) -> None:
+def test_only_slack_agents_count_deadlines_in_training_steps(tmp_path, slack: bool, steps: int) -> None:
     assert Service(traced(tmp_path, slack=slack), HOUR / 2).env.dynamics.patience.tolist() == [steps, steps]
 
 
-def test_a_trace_that_is_not_on_this_machine_is_not_needed(tmp_path: Path) -> None:
+def test_plant_runs_without_the_training_trace(tmp_path: Path) -> None:
     section = traced(tmp_path, replay={"timezone": "Asia/Tokyo"})
     (tmp_path / "demand.csv").unlink()
     plant = Service(section, HOUR / 2, pending=2.0)

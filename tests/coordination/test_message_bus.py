@@ -34,14 +34,14 @@ MakeBus = Callable[..., MessageBus]
 
 @pytest.fixture(scope="module")
 def shared_bus(ray_session: Any) -> Iterator[MessageBus]:
-    """Give one bus to all tests that want no settings of their own: starting actors takes a second."""
+    """Share one bus between the tests that use default settings, because starting actors takes a second."""
     with MessageBus(num_shards=2) as bus:
         yield bus
 
 
 @pytest.fixture(params=["local", pytest.param("ray", marks=pytest.mark.ray)])
 def make_bus(request: pytest.FixtureRequest) -> Iterator[MakeBus]:
-    """Return what makes a bus of the backend under test with agents a, b and c."""
+    """Return a factory for buses on the backend under test, with agents a, b and c by default."""
     buses: list[MessageBus] = []
     borrowed: list[MessageBus] = []
     if request.param == "ray":
@@ -69,7 +69,7 @@ def make_bus(request: pytest.FixtureRequest) -> Iterator[MakeBus]:
 
 
 on_one_backend = pytest.mark.parametrize("make_bus", ["local"], indirect=True)
-"""For what no carrier has a part in."""
+"""Marks a test of behaviour that does not depend on the transport."""
 
 
 def wait_until(condition: Callable[[], bool], seconds: float = 10.0) -> bool:
@@ -84,7 +84,7 @@ def wait_until(condition: Callable[[], bool], seconds: float = 10.0) -> bool:
 # -- reliable messages ----
 
 
-def test_messages_arrive_once_in_order_and_as_they_were(make_bus: MakeBus) -> None:
+def test_messages_arrive_once_in_order_and_unchanged(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     message = {"type": "request", "amount": [1.5]}
     assert bus.send("a", "b", message)
@@ -105,7 +105,7 @@ def test_an_agent_may_send_to_itself(make_bus: MakeBus) -> None:
     assert bus.receive("a") == {"n": 1}
 
 
-def test_threads_send_and_receive_at_once(make_bus: MakeBus) -> None:
+def test_concurrent_threads_lose_and_duplicate_nothing(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=50, num_shards=2, timeout=60.0)
     history = History()
     count = 400
@@ -129,7 +129,7 @@ def test_threads_send_and_receive_at_once(make_bus: MakeBus) -> None:
     bus.flush()
     report = history.check()
     assert report.lost == report.duplicated == report.never_sent == [], str(report)
-    assert report.sent == 6 * count  # order across two threads of one recipient is theirs, not the bus's
+    assert report.sent == 6 * count  # the bus does not order two threads of one recipient
 
 
 def messages(envelopes: list[Envelope]) -> list[dict[str, Any]]:
@@ -137,7 +137,7 @@ def messages(envelopes: list[Envelope]) -> list[dict[str, Any]]:
 
 
 @on_one_backend
-def test_many_are_sent_and_received_at_once(make_bus: MakeBus) -> None:
+def test_messages_can_be_sent_and_received_in_batches(make_bus: MakeBus) -> None:
     bus = make_bus()
     items = [("b", {"n": 1}), ("c", {"n": 2}), ("b", {"n": 4})]
     assert bus.send_many("a", items) == [True, True, True]
@@ -148,7 +148,7 @@ def test_many_are_sent_and_received_at_once(make_bus: MakeBus) -> None:
     assert bus.receive_envelopes("c", timeout=0) == []
 
 
-def test_broadcast_reaches_everybody_else(make_bus: MakeBus) -> None:
+def test_broadcast_reaches_every_agent_except_the_sender(make_bus: MakeBus) -> None:
     bus = make_bus("abcd", num_shards=2)
     assert bus.broadcast("b", {"hello": 1}) == ["a", "c", "d"]
     assert [bus.receive(name) for name in "acd"] == [{"hello": 1}] * 3
@@ -156,7 +156,7 @@ def test_broadcast_reaches_everybody_else(make_bus: MakeBus) -> None:
 
 
 @on_one_backend
-def test_envelopes_tell_who_sent_what(make_bus: MakeBus) -> None:
+def test_envelopes_name_sender_and_recipient(make_bus: MakeBus) -> None:
     bus = make_bus()
     bus.send("a", "c", {"n": 1})
     bus.send("b", "c", {"n": 2})
@@ -167,7 +167,7 @@ def test_envelopes_tell_who_sent_what(make_bus: MakeBus) -> None:
 
 
 @on_one_backend
-def test_peeking_hands_nothing_over(make_bus: MakeBus) -> None:
+def test_get_message_queue_does_not_consume_messages(make_bus: MakeBus) -> None:
     bus = make_bus()
     for number in range(3):
         bus.send("a", "b", {"n": number})
@@ -177,7 +177,7 @@ def test_peeking_hands_nothing_over(make_bus: MakeBus) -> None:
 
 
 @on_one_backend
-def test_arrays_and_tensors_arrive_as_they_were(make_bus: MakeBus) -> None:
+def test_arrays_and_tensors_arrive_unchanged(make_bus: MakeBus) -> None:
     bus = make_bus()
     large = np.random.default_rng(0).random((300, 300))
     message = {"large": large, "strided": large[::2, ::3], "nested": [{"tensor": torch.ones(2, 3)}]}
@@ -189,17 +189,17 @@ def test_arrays_and_tensors_arrive_as_they_were(make_bus: MakeBus) -> None:
     np.testing.assert_array_equal(got["large"], copy)
     np.testing.assert_array_equal(got["strided"], copy[::2, ::3])
     assert torch.equal(got["nested"][0]["tensor"], torch.ones(2, 3))
-    got["large"] += 1.0  # arrays are the receiver's own
+    got["large"] += 1.0  # the received array is a writable copy
 
 
 # -- bounds ----
 
 
-def test_a_full_queue_pushes_back_until_there_is_room(make_bus: MakeBus) -> None:
+def test_full_queue_applies_backpressure(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=3)
     assert [bus.send("a", "b", {"n": n}, timeout=0) for n in range(5)] == [True, True, True, False, False]
-    assert not bus.send("c", "b", {"n": 5}, timeout=0.05), "a full queue is full for everybody"
-    assert bus.send("a", "c", {"n": 0}, timeout=0), "another's queue is not"
+    assert not bus.send("c", "b", {"n": 5}, timeout=0.05), "the limit applies to all senders"
+    assert bus.send("a", "c", {"n": 0}, timeout=0), "other recipients are unaffected"
     assert bus.receive("b") == {"n": 0}
     assert bus.send("c", "b", {"n": 6}, timeout=10.0)
     assert [bus.receive("b")["n"] for _ in range(3)] == [1, 2, 6]  # type: ignore[index]
@@ -233,7 +233,7 @@ def test_a_batch_that_exceeds_the_queue_waits_for_room_and_stays_in_order() -> N
         assert bus.stats()["outstanding"] == 0
 
 
-def test_whoever_sends_receives_or_is_sent_to_is_known(make_bus: MakeBus) -> None:
+def test_agents_are_registered_on_first_use(make_bus: MakeBus) -> None:
     bus = make_bus("", timeout=6.0)
     assert bus.send("ann", "bob", {"n": 1})
     assert bus.receive("bob") == {"n": 1}
@@ -247,7 +247,7 @@ def test_whoever_sends_receives_or_is_sent_to_is_known(make_bus: MakeBus) -> Non
         bus.unregister("bobby")
 
 
-def test_what_an_agent_leaves_behind_goes_back(make_bus: MakeBus) -> None:
+def test_unregistering_turns_undelivered_messages_into_dead_letters(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     for number in range(3):
         assert bus.send("a", "b", {"n": number})
@@ -271,7 +271,7 @@ def test_what_an_agent_leaves_behind_goes_back(make_bus: MakeBus) -> None:
 # -- acknowledging ----
 
 
-def test_manual_agents_acknowledge_when_they_say_so(make_bus: MakeBus) -> None:
+def test_manual_mode_keeps_messages_outstanding_until_acknowledged(make_bus: MakeBus) -> None:
     bus = make_bus("a", timeout=6.0)
     bus.register("m", acknowledge="manual")
     for number in range(3):
@@ -289,7 +289,7 @@ def test_manual_agents_acknowledge_when_they_say_so(make_bus: MakeBus) -> None:
 
 
 @on_one_backend
-def test_a_new_life_with_marks_gets_what_they_do_not_cover(make_bus: MakeBus) -> None:
+def test_marks_record_deliveries_and_malformed_marks_are_rejected(make_bus: MakeBus) -> None:
     bus = make_bus("a")
     bus.register("m", acknowledge="manual")
     for number in range(4):
@@ -297,14 +297,14 @@ def test_a_new_life_with_marks_gets_what_they_do_not_cover(make_bus: MakeBus) ->
     assert [bus.receive("m") for _ in range(2)] == [{"n": 0}, {"n": 1}]
     assert bus.marks("m")["handed"]
     with pytest.raises(
-        BusArgumentError, match=r"marks: must be what bus\.marks\(agent_id\) returned, got \{'a': 3\}"
+        BusArgumentError, match=r"marks: must be a result of bus\.marks\(agent_id\), got \{'a': 3\}"
     ):
         bus.acknowledge("m", {"a": 3})
 
 
 @on_one_backend
 @pytest.mark.parametrize("mode", ["auto", "manual"])
-def test_a_message_that_cannot_be_handled_goes_back_and_the_agent_lives(make_bus: MakeBus, mode: Any) -> None:
+def test_rejected_message_becomes_a_dead_letter(make_bus: MakeBus, mode: Any) -> None:
     bus = make_bus("a", timeout=6.0)
     bus.register("m", acknowledge=mode)
     for number in range(3):
@@ -322,14 +322,14 @@ def test_a_message_that_cannot_be_handled_goes_back_and_the_agent_lives(make_bus
 
 
 class Unreadable:
-    """Encodes well, and raises when it is decoded."""
+    """An object that pickles without error but raises when it is unpickled."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         return int, ("not a number",)
 
 
 @on_one_backend
-def test_a_message_that_cannot_be_decoded_goes_back(make_bus: MakeBus) -> None:
+def test_undecodable_message_becomes_a_dead_letter(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     bus.send("a", "b", {"poison": Unreadable()})
     bus.send("a", "b", {"n": 1})
@@ -340,11 +340,11 @@ def test_a_message_that_cannot_be_decoded_goes_back(make_bus: MakeBus) -> None:
     assert letter.message is None
 
 
-# -- what may happen to a process ----
+# -- interrupts and forks ----
 
 
 def interrupt(call: Callable[[], object], at: int) -> bool:
-    """Press Ctrl-C where Python looks for it for the n-th time in the bus; return whether it came so far."""
+    """Raise `KeyboardInterrupt` at the bus's n-th interruptible point; return whether it was reached."""
     remaining = at
 
     def on_event(frame: FrameType, event: str, _: object) -> None:
@@ -365,8 +365,8 @@ def interrupt(call: Callable[[], object], at: int) -> bool:
     return False
 
 
-def test_a_bus_outlives_control_c() -> None:
-    """Wherever it comes, nothing that was admitted is lost, doubled or reordered, and others go on."""
+def test_bus_survives_keyboard_interrupt_at_any_point() -> None:
+    """No admitted message is lost, duplicated or reordered, and other agents keep working."""
     at = 0
     interrupted = True
     while interrupted:
@@ -387,12 +387,14 @@ def test_a_bus_outlives_control_c() -> None:
             while not got or got[-1] != {"n": 2}:
                 got.append(bus.receive("b"))
             numbers = [message["n"] for message in got]
-            assert numbers in ([0, 1, 2], [0, 2], [1, 2]), f"{at}: {numbers}"  # one may be lost with the call
+            assert numbers in ([0, 1, 2], [0, 2], [1, 2]), (
+                f"{at}: {numbers}"
+            )  # the interrupted call may lose one
             bus.flush()
     assert at > 50
 
 
-def test_a_forked_process_is_told_to_open_a_bus_of_its_own(make_bus: MakeBus, tmp_path: Path) -> None:
+def test_forked_process_cannot_use_its_parents_bus(make_bus: MakeBus, tmp_path: Path) -> None:
     bus = make_bus("ab", journal=tmp_path / "journal")
     assert bus.send("a", "b", {"n": 1})
     child = os.fork()
@@ -409,7 +411,7 @@ def test_a_forked_process_is_told_to_open_a_bus_of_its_own(make_bus: MakeBus, tm
     assert [bus.receive("b"), bus.receive("b")] == [{"n": 1}, {"n": 3}]
 
 
-def test_large_messages_are_bounded_by_their_bytes_and_let_small_ones_pass(make_bus: MakeBus) -> None:
+def test_byte_limit_for_one_recipient_does_not_block_others(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=20.0)
     large = {"x": b"z" * (2**24 - 100)}
     admitted = [bus.send("a", "b", large, timeout=0) for _ in range(8)]
@@ -421,11 +423,11 @@ def test_large_messages_are_bounded_by_their_bytes_and_let_small_ones_pass(make_
     assert bus.send("a", "b", large)
 
 
-# -- the newest values ----
+# -- latest values ----
 
 
 @on_one_backend
-def test_only_the_newest_value_is_kept(make_bus: MakeBus) -> None:
+def test_only_the_latest_value_is_kept(make_bus: MakeBus) -> None:
     bus = make_bus(num_shards=2)
     assert bus.latest("a", "state") is None
     bus.publish("a", "state", {"x": 1})
@@ -441,7 +443,7 @@ def test_only_the_newest_value_is_kept(make_bus: MakeBus) -> None:
     ]
 
 
-def test_topics_end_with_their_agent(make_bus: MakeBus) -> None:
+def test_unregistering_drops_an_agents_topics(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0, num_shards=1)
     for topic in "xyz":
         bus.publish("a", topic, {})
@@ -451,7 +453,7 @@ def test_topics_end_with_their_agent(make_bus: MakeBus) -> None:
     assert wait_until(lambda: bus.stats()["shards"][0]["topics"] == 0)
 
 
-def test_of_too_many_topics_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_topics_are_dropped_beyond_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.coordination.bus.wire.MAX_TOPICS", 3)
     with MessageBus(backend="local") as bus:
         for topic in "xyzxu":
@@ -459,7 +461,7 @@ def test_of_too_many_topics_the_oldest_are_forgotten(monkeypatch: pytest.MonkeyP
         assert [topic for topic in "xyzu" if bus.latest("a", topic)] == ["x", "z", "u"]
 
 
-def test_waiting_for_ever(make_bus: MakeBus) -> None:
+def test_infinite_timeout_waits_until_data_arrives(make_bus: MakeBus) -> None:
     bus = make_bus()
     sending = threading.Timer(0.2, lambda: bus.send("a", "b", {"x": 1}))
     sending.start()
@@ -471,7 +473,7 @@ def test_waiting_for_ever(make_bus: MakeBus) -> None:
     publishing.join()
 
 
-def test_waiting_for_versions(make_bus: MakeBus) -> None:
+def test_latest_many_waits_for_the_minimum_version(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     bus.publish("a", "s", {"round": 1}, version=1)
     bus.publish("b", "s", {"round": 1}, version=1)
@@ -487,11 +489,11 @@ def test_waiting_for_versions(make_bus: MakeBus) -> None:
 
 
 @on_one_backend
-def test_messages_that_cannot_be_sent(make_bus: MakeBus) -> None:
+def test_invalid_messages_are_rejected(make_bus: MakeBus) -> None:
     bus = make_bus()
     with pytest.raises(MessageError, match=r"message: must be a dict, got list"):
         bus.send("a", "b", [1])  # type: ignore[arg-type]
-    with pytest.raises(MessageError, match=r"must be what pickle can encode, got 'lock': lock"):
+    with pytest.raises(MessageError, match=r"must be picklable, got 'lock': lock"):
         bus.send("a", "b", {"fine": 1, "lock": threading.Lock()})
     with pytest.raises(MessageError, match=r"at most 16,777,216 bytes, got 24,000,"):
         bus.send("a", "b", {"data": np.zeros(3_000_000)})
@@ -501,7 +503,7 @@ def test_messages_that_cannot_be_sent(make_bus: MakeBus) -> None:
 
 
 @on_one_backend
-def test_arguments_out_of_range(make_bus: MakeBus) -> None:
+def test_out_of_range_arguments_are_rejected(make_bus: MakeBus) -> None:
     bus = make_bus()
     with pytest.raises(BusArgumentError, match=r"timeout: must be seconds of at least 0, got -1"):
         bus.receive("a", timeout=-1)
@@ -516,7 +518,8 @@ def test_arguments_out_of_range(make_bus: MakeBus) -> None:
     with pytest.raises(BusArgumentError, match=r"acknowledge: must be 'auto' or 'manual', got 'never'"):
         bus.register("d", acknowledge="never")  # type: ignore[arg-type]
     with pytest.raises(
-        DuplicateAgentError, match=r"agent_id: must be new, got 'a', which is registered here"
+        DuplicateAgentError,
+        match=r"agent_id: must be unique, got 'a', which is already registered in this process",
     ):
         bus.register("a")
 
@@ -524,18 +527,18 @@ def test_arguments_out_of_range(make_bus: MakeBus) -> None:
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"timeout": -1.0}, "timeout: must be seconds above 0, got -1.0"),
+        ({"timeout": -1.0}, "timeout: must be a positive number of seconds, got -1.0"),
         ({"backend": "carrier pigeon"}, "backend: must be 'ray' or 'local', got 'carrier pigeon'"),
         ({"max_queue_size": 0}, "max_queue_size: must be a whole number of at least 1, got 0"),
         ({"num_shards": 1.5}, "num_shards: must be a whole number of at least 1, or None .* got 1.5"),
     ],
 )
-def test_settings_out_of_range(options: dict[str, Any], message: str) -> None:
+def test_out_of_range_settings_are_rejected(options: dict[str, Any], message: str) -> None:
     with pytest.raises(BusArgumentError, match=message):
         MessageBus(**({"backend": "local"} | options))
 
 
-def test_a_closed_bus_says_so_and_wakes_who_waits(make_bus: MakeBus) -> None:
+def test_close_wakes_blocked_receivers_and_later_calls_raise(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     raised: list[str] = []
 
@@ -568,7 +571,7 @@ def test_a_closed_bus_says_so_and_wakes_who_waits(make_bus: MakeBus) -> None:
 # -- the journal ----
 
 
-def test_a_journal_outlives_sender_and_bus(make_bus: MakeBus, tmp_path: Path) -> None:
+def test_journaled_messages_survive_closing_the_bus(make_bus: MakeBus, tmp_path: Path) -> None:
     bus = make_bus("ab", journal=tmp_path / "journal")
     assert bus.send_many("a", [("b", {"n": n}) for n in range(5)]) == [True] * 5
     assert messages(bus.receive_envelopes("b", 2)) == [{"n": 0}, {"n": 1}]
@@ -578,11 +581,11 @@ def test_a_journal_outlives_sender_and_bus(make_bus: MakeBus, tmp_path: Path) ->
     assert [second.receive("b") for _ in range(3)] == [{"n": 2}, {"n": 3}, {"n": 4}]
     second.flush()
     second.close()
-    assert list((tmp_path / "journal").iterdir()) == [], "what is settled needs no file"
+    assert list((tmp_path / "journal").iterdir()) == [], "a fully settled journal leaves no file"
 
 
-def test_a_bus_without_actors_has_none_to_kill() -> None:
+def test_local_bus_has_no_shard_actor_to_kill() -> None:
     with MessageBus(backend="local") as bus:
         assert "shards" not in bus.stats(shards=False)
-        with pytest.raises(BusArgumentError, match="must be of the 0 actors of the bus, got 0"):
+        with pytest.raises(BusArgumentError, match=r"index of a bus actor \(a local bus has none\), got 0"):
             bus.kill_shard(0)

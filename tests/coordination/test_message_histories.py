@@ -1,4 +1,4 @@
-"""The checker finds planted faults, and nothing in histories that keep the promise."""
+"""The history checker finds injected faults, and accepts valid histories."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.coordination.message_histories import History
 
 
 def history(*events: tuple[str, int]) -> History:
-    """Return a history from a to b."""
+    """Return a history of messages from agent a to agent b."""
     return History([(kind, "a", "b", value) for kind, value in events])
 
 
@@ -20,7 +20,7 @@ def values(entries: list[tuple[str, str, int]]) -> list[int]:
 
 
 @given(st.lists(st.sampled_from(["received", "dead", "refused"]), max_size=30), st.data())
-def test_kept_promises_pass_however_histories_interleave(fates: list[str], data: st.DataObject) -> None:
+def test_valid_histories_pass_in_any_interleaving(fates: list[str], data: st.DataObject) -> None:
     sends = [("refused" if fate == "refused" else "sent", value) for value, fate in enumerate(fates)]
     ends = [(fate, value) for value, fate in enumerate(fates) if fate == "received"]
     letters = data.draw(
@@ -32,7 +32,7 @@ def test_kept_promises_pass_however_histories_interleave(fates: list[str], data:
 
 
 @given(st.integers(2, 20), st.data())
-def test_every_planted_fault_is_found_and_named(count: int, data: st.DataObject) -> None:
+def test_every_injected_fault_is_reported(count: int, data: st.DataObject) -> None:
     at = data.draw(st.integers(0, count - 2))
     sends = [("sent", value) for value in range(count)]
     receipts = [("received", value) for value in range(count)]
@@ -55,34 +55,34 @@ def test_a_refused_message_must_not_arrive() -> None:
     assert values(history(("refused", 1), ("received", 1)).check().never_sent) == [1]
 
 
-def test_a_send_without_an_answer_may_arrive_or_not() -> None:
+def test_send_with_unknown_outcome_may_or_may_not_arrive() -> None:
     assert history(("maybe", 1), ("sent", 2), ("received", 2)).check().ok
     assert history(("maybe", 1), ("sent", 2), ("received", 1), ("received", 2)).check().ok
 
 
-def test_orders_of_different_senders_are_their_own() -> None:
-    found = History()
+def test_order_is_checked_per_sender() -> None:
+    combined = History()
     for sender in "ab":
         for value in (1, 2):
-            found.sent(sender, "c", value)
+            combined.sent(sender, "c", value)
     for sender, value in (("b", 1), ("a", 1), ("a", 2), ("b", 2)):
-        found.received(sender, "c", value)
-    assert found.check().ok
+        combined.received(sender, "c", value)
+    assert combined.check().ok
 
 
-def test_values_must_tell_messages_apart() -> None:
+def test_duplicate_values_are_rejected() -> None:
     with pytest.raises(BusArgumentError, match="unique from 'a' to 'b', got 7 twice"):
         history(("sent", 7), ("sent", 7)).check()
 
 
-def test_the_report_says_what_was_found() -> None:
+def test_report_summarizes_the_violations() -> None:
     text = str(history(*[("sent", value) for value in range(9)]).check())
     assert text.startswith("9 sent, 0 received, 0 dead letters: 9 lost (('a', 'b', 0)")
     assert text.endswith("...)")
     assert "nothing lost" in str(history(("sent", 1), ("received", 1)).check())
 
 
-def test_histories_of_several_processes_are_put_together() -> None:
+def test_histories_of_several_processes_can_be_merged() -> None:
     senders = history(("sent", 1), ("sent", 2))
     receivers = history(("received", 1), ("received", 2))
     receivers.dead("a", "b", 3)

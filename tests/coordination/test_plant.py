@@ -1,4 +1,4 @@
-"""Plants: the simulated one against the environment, and adapters of measured ones."""
+"""The simulated plant compared with the environment, and adapters for measured plants."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def small(**more):
 
 
 @pytest.mark.parametrize("mechanism", ["proportional", "weighted_random", "max_min"])
-def test_the_simulated_plant_is_the_environment(mechanism: str) -> None:
+def test_simulated_plant_matches_the_environment(mechanism: str) -> None:
     section = small(**{"environment.mechanism": mechanism, "environment.credit": "individual"})
     plant = SimulatedPlant(section, 5)
     env = VectorEnvironment(section, 1, autoreset=True)
     env.reset(5)
     rng = np.random.default_rng(0)
-    for step in range(9):  # over the end of an episode
+    for step in range(9):  # past the end of an episode
         state = plant.observe()
         assert state.step == step
         np.testing.assert_array_equal(state.observations, env.observations[0])
@@ -49,7 +49,7 @@ def test_the_simulated_plant_is_the_environment(mechanism: str) -> None:
         assert bool(outcome.episodes) == (step == 5)
 
 
-def test_what_is_allocated_never_exceeds_capacity_and_changes_nothing() -> None:
+def test_allocate_respects_capacity_and_has_no_side_effects() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     first = plant.allocate(state.askable * 100.0)
@@ -59,7 +59,7 @@ def test_what_is_allocated_never_exceeds_capacity_and_changes_nothing() -> None:
         plant.allocate(np.full_like(state.askable, np.nan))
 
 
-def test_grants_that_nobody_asked_for_are_given_without_contention() -> None:
+def test_grants_not_from_allocate_are_applied_without_contention() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     plant.allocate(state.askable * 100.0)
@@ -69,8 +69,8 @@ def test_grants_that_nobody_asked_for_are_given_without_contention() -> None:
     assert not outcome.conflict
 
 
-def test_a_plant_settles_what_agents_did_not_agree_on() -> None:
-    """Their configuration names a protocol; where that fails it is seen, and costs what it costs."""
+def test_plant_ignores_the_configured_protocol_and_reports_conflicts() -> None:
+    """Agents agree before the plant sees their requests, so a failed agreement must show up as a conflict."""
     plant = SimulatedPlant(build_config(None, {**SMALL, "coordination.protocol": "centralized"}), 2)
     grants = plant.allocate(plant.observe().askable)
     outcome = plant.apply(grants)
@@ -78,7 +78,7 @@ def test_a_plant_settles_what_agents_did_not_agree_on() -> None:
     assert outcome.conflict
 
 
-def test_left_to_itself_the_simulated_plant_gives_fair_shares() -> None:
+def test_watch_gives_fair_shares_in_the_simulated_plant() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
     plant.allocate(state.askable * 100.0)
@@ -86,7 +86,7 @@ def test_left_to_itself_the_simulated_plant_gives_fair_shares() -> None:
 
 
 class Bench(MeasuredPlant):
-    """A machine whose queues are known exactly; one unit of grant works one unit off."""
+    """A plant whose queues are known exactly. One granted unit serves one unit of demand."""
 
     def __init__(self, demands: list[list[float]], **measured: object) -> None:
         self.waiting = np.zeros((2, 1))
@@ -112,17 +112,17 @@ class Bench(MeasuredPlant):
         self.time += 0.5
 
 
-def test_measured_demand_is_what_agents_see_and_may_ask_for() -> None:
+def test_measured_demand_limits_the_requests() -> None:
     plant = Bench([[3.0, 5.0], [0.0, 1.0], [-1.0, 0.0]])
     state = plant.observe()
     assert state.askable.tolist() == [[3.0], [5.0]]
     grants = plant.allocate(state.askable)
-    assert grants.tolist() == [[1.5], [2.5]]  # no contention: asking is only talking
+    assert grants.tolist() == [[1.5], [2.5]]  # excess requests cause no contention loss
     outcome = plant.apply(grants)
     assert outcome.served.tolist() == [[1.5], [2.5]]
     assert outcome.load[0, 0] == 2.0
     assert outcome.conflict
-    assert plant.observe().askable.tolist() == [[1.5], [3.5]]  # 2.5 waited, and one more came
+    assert plant.observe().askable.tolist() == [[1.5], [3.5]]  # 2.5 left over, plus one new unit
     plant.apply(np.zeros((2, 1)))
     assert plant.observe().askable.tolist() == [[0.5], [3.5]]  # one was withdrawn
 
@@ -138,7 +138,7 @@ def test_steps_are_as_long_as_the_interval() -> None:
     assert plant.slept[2:] == [0.0, 1.5]
 
 
-def test_measured_capacity_and_presence_act() -> None:
+def test_measured_capacity_and_presence_limit_the_grants() -> None:
     plant = Bench([[3.0, 5.0]], capacity=[[1.0]], price=[2.0], present=[True, False])
     state = plant.observe()
     assert state.present.tolist() == [True, False]
@@ -146,10 +146,10 @@ def test_measured_capacity_and_presence_act() -> None:
     assert plant.allocate(np.array([[3.0], [5.0]])).tolist() == [[1.0], [0.0]]
 
 
-def test_what_a_plant_does_by_itself_is_seen_from_the_shadow_and_nothing_is_set() -> None:
+def test_watch_reports_usage_without_actuating() -> None:
     bench = Bench([[3.0, 5.0], [0.0, 0.0], [1.0, 0.0]])
     assert bench.allocate(bench.observe().askable).tolist() == [[1.5], [2.5]]
-    bench.waiting[:] = [[2.0], [4.5]]  # somebody else sees to it
+    bench.waiting[:] = [[2.0], [4.5]]  # served by the plant's own scheduler
     assert bench.watch().grants.tolist() == [[1.0], [0.5]]
     assert bench.observe().askable.tolist() == [[2.0], [4.5]]
     bench.measured = {"used": [[0.25], [0.5]]}
@@ -158,7 +158,7 @@ def test_what_a_plant_does_by_itself_is_seen_from_the_shadow_and_nothing_is_set(
     assert bench.slept == [2.0, 2.0]
 
 
-def test_a_plant_that_can_only_be_written_to_has_no_shadow() -> None:
+def test_shadow_mode_requires_a_watch_method() -> None:
     class WriteOnly(Plant):
         def apply(self, grants: np.ndarray) -> Effect:
             raise AssertionError
@@ -167,26 +167,26 @@ def test_a_plant_that_can_only_be_written_to_has_no_shadow() -> None:
         WriteOnly(small()).watch()
 
 
-def test_a_measurement_that_fails_leaves_the_model_as_it_was() -> None:
+def test_failed_measurement_leaves_the_model_unchanged() -> None:
     plant = Bench([[3.0, 5.0], [np.nan, 0.0], [0.0, 0.0]])
     before = plant.observe()
     with pytest.raises(PlantError, match="measured demand"):
         plant.apply(np.ones((2, 1)))
     assert plant.observe().step == before.step
     plant.waiting[:] = [[2.0], [4.0]]
-    plant.apply(np.ones((2, 1)))  # again, as the runtime does
+    plant.apply(np.ones((2, 1)))  # retry, as the runtime does
     assert plant.observe().askable.tolist() == [[1.0], [3.0]]
 
 
 @pytest.mark.parametrize(
     ("demand", "measured", "message"),
     [
-        ([np.nan, 1.0], {}, r"measured demand must be zero or more, and no NaN, got nan at \[0, 0\]"),
+        ([np.nan, 1.0], {}, r"measured demand must be non-negative and not NaN, got nan at \[0, 0\]"),
         ([1.0, -1.0], {}, r"got -1.0 at \[1, 0\]"),
         ([1.0, 1.0], {"capacity": [1.0]}, r"measured capacity must have the shape \(1, 1\), got \(1,\)"),
         ([1.0, 1.0], {"price": [np.inf]}, r"measured price must be finite, got inf at \[0\]"),
     ],
 )
-def test_measurements_without_sense_are_named(demand: list[float], measured: dict, message: str) -> None:
+def test_invalid_measurements_are_rejected(demand: list[float], measured: dict, message: str) -> None:
     with pytest.raises(PlantError, match=message):
         Bench([demand], **measured)

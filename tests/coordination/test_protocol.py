@@ -1,4 +1,4 @@
-"""Agents of one process that agree by each strategy, over a bus."""
+"""Coordination of in-process agents with each strategy."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ OVERLAPPING = (("one", [0, 1, 2, 3]), ("two", [3, 4, 5, 6]))
 
 
 class Greedy:
-    """Asks for as much as can be asked for."""
+    """A policy that always requests the maximum."""
 
     def act(self, observation: np.ndarray) -> int:
         return 9
@@ -62,7 +62,7 @@ def team(env: Environment, bus: MessageBus, names=None) -> list[Agent]:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_agents_agree_on_what_the_vectorised_protocol_says(bus, strategy: str) -> None:
+def test_protocol_matches_the_environments_agreement(bus, strategy: str) -> None:
     env = make_env()
     agents = team(env, bus)
     protocol = Protocol(strategy)
@@ -85,10 +85,8 @@ def test_agents_agree_on_what_the_vectorised_protocol_says(bus, strategy: str) -
 @pytest.mark.parametrize("strategy", ["distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", OBJECTIVES)
 @pytest.mark.parametrize("present", [range(7), [0, 2, 3, 6]])
-def test_agents_that_hear_of_each_other_by_messages_agree_on_the_same(
-    bus, strategy: str, objective: str, present
-) -> None:
-    """As deployed agents do, each in a process of its own."""
+def test_protocol_matches_negotiation_by_messages(bus, strategy: str, objective: str, present) -> None:
+    """Deployed agents negotiate this way, each in its own process."""
     groups = [{"name": name, "agents": members, "limits": {"cpu": 10.0}} for name, members in OVERLAPPING]
     problem = {
         "environment.num_agents": 7,
@@ -134,7 +132,7 @@ def test_agents_that_hear_of_each_other_by_messages_agree_on_the_same(
         ("distributed_consensus", "tree", 15, 15 * 2 * 299),
     ],
 )
-def test_hundreds_of_agents_need_no_messages_here_and_learn_how_many_elsewhere(
+def test_large_groups_send_no_messages_but_report_the_distributed_cost(
     bus, monkeypatch, strategy: str, topology: str, rounds: int, messages: int
 ) -> None:
     calls = Counter[str]()
@@ -156,11 +154,11 @@ def test_hundreds_of_agents_need_no_messages_here_and_learn_how_many_elsewhere(
     for _ in range(3):
         outcome = protocol.coordinate(agents)
     assert (outcome["rounds"], outcome["messages"], outcome["residual"]) == (rounds, messages, 0.0)
-    assert calls == {"publish": 300}  # their states, which they share every now and then
+    assert calls == {"publish": 300}  # only the periodic state sharing
 
 
 class Clock:
-    """A clock that stands still unless somebody takes time."""
+    """A clock that advances only when a test changes ``now``."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
@@ -168,7 +166,9 @@ class Clock:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_a_decision_ends_in_time_and_says_who_had_no_turn(bus, monkeypatch, caplog, strategy: str) -> None:
+def test_agents_without_a_turn_before_the_timeout_are_reported(
+    bus, monkeypatch, caplog, strategy: str
+) -> None:
     clock = Clock(monkeypatch)
     env = make_env()
 
@@ -181,7 +181,7 @@ def test_a_decision_ends_in_time_and_says_who_had_no_turn(bus, monkeypatch, capl
     protocol = Protocol(strategy, timeout=1.5)
     for decision in range(1, 4):
         outcome = protocol.coordinate(agents)
-        assert clock.now == 2.0 * decision  # the second was at work when time was up
+        assert clock.now == 2.0 * decision  # the second agent was still acting at the timeout
         assert list(outcome["faults"]) == env.agent_ids[2:]
         assert outcome["faults"]["agent_4"] == "TimeoutError: no turn within 1.5 s"
         assert outcome["residual"] == 0.6
@@ -189,10 +189,10 @@ def test_a_decision_ends_in_time_and_says_who_had_no_turn(bus, monkeypatch, capl
             assert outcome["intended"]["agent_4"][resource] <= capacity / 5 * (1 + 1e-9)
             granted = sum(amounts[resource] for amounts in outcome["allocation"].values())
             assert 0.0 < granted <= capacity * (1 + 1e-9)
-    assert "3 agents did not decide and ask for their fair share" in caplog.text
+    assert "3 agents failed to act and fall back to their fair share" in caplog.text
 
 
-def test_messages_that_take_too_long_to_take_in_wait_for_the_next_decision(bus, monkeypatch) -> None:
+def test_messages_unread_at_the_time_limit_wait_for_the_next_step(bus, monkeypatch) -> None:
     clock = Clock(monkeypatch)
     env = make_env()
     agents = team(env, bus)
@@ -212,7 +212,7 @@ def test_messages_that_take_too_long_to_take_in_wait_for_the_next_decision(bus, 
     assert [len(agent.messages) for agent in agents] == [1] * 5
 
 
-def test_new_neighbours_are_heard_in_the_next_agreement(bus) -> None:
+def test_topology_changes_apply_to_the_next_agreement(bus) -> None:
     env = make_env(**{"environment.num_agents": 8})
     agents = team(env, bus)
     protocol = Protocol("distributed_consensus")
@@ -226,11 +226,11 @@ def test_new_neighbours_are_heard_in_the_next_agreement(bus) -> None:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_what_is_allocated_never_exceeds_a_capacity(bus, strategy: str) -> None:
+def test_allocation_never_exceeds_a_capacity(bus, strategy: str) -> None:
     env = make_env()
     agents = team(env, bus)
     protocol = Protocol(strategy)
-    for _ in range(12):  # over the end of an episode
+    for _ in range(12):  # past the end of an episode
         outcome = protocol.coordinate(agents)
         for resource, capacity in env.resources.capacities.items():
             granted = sum(amounts[resource] for amounts in outcome["allocation"].values())
@@ -239,8 +239,8 @@ def test_what_is_allocated_never_exceeds_a_capacity(bus, strategy: str) -> None:
 
 
 @pytest.mark.parametrize("strategy", STRATEGIES)
-def test_agents_that_are_not_given_ask_for_nothing_and_separate_nobody(bus, strategy: str) -> None:
-    env = make_env()  # on a ring, where two that are not given are between agent_3 and the others
+def test_omitted_agents_request_nothing_and_do_not_split_the_topology(bus, strategy: str) -> None:
+    env = make_env()  # a ring, in which the two omitted agents separate agent_3 from the others
     agents = team(env, bus, ["agent_0", "agent_1", "agent_3"])
     outcome = Protocol(strategy).coordinate(agents)
     assert outcome["residual"] == 0.0
@@ -250,7 +250,7 @@ def test_agents_that_are_not_given_ask_for_nothing_and_separate_nobody(bus, stra
 
 
 @pytest.mark.parametrize("answer", ["all of it", None, 99, float("nan"), [1, 2], OSError("no model")])
-def test_a_model_that_answers_nonsense_costs_its_own_agent_only(bus, answer, caplog) -> None:
+def test_invalid_action_affects_only_its_own_agent(bus, answer, caplog) -> None:
     class Nonsense:
         def act(self, observation: np.ndarray) -> object:
             if isinstance(answer, Exception):
@@ -269,7 +269,7 @@ def test_a_model_that_answers_nonsense_costs_its_own_agent_only(bus, answer, cap
     assert "their fair share" in caplog.text
 
 
-def test_messages_are_taken_in_before_deciding(bus) -> None:
+def test_messages_are_read_before_agents_act(bus) -> None:
     env = make_env()
     agents = team(env, bus)
     for agent in agents:
@@ -280,7 +280,7 @@ def test_messages_are_taken_in_before_deciding(bus) -> None:
     assert bus.get_message_queue("agent_0") == []
 
 
-def test_agents_decide_in_their_turns(bus) -> None:
+def test_agents_act_in_the_schedulers_order(bus) -> None:
     env = make_env()
     order: list[str] = []
 
@@ -299,18 +299,18 @@ def test_agents_decide_in_their_turns(bus) -> None:
     assert order == [*env.agent_ids, *env.agent_ids[1:], "agent_0"]
 
 
-def test_states_are_the_same_everywhere_after_synchronising(bus) -> None:
+def test_synchronize_shares_all_states_with_all_agents(bus) -> None:
     env = make_env()
     agents = team(env, bus)
     protocol = Protocol()
-    assert protocol.synchronize()  # nobody is there yet
+    assert protocol.synchronize()  # no agents yet
     protocol.initiate(agents)
     for number, agent in enumerate(agents):
         agent.update_state(np.full_like(agent.state, number))
     assert protocol.synchronize()
     for agent in agents:
         others = {other.id: other.state for other in agents if other is not agent}
-        assert set(agent.neighbor_states) == set(others)  # everybody's, over others where need be
+        assert set(agent.neighbor_states) == set(others)  # including non-neighbours
         for name, state in others.items():
             np.testing.assert_array_equal(agent.neighbor_states[name], state)
 
@@ -321,7 +321,7 @@ def test_conflicts_are_resolved_by_the_resolver() -> None:
     assert protocol.resolve_conflicts(claims) == {"a": 2.0, "b": 2.0}
 
 
-def test_there_is_something_to_initiate_where_there_are_agents(bus) -> None:
+def test_initiate_succeeds_only_with_agents(bus) -> None:
     protocol = Protocol()
     assert not protocol.initiate()
     assert protocol.coordinate([])["allocation"] == {}
@@ -329,14 +329,14 @@ def test_there_is_something_to_initiate_where_there_are_agents(bus) -> None:
     assert protocol.initiate()
 
 
-def test_wrong_teams_and_settings_are_refused(bus) -> None:
+def test_invalid_agents_and_settings_are_rejected(bus) -> None:
     one = make_env()
     two = make_env()
     agents = team(one, bus, ["agent_0"])
     with MessageBus(backend="local") as other:
         with pytest.raises(ProtocolError, match="got 2 environments and 2 buses"):
             Protocol().coordinate([*agents, *team(two, other, ["agent_1"])])
-    with pytest.raises(ProtocolError, match="once each, got"):
+    with pytest.raises(ProtocolError, match="must not contain duplicates, got"):
         Protocol().coordinate([*agents, *agents])
     with pytest.raises(ProtocolError, match=r"got 'gosip'\. Did you mean 'gossip'"):
         Protocol("gosip")
@@ -346,7 +346,7 @@ def test_wrong_teams_and_settings_are_refused(bus) -> None:
         Protocol(timeout=0.0)
 
 
-def test_leaving_after_the_bus_was_closed_is_no_error() -> None:
+def test_agents_can_be_closed_after_the_bus() -> None:
     env = make_env()
     with MessageBus(backend="local") as bus:
         agents = team(env, bus)

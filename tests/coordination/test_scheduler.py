@@ -16,17 +16,17 @@ def names(turns):
     return [agent for turn in turns for agent in turn]
 
 
-def test_simultaneous_is_one_turn_of_all():
+def test_simultaneous_puts_all_agents_in_one_turn():
     assert Scheduler().schedule(ABC) == [("a", "b", "c")]
     assert Scheduler().schedule([]) == []
 
 
-def test_round_robin_goes_in_a_circle():
+def test_round_robin_cycles_through_the_agents():
     scheduler = Scheduler("round_robin", slots=2)
     assert [names(scheduler.schedule(ABC)) for _ in range(3)] == [["a", "b"], ["c", "a"], ["b", "c"]]
 
 
-def test_where_all_have_a_turn_the_first_goes_last_next_time():
+def test_round_robin_rotates_the_first_agent_if_all_have_a_turn():
     scheduler = Scheduler("round_robin")
     assert [names(scheduler.schedule(ABC)) for _ in range(4)] == [
         ["a", "b", "c"],
@@ -36,7 +36,7 @@ def test_where_all_have_a_turn_the_first_goes_last_next_time():
     ]
 
 
-def test_who_is_not_ready_keeps_its_place():
+def test_unready_agent_keeps_its_round_robin_position():
     scheduler = Scheduler("round_robin", slots=1)
     assert names(scheduler.schedule(["b", "c", "a"])) == ["b"]
     assert names(scheduler.schedule(["b", "a"])) == ["a"]
@@ -44,7 +44,7 @@ def test_who_is_not_ready_keeps_its_place():
 
 
 @given(st.integers(1, 9), st.integers(1, 9), st.integers(1, 40))
-def test_turns_are_even_over_time(count, slots, steps):
+def test_round_robin_turn_counts_differ_by_at_most_one(count, slots, steps):
     agents = [f"a{i}" for i in range(count)]
     scheduler = Scheduler("round_robin", slots=slots)
     turns = Counter(dict.fromkeys(agents, 0))
@@ -55,14 +55,14 @@ def test_turns_are_even_over_time(count, slots, steps):
     assert max(turns.values()) - min(turns.values()) <= 1
 
 
-def test_random_orders_are_all_as_likely():
+def test_random_orders_are_equally_likely():
     scheduler = Scheduler("random", seed=0)
     seen = Counter(tuple(names(scheduler.schedule(ABC))) for _ in range(3000))
     assert len(seen) == 6
     assert max(abs(count - 500) for count in seen.values()) < 90  # more than four standard deviations
 
 
-def test_equal_seeds_shuffle_alike():
+def test_same_seed_gives_the_same_orders():
     def orders(seed):
         scheduler = Scheduler("random", seed=seed)
         return [names(scheduler.schedule(ABC)) for _ in range(12)]
@@ -71,7 +71,7 @@ def test_equal_seeds_shuffle_alike():
     assert orders(1) != orders(2)
 
 
-def test_priority_goes_from_high_to_low_and_ties_in_the_given_order():
+def test_priority_order_is_descending_and_stable():
     order = Scheduler("priority").schedule(["a", "b", "c", "d"], priorities={"c": 2.0, "d": 1.0, "b": 2.0})
     assert order == [("b",), ("c",), ("d",), ("a",)]
 
@@ -84,8 +84,8 @@ def test_priority_goes_from_high_to_low_and_ties_in_the_given_order():
             lambda: Scheduler("random", slots=0),
             "slots must be a whole number of at least 1, or None for all, got 0",
         ),
-        (lambda: Scheduler(slots=2), "slots must be left out with order 'simultaneous', got 2"),
-        (lambda: Scheduler().schedule(["a", "a"]), "named once each, got"),
+        (lambda: Scheduler(slots=2), "slots must be omitted with order 'simultaneous', got 2"),
+        (lambda: Scheduler().schedule(["a", "a"]), "must not contain duplicates, got"),
         (lambda: Scheduler("random", slots="2"), "slots must be a whole number .* got '2'"),
         (lambda: Scheduler("random", seed=-1), "seed must be a whole number of at least 0, .* got -1"),
         (lambda: Scheduler().schedule("abc"), "agents must be a list of agents' ids, got 'abc'"),
@@ -97,6 +97,6 @@ def test_priority_goes_from_high_to_low_and_ties_in_the_given_order():
         (lambda: Scheduler("priority").schedule(ABC, priorities=[1]), "priorities must be a dict, got"),
     ],
 )
-def test_wrong_settings_and_ranks_are_named(build, message):
+def test_invalid_settings_and_priorities_are_rejected(build, message):
     with pytest.raises(ConfigurationError, match=message):
         build()

@@ -9,7 +9,7 @@ from camac_dra.coordination import MessageBus, StateSync
 from camac_dra.utils.errors import StateSyncError
 
 
-def test_states_are_exchanged_every_few_steps() -> None:
+def test_states_are_exchanged_every_sync_interval() -> None:
     with MessageBus(backend="local") as bus:
         first, second = (StateSync(name, bus, sync_interval=5) for name in "ab")
         first.update({"load": 1.0, "queue": np.arange(3)})
@@ -27,17 +27,17 @@ def test_states_are_exchanged_every_few_steps() -> None:
     assert second.get("nobody") is None
 
 
-def test_states_of_another_topic_are_others() -> None:
+def test_states_on_other_topics_are_not_visible() -> None:
     with MessageBus(backend="local") as bus:
         first, second, third = (StateSync(name, bus, topic=topic) for name, topic in ("ax", "bx", "cy"))
-        for one in (first, second, third):
-            one.update({"of": one.agent_id})
-            one.share()
+        for sync in (first, second, third):
+            sync.update({"of": sync.agent_id})
+            sync.share()
         second.read("abc")
     assert [second.get(name) for name in "abc"] == [{"of": "a"}, {"of": "b"}, None]
 
 
-def test_what_is_no_state_is_refused() -> None:
+def test_invalid_interval_and_state_are_rejected() -> None:
     with MessageBus(backend="local") as bus:
         with pytest.raises(StateSyncError, match="sync_interval must be a whole number of at least 1, got 0"):
             StateSync("a", bus, 0)

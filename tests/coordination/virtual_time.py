@@ -1,4 +1,4 @@
-"""Parties that talk without I/O: threads on a clock that moves when all of them wait, one at a time."""
+"""Simulated communication: threads run one at a time, on a clock that advances when all of them sleep."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from typing import Any
 
-HOP_SECONDS = 0.0005  # seconds from one party to the bus
-POLL_SECONDS = 0.001  # seconds between two looks at whether what is waited for is there
+HOP_SECONDS = 0.0005  # latency between a party and the bus
+POLL_SECONDS = 0.001  # interval between checks for an awaited value
 
 
 class VirtualTime:
-    """Runs functions in threads of which only one goes on at a time: the first that has slept enough."""
+    """Runs functions in threads, one at a time, always resuming the thread with the earliest wake-up time."""
 
     def __init__(self) -> None:
         self.now = 0.0
@@ -26,13 +26,13 @@ class VirtualTime:
         return self.now
 
     def sleep(self, seconds: float) -> None:
-        """Let the others go on for so long."""
+        """Suspend this thread for ``seconds`` of virtual time, letting the others run."""
         turn = self._queue(seconds)
         self._next()
         turn.acquire()
 
     def run(self, functions: Sequence[Callable[[], Any]]) -> list[Any]:
-        """Return what the functions return, all begun at the same time."""
+        """Start all functions at the same virtual time, and return their results."""
         results: dict[int, Any] = {}
 
         def work(number: int, turn: threading.Semaphore) -> None:
@@ -62,8 +62,9 @@ class VirtualTime:
 
 
 class VirtualBus:
-    """The newest-value channel of a bus. While it is ``down``, nobody is heard; what those in ``late`` say
-    comes so many seconds later.
+    """A simulated latest-value channel.
+
+    While it is ``down``, reads return nothing. ``late`` maps senders to extra delays in seconds.
     """
 
     def __init__(self, time: VirtualTime) -> None:
@@ -73,7 +74,7 @@ class VirtualBus:
         self._published: dict[tuple[str, str], list[tuple[float, int, Any]]] = defaultdict(list)
 
     def publish(self, sender: str, topic: str, message: Any, *, version: int) -> None:
-        """Say something, which is there a little later."""
+        """Publish a value, which becomes visible after a short delay."""
         self._published[sender, topic].append(
             (self._time.now + HOP_SECONDS + self.late.get(sender, 0.0), version, message)
         )
@@ -81,7 +82,7 @@ class VirtualBus:
     def latest_many(
         self, keys: Sequence[tuple[str, str]], *, at_least: int | None = None, timeout: float = 0.0
     ) -> list[tuple[int, Any] | None]:
-        """Return what was said last, once it is new enough or time is up."""
+        """Return the latest values once all have reached version ``at_least``, or after ``timeout``."""
         end = self._time.now + timeout
         self._time.sleep(HOP_SECONDS)
         while True:

@@ -1,4 +1,4 @@
-"""How agents agree on what they ask for: one definition for environments and for deployed agents."""
+"""Agreement on resource requests, with one definition shared by environments and deployed agents."""
 
 from camac_dra.coordination.agreement.exchange import (
     TOPIC,
@@ -16,7 +16,7 @@ from camac_dra.coordination.agreement.protocols import (
     make_agreement,
 )
 
-Team = Negotiator  # as released
+Team = Negotiator  # alias kept for backward compatibility
 
 __all__ = [
     "OBJECTIVES",

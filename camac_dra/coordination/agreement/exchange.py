@@ -1,10 +1,11 @@
-"""How processes of agents tell each other what their agents want.
+"""The exchange of demand between the processes that host agents.
 
-Each keeps a table of the newest demand of all. It tells what it knows of this decision, takes in the tables
-of those whom its protocol has it hear, and tells more, until it knows everybody's. Of whom it has not heard
-by then, it asks directly; for whoever is silent stands what it wanted last.
+Each process keeps a table of every party's latest demand. In each round it publishes the entries for the
+current decision, and merges the tables of the peers that its protocol assigns to it, until the table is
+complete. It then reads any missing parties directly. For a party that is still silent, it uses the last known
+demand.
 
-Axes: P parties (processes, or agents by themselves), K capacity groups, C classes of agents that draw on the
+Axes: P parties (processes, or standalone agents), K capacity groups, C classes of agents that draw on the
 same groups (see `market.Clearing`), L prices, R resources.
 """
 
@@ -30,41 +31,39 @@ from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.base import NonNegative, Probability, Section, Seed
 
 TOPIC = "demand"
-"""Of the tables on the newest-value channel."""
+"""The bus topic on which the demand tables are published."""
 
 VersionedMessage: TypeAlias = tuple[int, Mapping[str, Any]]  # version, message
 Result = TypeVar("Result")
 Play: TypeAlias = Generator[None, None, Result]
-"""One party's part in a decision; it pauses whenever it has told something that others may wait for."""
+"""A coroutine for one party's side of a decision. It yields after each publication, to let its peers run."""
 
-_WAIT_FRACTION = 0.2  # share of a decision's time in which somebody silent is waited for
-_RETRY_SECONDS = (
-    0.005  # seconds in which an answer that is there arrives, and after which a lost one is asked for
-)
+_WAIT_FRACTION = 0.2  # fraction of a decision's time spent waiting for a silent party
+_RETRY_SECONDS = 0.005  # enough for an available value to arrive; a lost one is then requested again
 
 
 class MessageFaults(Section):
-    """How much goes wrong, drawn from ``seed``."""
+    """Settings for injecting message loss and delay, drawn at random from ``seed``."""
 
-    drop: Probability = 0.0  # share of the messages that are lost
-    delay: NonNegative = 0.0  # mean seconds by which they come late, exponential
+    drop: Probability = 0.0  # fraction of the messages that are lost
+    delay: NonNegative = 0.0  # mean of the exponentially distributed delay, in seconds
     seed: Seed = 0
 
 
 class Channel:
-    """One party's voice and ear on a topic, on which all parties speak in every decision.
+    """One party's endpoint on a topic to which all parties publish in every decision.
 
-    A process is one party, however many agents it hosts. Who is silent is waited for in one decision, and not
-    again before there is news of it.
+    A process counts as one party, however many agents it hosts. A silent party is waited for in one decision,
+    and then not again until it has been heard from.
 
     Attributes:
-        names: of the P parties: their mailboxes on the bus.
-        party: number of this one among them.
-        party_of: (N,) of each agent.
-        steps: (P,) the newest decision in which each was heard of. Who hears of somebody through others notes
-            it here.
-        awaited: (P,) bool, for whom it is worth while to wait in this decision.
-        clock: tells the time, in seconds.
+        names: the mailbox names of the P parties on the bus.
+        party: the index of this party.
+        party_of: (N,) the party index of each agent.
+        steps: (P,) the latest decision for which each party's data is known. The caller updates it, including
+            for data relayed by other parties.
+        awaited: (P,) bool, the parties to wait for in the current decision.
+        clock: returns the time in seconds.
     """
 
     def __init__(
@@ -78,15 +77,17 @@ class Channel:
         clock: Callable[[], float] = time.monotonic,
         sleep: Callable[[float], None] = time.sleep,
     ) -> None:
-        """Speak for the agents with these numbers.
+        """Create the endpoint for the party that hosts ``agents``.
 
         Args:
-            agents: of this process.
-            homes: of every agent, in their order, the mailbox of its process; this one's is registered.
-            topic: that it is about.
-            bus: carries what is said.
-            faults: faults on purpose; None: none.
-            clock, sleep: the time, in seconds.
+            agents: the indices of the agents in this process.
+            homes: maps every agent, in index order, to its process's mailbox. This process's mailbox must be
+                registered.
+            topic: the bus topic to use.
+            bus: the message bus.
+            faults: the faults to inject, if any.
+            clock: returns monotonic time in seconds.
+            sleep: waits for a number of seconds.
         """
         names, self.party_of = np.unique(list(homes.values()), return_inverse=True)
         self.names: list[str] = names.tolist()
@@ -96,7 +97,7 @@ class Channel:
         self.awaited = np.ones(len(names), bool)
         self._step = -1  # the most recent decision
         self._previous_steps = self.steps.copy()  # ``steps`` at the start of that decision
-        self._answered = np.zeros(len(names), bool)  # whether each said in time what was asked of it
+        self._answered = np.zeros(len(names), bool)  # whether each party published in time
         self._in_partition = np.zeros(len(names), bool)
         self._topic = topic
         self._bus = bus
@@ -107,13 +108,16 @@ class Channel:
         )
 
     def members(self, party: int) -> np.ndarray:
-        """Return the numbers of a party's agents."""
+        """Return the indices of a party's agents."""
         return np.flatnonzero(self.party_of == party)
 
     def begin(self, step: int, deadline: float, cut: Collection[str] = ()) -> float:
-        """Begin a decision that ends by ``deadline``; return until when to wait for others.
+        """Start a decision, and return the time at which to stop waiting for other parties.
 
-        Nothing passes between the parties in ``cut`` and the others.
+        Args:
+            step: the number of the decision.
+            deadline: the `clock` time by which the decision must be complete.
+            cut: the names of the parties on one side of a simulated network partition.
         """
         self.awaited = self._answered | (self.steps >= self._step) | (self.steps > self._previous_steps)
         self._step = step
@@ -124,13 +128,15 @@ class Channel:
         return now + _WAIT_FRACTION * (deadline - now)
 
     def tell(self, version: int, message: dict[str, Any]) -> None:
-        """Say something, in the place of what was said before."""
+        """Publish a message with the given version, replacing this party's previous one."""
         self._bus.publish(self.names[self.party], self._topic, message, version=version)
 
     def hear(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
-        """Return what each of these parties said last, where there is anything.
+        """Wait until time ``until`` for the given parties to publish at least ``version``.
 
-        They have ``until`` to say something of at least this ``version``.
+        Returns:
+            The latest (version, message) by party, which may be older than ``version``. Parties with no
+                available message are omitted.
         """
         received = self._read(parties, version, until)
         self._answered[
@@ -139,7 +145,7 @@ class Channel:
         return received
 
     def look(self, parties: Collection[int]) -> dict[int, VersionedMessage]:
-        """Return what each of these parties said last, without waiting for more."""
+        """Return the latest available (version, message) of each given party, without waiting for updates."""
         return self._read(parties, 0, self.clock() + _RETRY_SECONDS)
 
     def _read(self, parties: Collection[int], version: int, until: float) -> dict[int, VersionedMessage]:
@@ -164,7 +170,7 @@ class Channel:
         return received
 
     def _draw_delay(self) -> float:
-        """Draw the seconds by which a message comes late on purpose; infinite where it is lost."""
+        """Draw a message's injected delay in seconds, which is infinite if the message is dropped."""
         if self._faults.drop and self._rng.random() < self._faults.drop:
             return math.inf
         return float(self._rng.exponential(self._faults.delay)) if self._faults.delay else 0.0
@@ -172,18 +178,18 @@ class Channel:
 
 @dataclass(frozen=True, slots=True)
 class Toll:
-    """What some agents told each other in a decision: to agree, and what they learned to say."""
+    """The communication cost of one decision, for both the agreement and the agents' learned messages."""
 
     rounds: int = 0
-    messages: int = 0  # heard
+    messages: int = 0  # messages received
     message_bytes: int = 0
-    residual: float = 0.0  # share of the others whose demand of this decision is not known; 0 where all agree
-    learned_messages: int = 0  # sent, one to each agent that listens
+    residual: float = 0.0  # fraction of the parties whose current demand is unknown; 0 at full agreement
+    learned_messages: int = 0  # messages sent, counted once per listening agent
     learned_bytes: int = 0
-    missed_messages: int = 0  # learned ones that were not there in time: the last one heard took their place
+    missed_messages: int = 0  # learned messages that were late, so that the previous one was used
 
     def __add__(self, other: Toll) -> Toll:
-        """Return what two parts of a decision took: rounds at the same time, messages in all."""
+        """Combine two concurrent costs: take the maximum of rounds and residuals, and sum the rest."""
         return Toll(
             max(self.rounds, other.rounds),
             self.messages + other.messages,
@@ -196,20 +202,20 @@ class Toll:
 
 
 class Exchange:
-    """One party's part. Used from one thread."""
+    """One party's side of the demand exchange. Not thread-safe."""
 
     def __init__(self, channel: Channel, partners: Partners, usual: FloatArray) -> None:
-        """Exchange over a channel of the topic ``TOPIC``.
+        """Create the exchange.
 
         Args:
-            channel: of this party.
-            partners: who hears whom.
-            usual: (P, C, L, R) what stands for a party until it is heard for the first time.
+            channel: this party's channel on the topic ``TOPIC``.
+            partners: the peers that each party reads in each round.
+            usual: (P, C, L, R) the demand assumed for each party until its first message arrives.
         """
         self._channel = channel
         self._partners = partners
-        self._demand = np.array(usual, np.float64)  # (P, C, L, R), of the decisions ``channel.steps``
-        self._versions = len(self._demand) + 1  # of a decision: one for each round that there may be
+        self._demand = np.array(usual, np.float64)  # (P, C, L, R), as of ``channel.steps``
+        self._versions = len(self._demand) + 1  # versions per decision: one per possible round
 
     def play(
         self,
@@ -220,10 +226,20 @@ class Exchange:
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
     ) -> Play[tuple[FloatArray, Toll]]:
-        """Return what all want together (C, L, R) in decision ``step``, of which this party wants ``own``.
+        """Exchange demand with the other parties for one decision.
 
-        Parties in ``gone`` are known to be dead and want nothing. Nothing passes between those in ``cut`` and
-        the others. A fifth of the time until ``deadline`` is left for somebody silent, and only once.
+        This is a generator; run it with `play_together`. A silent party is waited for in only one decision,
+        for a fifth of the time remaining until ``deadline``.
+
+        Args:
+            step: the number of the decision.
+            own: (C, L, R) this party's demand.
+            deadline: the time on the channel's clock by which the decision must be complete.
+            gone: the names of parties known to be dead, whose demand counts as zero.
+            cut: the names of the parties on one side of a simulated network partition.
+
+        Returns:
+            The total demand (C, L, R) of all live parties, and the communication cost.
         """
         channel = self._channel
         me = self._channel.party
@@ -238,7 +254,7 @@ class Exchange:
         responsive = np.flatnonzero(alive & channel.awaited).tolist()
         first = step * self._versions
         last = (step + 1) * self._versions - 1
-        single_round = self._partners.is_single_round  # then nobody has to wait for more than the first word
+        single_round = self._partners.is_single_round  # if so, the first publication is also the final one
         while (
             (channel.steps[responsive] < step).any() and rounds < len(responsive) and channel.clock() < until
         ):
@@ -248,21 +264,21 @@ class Exchange:
             self._merge(channel.hear(partners, first + rounds, until))
             rounds += 1
         if not single_round or not rounds:
-            self._publish(last)  # nobody has to wait for more
+            self._publish(last)  # the final version releases any peer waiting for a later round
             yield
         self._merge(channel.look(np.flatnonzero(alive & (channel.steps < step)).tolist()))
         missing = float((channel.steps[alive] < step).mean())
         return self._demand[alive].sum(axis=0), Toll(rounds, self._messages, self._bytes, missing)
 
     def _publish(self, version: int) -> None:
-        """Tell what is known of this decision."""
+        """Publish the entries of the demand table that are current for this decision."""
         step = self._step
         known = self._channel.steps >= step  # (P,)
         message = {"step": step, "parties": np.flatnonzero(known), "demand": self._demand[known]}
         self._channel.tell(version, message)
 
     def _merge(self, received: Mapping[int, VersionedMessage]) -> None:
-        """Keep what is newer than what is known; ignore what makes no sense."""
+        """Merge newer entries from the received tables, ignoring malformed messages."""
         known = self._channel.steps
         for _, message in received.values():
             step, parties, demand = (message.get(name) for name in ("step", "parties", "demand"))
@@ -278,17 +294,17 @@ class Exchange:
                 continue
             self._messages += 1
             self._bytes += demand.nbytes
-            step = min(step, self._step + 1)  # others may be ahead, by one decision
+            step = min(step, self._step + 1)  # a peer may be at most one decision ahead
             newer = known[parties] < step
             self._demand[parties[newer]] = demand[newer]
             known[parties[newer]] = step
 
 
 class Negotiator:
-    """Agrees with other processes on what its agents ask for.
+    """Negotiates the requests of one process's agents with the other processes.
 
     Attributes:
-        level: (n or 1, R) the price that these agents found last, see `market.price_at`.
+        level: (n or 1, R) the clearing price level of the last agreement; see `market.price_at`.
     """
 
     def __init__(
@@ -300,17 +316,17 @@ class Negotiator:
         *,
         bids: bool = False,
     ) -> None:
-        """Speak for the agents of the channel's party (n,).
+        """Create a negotiator for the n agents of the channel's party.
 
         Args:
-            channel: of the topic ``TOPIC``.
-            coordination: says how; its protocol is `distributed_consensus` or `gossip`.
-            topology: who hears whom.
-            constraints: who shares what.
-            bids: whether agents say by themselves what they would take at each of ``market.PRICES``.
+            channel: this party's channel on the topic ``TOPIC``.
+            coordination: the coordination settings. The protocol must be `distributed_consensus` or `gossip`.
+            topology: the agents' communication graph.
+            constraints: the capacity groups and fair shares.
+            bids: whether the agents supply their own demand at each of ``market.PRICES``.
 
         Raises:
-            ConfigurationError: the topology does not suit the protocol.
+            ConfigurationError: the protocol is `distributed_consensus` and the topology is not connected.
         """
         share = np.where(np.isfinite(constraints.fair_share), constraints.fair_share, 0.0)  # (N, R)
         if bids:
@@ -341,20 +357,23 @@ class Negotiator:
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
     ) -> Play[tuple[FloatArray, Toll]]:
-        """Return what these agents ask for (n, R), never above their demand, and what it took to agree.
+        """Agree on the requests for one decision. This is a generator; run it with `play_together`.
 
         Args:
-            step: number of the decision, the same for all processes.
-            demand: (n, L, R) what they would take at each price, see `PriceAgreement.demand`.
-            capacity: (K, R) of this step.
-            deadline: time of the monotonic clock by which the others' demand must be known.
+            step: the number of the decision, which must be the same in all processes.
+            demand: (n, L, R) each agent's demand at each price; see `PriceAgreement.demand`.
+            capacity: (K, R) the capacities in this step.
+            deadline: the monotonic time by which the other parties' demand must be known.
             gone, cut: see `Exchange.play`.
+
+        Returns:
+            The agreed requests (n, R), which never exceed the demand, and the communication cost.
 
         Raises:
             ActionError: a demand is negative or not finite.
         """
         if not (np.isfinite(demand) & (demand >= 0.0)).all():
-            raise ActionError(f"demand must be finite numbers from 0 up, got {demand}")
+            raise ActionError(f"demand must be finite and non-negative, got {demand}")
         own = self._clearing.total(demand[None])[0]  # (C, L, R)
         total, cost = yield from self._exchange.play(step, own, deadline, gone=gone, cut=cut)
         taken, level = self._clearing.taken(demand[None], total[None], capacity[None], self._prices)
@@ -363,7 +382,7 @@ class Negotiator:
 
 
 def play_together(plays: Iterable[Play[Result]]) -> list[Result]:
-    """Play the parts of several parties in one thread, by turns; return what each comes to."""
+    """Run several parties' coroutines round-robin in one thread, and return their results in order."""
     results: dict[int, Result] = {}
     running = dict(enumerate(plays))
     while running:

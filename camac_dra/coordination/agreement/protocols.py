@@ -1,10 +1,10 @@
-"""What agents agree on where they ask for more than there is, and who hears whom until they do.
+"""Agreement protocols, which reduce requests to fit the capacity, and their communication patterns.
 
-Every agent says how much it would take at each of a few prices, and all take what they said for the price
-that just fills the capacity, see `PriceAgreement`. Everybody ends with the same table of everybody's demand,
-so that all find the same price; the protocols differ in who hears whom in a round, and so in what they cost.
+Each agent states its demand at a few prices, and then requests its demand at the price that just fills the
+capacity; see `PriceAgreement`. All agents end up with the same demand table and therefore the same price. The
+protocols differ only in which peers exchange tables in each round, and so in their cost.
 
-Axes: ... any, B parallel copies, N agents, L prices, R resources.
+Axes: ... any, B parallel environments, N agents, L prices, R resources.
 """
 
 from __future__ import annotations
@@ -25,20 +25,23 @@ from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
-FLOAT_BYTES = 8  # bytes
+FLOAT_BYTES = 8
 OBJECTIVES = AGREEMENTS
-"""What gives way, by `coordination.objective`."""
+"""The rules for reducing excess requests, keyed by `coordination.objective`."""
 
 
 @dataclass(slots=True)
 class ProtocolAgreement:
-    """What environments do between request and contention under a protocol: what agents do that run it.
+    """A protocol's result and cost, computed directly for use inside an environment.
+
+    The environment applies it to the requests before contention. The result is the same as if the agents had
+    run the protocol.
 
     Attributes:
-        objective: what gives way.
-        rounds: exchanges per decision.
-        messages: per decision and copy, one per recipient, where each agent is by itself.
-        bytes: of the arrays in them.
+        objective: the rule for reducing excess requests.
+        rounds: the number of communication rounds per decision.
+        messages: messages per decision and environment, one per recipient, if each agent has its own process.
+        bytes: the total size of the arrays in those messages.
     """
 
     objective: PriceAgreement
@@ -47,25 +50,32 @@ class ProtocolAgreement:
     bytes: int
 
     def __call__(self, requests: FloatArray, context: AgreementContext) -> FloatArray:
-        """Return what is agreed on (B, N, R), never above ``requests`` (B, N, R)."""
+        """Return the agreed requests (B, N, R), which never exceed ``requests`` (B, N, R)."""
         return self.objective(requests, context)
 
 
 def make_agreement(config: Config | Mapping[str, Any]) -> Agreement | None:
-    """Return the agreement that a whole configuration's ``coordination`` section asks for; None: none.
+    """Build the agreement selected by a configuration's ``coordination`` section.
 
-    It holds no state: environments, also in several processes, may share it.
+    An agreement is stateless, so environments can share it, even across processes.
+
+    Args:
+        config: a full configuration, either validated or as a mapping.
+
+    Returns:
+        The agreement, or None if ``coordination.protocol`` is `none`.
 
     Raises:
-        ConfigurationError: a setting is wrong, or the topology does not suit the protocol.
-        TopologyError: a graph file is wrong.
+        ConfigurationError: a setting is invalid, or the protocol is `distributed_consensus` and the topology
+            is not connected.
+        TopologyError: the topology's graph file is invalid.
     """
     full_config = config if isinstance(config, Config) else validated(config)
     return agreement_for(full_config.coordination, full_config.environment)
 
 
 def agreement_for(coordination: CoordinationConfig, environment: EnvironmentConfig) -> Agreement | None:
-    """Return what `make_agreement` does, from the two sections that matter."""
+    """Build an agreement from the two relevant configuration sections; see `make_agreement`."""
     if coordination.protocol == "none":
         return None
     names = environment.agent_ids
@@ -82,21 +92,21 @@ def agreement_among(
     constraints: Constraints,
     topology: Topology | None,
 ) -> ProtocolAgreement:
-    """Return how these agents agree, and what it takes where each is by itself.
+    """Build the agreement for a subset of the agents, with its cost if each has its own process.
 
     Args:
-        agents: their numbers, ascending; the problem's other agents want nothing and are not heard.
-        coordination: says how; its protocol is not `none`.
-        constraints: who shares what.
-        topology: who hears whom; None where that does not matter to the protocol.
+        agents: the agents' indices, ascending. All other agents request nothing and send no messages.
+        coordination: the coordination settings. The protocol must not be `none`.
+        constraints: the capacity groups and fair shares.
+        topology: the communication graph, or None if the protocol does not use it.
 
     Raises:
-        ConfigurationError: the topology does not suit the protocol.
+        ConfigurationError: the protocol is `distributed_consensus` and the topology is not connected.
     """
     objective = OBJECTIVES[coordination.objective]
     resources = constraints.fair_share.shape[1]
     if coordination.protocol == "centralized":
-        messages = 2 * len(agents)  # there and back
+        messages = 2 * len(agents)  # one request and one reply per agent
         return ProtocolAgreement(objective, 2, messages, messages * resources * FLOAT_BYTES)
     if topology is None or coordination.protocol == "gossip":
         rounds = gossip_rounds(len(agents))
@@ -104,15 +114,13 @@ def agreement_among(
     else:
         rounds, pairs = _rounds_and_pairs(topology, agents)
         messages = rounds * 2 * pairs
-    rows = 1 if rounds == 1 else len(agents)  # of everybody that the sender has heard of, at most
+    rows = 1 if rounds == 1 else len(agents)  # upper bound on the table rows in a message
     demand = constraints.num_groups * len(objective.prices) * resources
     return ProtocolAgreement(objective, rounds, messages, messages * rows * demand * FLOAT_BYTES)
 
 
 def _rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
-    """Return after how many rounds all of these agents have heard of all, and how many pairs of them hear
-    each other.
-    """
+    """Return the number of rounds that consensus takes among these agents, and the number of linked pairs."""
     check_connected(topology)
     if topology.is_complete:
         return min(len(agents) - 1, 1), math.comb(len(agents), 2)
@@ -126,27 +134,27 @@ def _rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, i
 
 
 def gossip_rounds(parties: int) -> int:
-    """Return the rounds after which all have heard of all, where each hears one other per round."""
+    """Return the number of rounds for gossip to reach all parties, when each reads one peer per round."""
     return math.ceil(math.log2(parties))
 
 
 def check_connected(topology: Topology) -> None:
-    """Raise `ConfigurationError` where neighbours cannot pass on everything to everybody."""
+    """Raise `ConfigurationError` if the topology is not connected."""
     if not topology.is_connected():
         raise ConfigurationError(
             "environment.topology: distributed_consensus needs a connected topology, got separate parts: "
-            "join them, or take protocol 'gossip' or 'centralized'"
+            "connect them, or use protocol 'gossip' or 'centralized'"
         )
 
 
 @dataclass(frozen=True, slots=True)
 class Partners:
-    """Whom each of P parties hears in a round.
+    """The peers that each of P parties reads in each round.
 
     Attributes:
-        protocol: with `gossip`, party i hears i + 1, i + 2, i + 4, ... in turn, whoever is a neighbour of
-            whom; with `distributed_consensus` it hears its neighbours.
-        neighbors: of each party.
+        protocol: with `gossip`, party i reads parties i + 1, i + 2, i + 4, ... in successive rounds,
+            regardless of the topology. With `distributed_consensus`, it reads its neighbours.
+        neighbors: the neighbours of each party.
     """
 
     protocol: str
@@ -154,7 +162,7 @@ class Partners:
 
     @classmethod
     def of(cls, protocol: str, topology: Topology, party_of: np.ndarray) -> Partners:
-        """Return the partners of parties that speak for several agents: ``party_of`` (N,) each agent's."""
+        """Build the party graph from the agents' topology and each agent's party, ``party_of`` (N,)."""
         parties = int(party_of.max()) + 1
         if protocol == "gossip":
             return cls(protocol, [()] * parties)
@@ -171,16 +179,20 @@ class Partners:
 
     @property
     def is_single_round(self) -> bool:
-        """Whether everybody hears everybody in the first round."""
+        """Whether every party reads all the others in the first round."""
         return self.protocol != "gossip" and all(
             len(neighbors_of_party) == len(self.neighbors) - 1 for neighbors_of_party in self.neighbors
         )
 
     def heard_by(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
-        """Return whom a party hears in a round, from 0, where these are alive, in ascending order (itself
-        among them).
+        """Return the peers that ``party`` reads in a round.
 
-        In the place of a dead neighbour it hears those beyond, so that the dead separate nobody.
+        A dead neighbour is replaced by its own neighbours, so that failures never split the graph.
+
+        Args:
+            party: the index of the reading party.
+            round_number: the round, counted from 0.
+            alive: the indices of the live parties in ascending order, including ``party``.
         """
         if self.protocol != "gossip":
             sources: list[int] = []

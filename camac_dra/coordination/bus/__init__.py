@@ -1,12 +1,17 @@
-"""The machinery of the message bus.
+"""Internals of the message bus.
 
-Layout: state machines without I/O (``outbox``, ``inbox``, ``client`` in each process; ``shard`` in the
-middle), what they exchange (``wire``), how messages become bytes (``pickling``, ``definitions``), what
-carries them (``ray_carrier`` with ``ray_connection``, ``local_carrier``), the life of a bus (``opening``),
-and the disk (``journal``).
+Layout:
 
-The idea: senders keep what they sent until it is settled, recipients remember how far they have come, and all
-between may be forgotten at any moment, because a new session says it again.
+- state machines without I/O: ``outbox``, ``inbox`` and ``client`` in each process, and ``shard`` between them
+- the data that they exchange: ``wire``
+- serialization: ``pickling`` and ``definitions``
+- transports: ``ray_transport`` (with ``ray_connection``) and ``local_transport``
+- the life cycle of a bus: ``opening``
+- persistence: ``journal``
 
-Whatever a shard's actor imports stays free of torch and RLlib, so that a killed one is back soon.
+Senders keep each message until it is settled, and recipients track their offsets. Everything in between may
+be lost at any moment, because a new session resends it.
+
+The modules that a shard actor imports must not import torch or RLlib, so that a killed actor restarts
+quickly.
 """

@@ -1,11 +1,11 @@
-"""What one process knows of a bus, and its sessions with the shards. No I/O, and nothing here blocks.
+"""One process's bus state and its sessions with the shards. This module does no I/O and never blocks.
 
-A carrier moves what ``collect`` returns to the shard, and what the shard answers into ``deliver``. When
-anything fails on the way, the carrier begins a new session (``begin_session``, ``welcome``), after which
-everything that is not settled goes out again: there is one way to recover, whatever happened.
+A transport sends the result of ``collect`` to the shard, and passes the shard's reply to ``deliver``. After
+any failure it starts a new session (``begin_session``, then ``activate_session``), which resends everything
+unsettled. This is the only recovery path, whatever the failure.
 
-Locks: ``link.lock`` may be held when an outlet's or an inbox's lock is taken, never the other way round.
-``wake`` is called without any of them.
+Lock order: take ``link.lock`` before the lock of a send queue or an inbox, never after it. ``wake`` is called
+with none of these locks held.
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ from camac_dra.utils.errors import BusClosedError, DuplicateAgentError, UnknownA
 if TYPE_CHECKING:
     from camac_dra.coordination.bus.journal import Journal
 
-MAX_UNREGISTERED = 1_000  # agents that were unregistered
+MAX_UNREGISTERED = 1_000  # unregistered agents whose offsets are kept
 NO_OFFSETS: Offsets = normalize_offsets({})
 FENCED = "another process has registered it"
 CLEANUP_SECONDS = 5.0
 
 
 class Envelope(NamedTuple):
-    """A message with who sent it to whom, and what ``reject`` needs."""
+    """A received message with its sender and recipient. ``delivery`` identifies it for ``reject``."""
 
     sender: str
     recipient: str
@@ -54,26 +54,27 @@ class Envelope(NamedTuple):
 
 @dataclass(slots=True)
 class Link:
-    """The session with one shard, and what waits to be told to it besides messages."""
+    """The session with one shard, and the acknowledgements and values waiting to be uploaded to it."""
 
     lock: threading.RLock = field(default_factory=threading.RLock)
     session: int = 0
     ready: bool = False
     incarnation: str = ""
     restarts: int = 0
-    inboxes: deque[Inbox] = field(default_factory=deque)  # that have something to acknowledge
-    topics: dict[Slot, None] = field(default_factory=dict)  # that have a new value
+    inboxes: deque[Inbox] = field(default_factory=deque)  # those with pending acknowledgements
+    topics: dict[Slot, None] = field(default_factory=dict)  # those with a new value
 
 
 class BusClient:
-    """One process's part of a bus. Methods may be called from any thread.
+    """One process's side of a bus. All methods are thread-safe.
 
     Attributes:
-        name: of this process on the bus, new for each.
-        outbox, inboxes: what it has sent, and what has come for its agents.
-        topics: the newest values that it has published.
-        waiters: one for each thread that waits for something to come.
-        closed: why nothing goes any more.
+        name: this process's unique name on the bus, which also identifies its sender session.
+        outbox: the messages sent from this process that are not settled yet.
+        inboxes: the received messages, by agent.
+        topics: the latest values published by this process.
+        waiters: one token for each thread that is blocked on the bus.
+        closed: the reason that the bus is closed; empty while it is open.
     """
 
     def __init__(
@@ -84,7 +85,7 @@ class BusClient:
         wake: Callable[[int], None],
         journal: Journal | None = None,
     ) -> None:
-        """Begin with nothing under way. ``wake`` hears of the shards for which there is something."""
+        """Create an empty client. ``wake`` is called with a shard's index when there is data for it."""
         self.name = name
         self.outbox = Outbox(self.name, num_shards, max_queue_size, wake, journal)
         self.inboxes: dict[str, Inbox] = {}
@@ -93,19 +94,17 @@ class BusClient:
         self.links = [Link() for _ in range(num_shards)]
         self.closed = ""
         self._wake = wake
-        self._lock = threading.Lock()  # of ``inboxes``
-        self._unregistered: dict[
-            str, Offsets
-        ] = {}  # agents that were unregistered here, and how far they had come
+        self._lock = threading.Lock()  # guards ``inboxes``
+        self._unregistered: dict[str, Offsets] = {}  # final offsets of agents unregistered here
         self._next_cleanup = 0.0
 
     # -- agents ----
 
     def open_inbox(self, agent_id: str, auto_ack: bool, offsets: Offsets, implicit: bool = False) -> Inbox:
-        """Return the inbox of an agent: a new one, or the one that was opened because somebody received.
+        """Create an agent's inbox, or return the one that an earlier receive call opened implicitly.
 
         Raises:
-            DuplicateAgentError: it was registered here.
+            DuplicateAgentError: the agent is already registered in this process.
         """
         with self._lock:
             inbox = self.inboxes.get(agent_id)
@@ -115,14 +114,16 @@ class BusClient:
                 inbox.restore_offsets(self._unregistered.get(agent_id, NO_OFFSETS))
                 return inbox
         if offsets != NO_OFFSETS or not (implicit or inbox.implicit):
-            raise DuplicateAgentError(f"agent_id: must be new, got {agent_id!r}, which is registered here")
+            raise DuplicateAgentError(
+                f"agent_id: must be unique, got {agent_id!r}, which is already registered in this process"
+            )
         if not implicit:
             inbox.auto_ack = auto_ack
             inbox.implicit = False
         return inbox
 
     def confirm_registration(self, inbox: Inbox, session: int) -> bool:
-        """Note a shard's consent; return False where the session has changed since it was asked."""
+        """Record that the shard accepted a registration; return False if the session has changed since."""
         link = self.links[inbox.shard]
         with link.lock:
             inbox.hosted = link.session == session and link.ready
@@ -131,14 +132,14 @@ class BusClient:
             return inbox.hosted
 
     def inbox(self, agent_id: str) -> Inbox:
-        """Return the inbox of an agent that receives here; raise `UnknownAgentError` where it does not."""
+        """Return an agent's inbox; raise `UnknownAgentError` if it is not registered in this process."""
         if agent_id not in self.inboxes:
             self.check_open()
             raise self._unknown_agent_error(agent_id)
         return self.inboxes[agent_id]
 
     def drop_inbox(self, inbox: Inbox, reason: str) -> Offsets:
-        """End the life of an inbox; return how far it had come."""
+        """Close and remove an inbox; return its final offsets."""
         with inbox.lock:
             offsets = inbox.close(reason)
         with self._lock:
@@ -147,7 +148,7 @@ class BusClient:
         return offsets
 
     def unregister(self, agent_id: str) -> Offsets:
-        """End an agent's life here; return how far it had come."""
+        """Remove an agent from this process; return its final offsets."""
         inbox = self.inboxes.get(agent_id)
         if inbox is None and agent_id not in self.outbox.names:
             raise self._unknown_agent_error(agent_id)
@@ -165,13 +166,13 @@ class BusClient:
             f"agent_id: must be registered on this bus in this process, got {agent_id!r}.{hint}"
         )
 
-    # -- messages that have come ----
+    # -- receiving ----
 
     def take(self, inbox: Inbox, max_count: int) -> list[tuple[Delivery, dict[str, Any]]]:
-        """Hand over what is there, at most so many messages; what cannot be decoded goes back."""
+        """Return up to ``max_count`` decoded messages, rejecting any that cannot be decoded."""
         while True:
             with inbox.lock:
-                if not inbox.unreported:  # first: who collects it waits for the lock
+                if not inbox.unreported:  # safe to enqueue first: the collector needs this lock
                     self.links[inbox.shard].inboxes.append(inbox)
                 deliveries = inbox.take(max_count)
             if deliveries:
@@ -180,13 +181,13 @@ class BusClient:
             for delivery in deliveries:
                 try:
                     messages.append((delivery, pickle.loads(delivery.envelope[1])))
-                except Exception as error:  # noqa: BLE001  whatever unpickling raises
+                except Exception as error:  # noqa: BLE001  unpickling can raise anything
                     self.reject(inbox, delivery, f"cannot be decoded: {error}")
             if messages or not deliveries:
                 return messages
 
     def take_one(self, inbox: Inbox) -> dict[str, Any] | None:
-        """Hand over the next message; None where there is none, or it went back."""
+        """Return the next message, or None if the inbox is empty or the message cannot be decoded."""
         with inbox.lock:
             if not inbox.unreported:
                 self.links[inbox.shard].inboxes.append(inbox)
@@ -196,13 +197,13 @@ class BusClient:
         self._wake(inbox.shard)
         try:
             return pickle.loads(delivery.envelope[1])
-        except Exception as error:  # noqa: BLE001  whatever unpickling raises
+        except Exception as error:  # noqa: BLE001  unpickling can raise anything
             self.reject(inbox, delivery, f"cannot be decoded: {error}")
             return None
 
     @contextlib.contextmanager
     def waiting(self) -> Iterator[None]:
-        """Note that this thread waits for something to come."""
+        """Mark the calling thread as waiting on the bus for the duration of the block."""
         token = object()
         self.waiters.add(token)
         try:
@@ -211,20 +212,20 @@ class BusClient:
             self.waiters.discard(token)
 
     def reject(self, inbox: Inbox, delivery: Delivery, reason: str) -> None:
-        """Send a message that was handed over back to its sender, as a dead letter."""
+        """Return a delivered message to its sender as a dead letter."""
         with inbox.lock:
             inbox.reject(delivery, reason)
         self.schedule_acks(inbox)
 
     def schedule_acks(self, inbox: Inbox) -> None:
-        """Have the next upload tell what an inbox acknowledges."""
+        """Include an inbox's acknowledgements in the next upload."""
         self.links[inbox.shard].inboxes.append(inbox)
         self._wake(inbox.shard)
 
-    # -- the newest values ----
+    # -- latest values ----
 
     def publish(self, sender: str, topic: str, payload: bytes, version: int | None) -> None:
-        """Make a value the newest of its topic, unless its version is older."""
+        """Store a topic's latest value, unless ``version`` is older than the current one."""
         self.outbox.announce(sender)
         shard = shard_of(sender, len(self.links))
         slot = (sender, topic)
@@ -242,7 +243,7 @@ class BusClient:
     # -- uploads and downloads ----
 
     def has_upload(self, shard: int) -> bool:
-        """Return whether there may be something to tell a shard."""
+        """Return whether there may be data to upload to a shard."""
         link = self.links[shard]
         outbox = self.outbox
         return link.ready and bool(
@@ -250,7 +251,7 @@ class BusClient:
         )
 
     def collect(self, shard: int) -> Upload | None:
-        """Return what is to be told to a shard, about 4 MiB at most, or None."""
+        """Return the next upload for a shard (about 4 MiB at most), or None if there is nothing to send."""
         link = self.links[shard]
         unannounced = self.outbox.unannounced[shard]
         with link.lock:
@@ -258,24 +259,24 @@ class BusClient:
                 return None
             upload = Upload(self.name, link.session)
             upload.segments = self.outbox.collect(shard, MAX_TRANSFER_BYTES // 2)
-            budget = MAX_TRANSFER_BYTES // 2  # so that neither has to wait for the other
+            budget = MAX_TRANSFER_BYTES // 2  # separate budgets, so that values and messages cannot starve
             while unannounced:
                 upload.names.append(unannounced.popleft())
             for _ in range(len(link.inboxes)):
                 inbox = link.inboxes.popleft()
                 with inbox.lock:
                     upload.acks += inbox.take_acks()
-            for slot in list(link.topics):  # taking the first again and again would be quadratic
+            for slot in list(link.topics):  # repeatedly popping the first key would be quadratic
                 if budget <= 0:
                     break
                 del link.topics[slot]
-                if (value := self.topics.get(slot)) is not None:  # else its sender has left
+                if (value := self.topics.get(slot)) is not None:  # None if its sender was unregistered
                     upload.values.append(value)
                     budget -= len(value.payload)
             return upload if upload else None
 
     def deliver(self, shard: int, download: Download) -> None:
-        """Take in what a shard says; where something before it is missing, a new session must begin."""
+        """Process a download from a shard. A gap in a stream forces a new session."""
         link = self.links[shard]
         with link.lock:
             if download.session != link.session:
@@ -306,7 +307,7 @@ class BusClient:
     # -- sessions ----
 
     def begin_session(self, shard: int) -> Hello:
-        """Return what a shard must know first; whatever was on its way is void."""
+        """Start a new session and return its handshake. Data in flight from the old one is discarded."""
         link = self.links[shard]
         with link.lock:
             link.session += 1
@@ -321,7 +322,7 @@ class BusClient:
             return Hello(self.name, link.session, names, hosted, unregistered)
 
     def activate_session(self, shard: int, incarnation: str = "") -> None:
-        """Begin to talk to a shard that has heard ``begin_session``: say everything again."""
+        """Activate the session once the shard has the handshake, and queue everything for resending."""
         link = self.links[shard]
         with link.lock:
             link.restarts += link.incarnation not in ("", incarnation)
@@ -337,19 +338,19 @@ class BusClient:
         return shard_of(name, len(self.links)) == shard
 
     def suspend(self, shard: int) -> None:
-        """Stop talking to a shard until a new session begins."""
+        """Stop uploading to a shard until a new session starts."""
         self.links[shard].ready = False
 
-    # -- time, and the end ----
+    # -- housekeeping and shutdown ----
 
     def clean_up(self, now: float) -> None:
-        """Forget what nobody uses any more, every now and then."""
+        """Drop idle send queues, at most once every `CLEANUP_SECONDS`."""
         if now >= self._next_cleanup:
             self._next_cleanup = now + CLEANUP_SECONDS
             self.outbox.clean_up()
 
     def stats(self) -> dict[str, int]:
-        """Return figures of this process."""
+        """Return this process's message counters."""
         inboxes = list(self.inboxes.values())
         return {
             "outstanding": sum(queue.outstanding for queue in list(self.outbox.queues.values())),
@@ -361,12 +362,12 @@ class BusClient:
         }
 
     def check_open(self) -> None:
-        """Raise `BusClosedError` where the bus is closed."""
+        """Raise `BusClosedError` if the bus is closed."""
         if self.closed:
             raise BusClosedError(f"the message bus cannot be used: {self.closed}")
 
     def close(self, reason: str) -> None:
-        """Wake everybody who waits; nothing is admitted or handed over any more."""
+        """Stop sending and receiving, and wake all waiting threads."""
         self.closed = self.closed or reason
         for inbox in list(self.inboxes.values()):
             self.drop_inbox(inbox, reason)

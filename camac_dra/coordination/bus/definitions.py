@@ -18,7 +18,7 @@ _pickled_classes: weakref.WeakKeyDictionary[type, bytes] = weakref.WeakKeyDictio
 
 
 def has_usable_name(definition: Any, portable: bool) -> bool:
-    """Return whether a class or function is found by its name: here, or if ``portable`` in any process."""
+    """Return whether a class or function can be pickled by name, for any process if ``portable``."""
     if portable:
         from ray.cloudpickle import cloudpickle
 
@@ -44,7 +44,7 @@ def reduce_definition(definition: Any) -> tuple[Any, ...]:
 
 
 def load_definition(identifier: str, pickled: bytes) -> Any:
-    """Return this process's class or function of that identifier, or else the pickled one."""
+    """Return this process's class or function with that identifier, or else unpickle it."""
     from ray.cloudpickle import cloudpickle
 
     existing = cloudpickle._DYNAMIC_CLASS_TRACKER_BY_ID.get(identifier)

@@ -1,8 +1,8 @@
-"""The recipient's side: what has arrived for one agent, and the marks that weed out doubles.
+"""The recipient's side: one agent's received messages, and the offsets used to drop duplicates.
 
-Each stream (all that one life of a process has said to the agent) has marks: ``accepted`` (arrived, in order
-and without gaps), ``handed`` (given to the user), ``confirmed`` (acknowledged). What an inbox has accepted
-once is never accepted again, however often it is delivered.
+A stream holds the messages from one sender session to the agent. Each stream has three offsets: ``accepted``
+(received in order, without gaps), ``delivered`` (returned to the user) and ``confirmed`` (acknowledged). An
+inbox accepts each message only once, however often it is resent.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from camac_dra.utils.errors import BusArgumentError
 
 
 class Delivery(NamedTuple):
-    """A letter that is handed over, and its number in its stream."""
+    """A delivered envelope, with its sender session and sequence number."""
 
     sender_session: str
     number: int
@@ -43,25 +43,25 @@ class _StreamOffsets:
     accepted: int
     delivered: int
     confirmed: int
-    reported: int = 0  # the acknowledgement that was last sent
+    reported: int = 0  # the offset in the last acknowledgement sent
 
 
 @dataclass(slots=True)
 class _ArrivedRun:
     run: EnvelopeRun
-    index: int  # in the run, of the next letter to be handed over
+    index: int  # position in the run of the next envelope to deliver
     decoded: list[RawEnvelope] | None = None
 
     @property
     def envelopes(self) -> list[RawEnvelope]:
-        """The run's letters: as long as nobody needs them, one block is cheaper to keep."""
+        """The run's envelopes, unpickled on first access because a single block is cheaper to keep."""
         if self.decoded is None:
             self.decoded = pickle.loads(self.run.block)
         return self.decoded
 
 
 class Inbox:
-    """What has arrived for one agent. Whoever calls holds ``lock``; ``changed`` is notified on arrivals."""
+    """One agent's received messages. Callers must hold ``lock``; ``changed`` is notified on each arrival."""
 
     def __init__(
         self, agent_id: str, shard: int, auto_ack: bool, offsets: Offsets, implicit: bool = False
@@ -69,25 +69,25 @@ class Inbox:
         self.agent_id = agent_id
         self.shard = shard
         self.auto_ack = auto_ack
-        self.implicit = implicit  # opened because somebody received, not because somebody registered
-        self.hosted = False  # whether its shard knows that it is here
+        self.implicit = implicit  # opened by a receive call, not by `register`
+        self.hosted = False  # whether the shard has accepted the registration
         self.lock = threading.Lock()
         self.changed = threading.Condition(self.lock)
-        self.closed = ""  # why nothing more will arrive
-        self.waiting = 0  # threads
+        self.closed = ""  # the reason for closing; empty while open
+        self.waiting = 0  # number of blocked threads
         self.size = 0
-        self.delivered = 0  # messages so far
+        self.delivered = 0  # number of messages delivered so far
         self.duplicates = 0
         self.unreported: set[str] = set()  # streams with acknowledgements to be sent
         self._arrived: deque[_ArrivedRun] = deque()
         self._streams: dict[str, _StreamOffsets] = {}
         self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(
             dict
-        )  # that senders may not know
+        )  # not known to be settled
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
-        """Learn how far an earlier life of the agent had come."""
+        """Restore the offsets and rejections of a previous instance of the agent."""
         for sender_session, offset in offsets[HANDED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)
@@ -95,13 +95,13 @@ class Inbox:
             self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
-        """Take in what is new of a segment; return whether it left no gap."""
+        """Store the new messages of a segment; return False if there is a gap before it."""
         run = segment.run
         settled = segment.settled
         last = run.last
         sender_session = run.sender_session
         stream = self._streams.setdefault(sender_session, _StreamOffsets(settled, settled, settled))
-        stream.accepted = max(stream.accepted, settled)  # what is more was settled without us
+        stream.accepted = max(stream.accepted, settled)  # a previous instance may have settled more
         if sender_session in self._rejections:
             self._rejections[sender_session] = {
                 n: rejection for n, rejection in self._rejections[sender_session].items() if n > settled
@@ -109,14 +109,14 @@ class Inbox:
         num_new = last - stream.accepted
         if num_new > run.length:
             return False
-        if num_new < run.length:  # its sender may have missed the acknowledgement of what is here already
+        if num_new < run.length:  # duplicates: the sender may have missed an acknowledgement
             self.duplicates += run.length - max(num_new, 0)
             stream.reported = min(stream.reported, settled)
             self.unreported.add(sender_session)
         if num_new <= 0:
             return True
         arrived = _ArrivedRun(run, run.length - num_new)
-        stream.accepted = last  # no call lies between these lines: Ctrl-C finds all or none of it done
+        stream.accepted = last  # no calls between these lines, so Ctrl-C cannot split them
         self.size += num_new
         self._arrived.append(arrived)
         if self.waiting:
@@ -124,15 +124,16 @@ class Inbox:
         return True
 
     def take(self, max_count: int) -> list[Delivery]:
-        """Hand over up to ``most`` letters in order of arrival."""
+        """Remove and return up to ``max_count`` envelopes, in order of arrival."""
         return list(islice(iter(self.take_one, None), max_count))
 
     def take_one(self) -> Delivery | None:
-        """Hand over the next letter, None where there is none."""
+        """Remove and return the next envelope, or None if the inbox is empty."""
         if not self._arrived:
             return None
         first = self._arrived[0]
-        (sender_session, begin, length, _), index = first.run, first.index
+        sender_session, begin, length, _ = first.run
+        index = first.index
         envelope = (first.decoded or first.envelopes)[index]
         stream = self._streams[sender_session]
         number = begin + index
@@ -150,7 +151,7 @@ class Inbox:
         )  # half the cost of ``Delivery(...)``
 
     def wait(self, deadline: float) -> None:
-        """Wait until there is something, the inbox is closed, or that time of the monotonic clock."""
+        """Wait until a message is available, the inbox is closed, or the monotonic ``deadline`` passes."""
         self.waiting += 1
         try:
             while not self.size and not self.closed and (remaining := deadline - time.monotonic()) > 0:
@@ -159,14 +160,14 @@ class Inbox:
             self.waiting -= 1
 
     def reject(self, delivery: Delivery, reason: str) -> None:
-        """Have a letter that was handed over become a dead one once it is acknowledged."""
+        """Mark a delivered envelope to become a dead letter once it is acknowledged."""
         sender_session, number, envelope = delivery
         self._rejections[sender_session][number] = Rejection(number, reason, envelope)
         self._streams[sender_session].reported = min(self._streams[sender_session].reported, number - 1)
         self.unreported.add(sender_session)
 
     def confirm(self, covered: Offsets | None) -> None:
-        """Acknowledge everything handed over so far, or what marks cover of it."""
+        """Acknowledge the delivered messages up to the ``covered`` offsets, or all of them if None."""
         for sender_session, stream in self._streams.items():
             limit = (
                 stream.delivered
@@ -178,7 +179,7 @@ class Inbox:
                 self.unreported.add(sender_session)
 
     def offsets(self) -> Offsets:
-        """Return up to which letter each stream was handed over, and what was refused: plain data."""
+        """Return each stream's delivered offset and the rejections, as plain data."""
         delivered = {sender_session: stream.delivered for sender_session, stream in self._streams.items()}
         returned = [
             [sender_session, number, rejection.reason]
@@ -188,7 +189,7 @@ class Inbox:
         return {HANDED: delivered, RETURNED: returned}
 
     def take_acks(self) -> list[Ack]:
-        """Return acknowledgements that were not sent yet, with all refusals that senders may not know."""
+        """Return the unsent acknowledgements, each with the rejections that the sender may have missed."""
         acks = []
         for sender_session in self.unreported:
             stream = self._streams[sender_session]
@@ -201,15 +202,15 @@ class Inbox:
         return acks
 
     def peek(self) -> list[bytes]:
-        """Return the messages that have arrived and were not handed over."""
+        """Return the pickled messages that have arrived but have not been delivered."""
         return [payload for arrived in self._arrived for _, payload in arrived.envelopes[arrived.index :]]
 
     def accepted(self, sender_session: str) -> int:
-        """Return the number of the last letter of a stream that has arrived."""
+        """Return the sequence number of the last envelope received on a stream."""
         return self._streams[sender_session].accepted if sender_session in self._streams else 0
 
     def close(self, reason: str) -> Offsets:
-        """End this life; return how far it had come."""
+        """Close the inbox, discard its undelivered messages, and return its final offsets."""
         self.closed = reason
         self._arrived.clear()
         self.size = 0
@@ -218,7 +219,7 @@ class Inbox:
 
 
 def normalize_offsets(offsets: Any) -> Offsets:
-    """Return marks as they are kept, checked; nothing covers nothing."""
+    """Validate offsets and convert them to the current format. An empty mapping covers no messages."""
     if not offsets and isinstance(offsets, Mapping):
         return {HANDED: {}, RETURNED: []}
     try:
@@ -229,5 +230,5 @@ def normalize_offsets(offsets: Any) -> Offsets:
             for sender_session, number, reason in offsets[RETURNED]
         ]
     except (AttributeError, KeyError, TypeError, ValueError):
-        raise BusArgumentError(f"marks: must be what bus.marks(agent_id) returned, got {offsets!r}") from None
+        raise BusArgumentError(f"marks: must be a result of bus.marks(agent_id), got {offsets!r}") from None
     return {HANDED: delivered, RETURNED: returned}

@@ -1,10 +1,14 @@
-"""A journal of admitted messages, for the case that a sender and the bus die together.
+"""An on-disk journal of admitted messages, which survives a crash of both the sender and the bus.
 
-Each process has an SQLite database of its own in the journal's folder, locked as long as it lives, with what
-it admitted and what is not settled. A process that starts takes over the databases of those that are dead.
-Messages are plain data: what is read from the disk cannot run code.
+Each process keeps its unsettled messages in its own SQLite database in the journal folder, and holds a lock
+on it while alive. A starting process takes over the databases of dead processes. Messages are restricted to
+plain data, so reading a journal cannot execute code.
 
-Guarantee: what ``sync`` returned for is on the disk, as far as the disk keeps what it has synced.
+In the stored format, the ``life`` column is the sender session, and the ``marks`` table holds the settled
+offsets.
+
+Guarantee: when ``sync`` returns, all previously added messages are on disk, provided that the disk honours
+fsync.
 """
 
 from __future__ import annotations
@@ -35,9 +39,9 @@ from camac_dra.utils.errors import JournalError, MessageError
 from camac_dra.utils.file_handler import StrPath
 
 SUFFIX = ".sqlite"
-LEGACY_SUFFIX = ".journal"  # of files that buses wrote before they had a database
+LEGACY_SUFFIX = ".journal"  # record files from versions without a database
 SYNC_SECONDS = 30.0
-WRITE_INTERVAL_SECONDS = 1.0  # after which is written what is settled, for which nobody waits
+WRITE_INTERVAL_SECONDS = 1.0  # between background writes of settled offsets
 _SCHEMA = """
 PRAGMA page_size = 16384;
 PRAGMA locking_mode = EXCLUSIVE;
@@ -49,7 +53,7 @@ CREATE TABLE runs (recipient, life, first, length, block, PRIMARY KEY (recipient
 COMMIT;
 """
 _COLUMNS = ("recipient", "life", "first", "length", "block")
-"""Of ``runs``: formats are told apart by them, so that another content needs other names."""
+"""The columns of ``runs``. They identify the format, so a new format must use different names."""
 
 _SCALAR_TYPES = frozenset({str, int, float, bool, type(None), bytes})
 _ALLOWED_GLOBALS = {
@@ -66,15 +70,15 @@ _ALLOWED_GLOBALS = {
 
 
 class _DataOnlyUnpickler(pickle.Unpickler):
-    """Reads data, and nothing that could run code: numbers, text, containers, arrays and tensors."""
+    """An unpickler that cannot execute code: it loads only numbers, text, containers, arrays and tensors."""
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) == ("torch.storage", "_load_from_bytes"):
             return _load_tensor_storage
         if module == definitions.__name__:
-            raise pickle.UnpicklingError("a local class or function is no plain data")
+            raise pickle.UnpicklingError("a local class or function is not plain data")
         if (module, name) not in _ALLOWED_GLOBALS:
-            raise pickle.UnpicklingError(f"{module}.{name} is no plain data")
+            raise pickle.UnpicklingError(f"{module}.{name} is not plain data")
         return super().find_class(module, name)
 
 
@@ -85,18 +89,18 @@ def _load_tensor_storage(stored: bytes) -> Any:
 
 
 class RecoveredStream(NamedTuple):
-    """What a dead process has said to a recipient, as far as it is not settled."""
+    """The unsettled messages from a dead process to one recipient."""
 
     recipient: str
     runs: list[EnvelopeRun]
-    settled: int  # up to which message
+    settled: int  # sequence number of the last settled message
 
 
 class Journal:
-    """The journal of one process. ``add`` and ``settle`` are quick; ``sync`` waits for the disk.
+    """One process's journal. ``add`` and ``settle`` return immediately; ``sync`` waits for the disk.
 
     Raises:
-        JournalError: the folder cannot be made, or a file cannot be written.
+        JournalError: the folder cannot be created, or a file cannot be written.
     """
 
     def __init__(self, folder: StrPath) -> None:
@@ -106,14 +110,12 @@ class Journal:
             self._path = self.folder / f"{uuid.uuid4().hex}{SUFFIX}"
             self._database = _open(self._path)
         except (OSError, TypeError, sqlite3.Error) as error:
-            raise JournalError(
-                f"journal: must be a folder that can be written, got {folder!r}: {error}"
-            ) from error
+            raise JournalError(f"journal: must be a writable folder, got {folder!r}: {error}") from error
         self._added: deque[tuple[str, str, int, Sequence[RawEnvelope]]] = deque()
         self._settled: deque[tuple[str, str, int]] = deque()
-        self._order = itertools.count(1)  # of calls: a write is for all that were made before it
+        self._order = itertools.count(1)  # tickets: a write covers all calls with an earlier ticket
         self._written: float = 0
-        self._write_lock = threading.Lock()  # held by who writes
+        self._write_lock = threading.Lock()  # held for the duration of a write
         self._failed: Exception | None = None
         self._closing = threading.Event()
         self._thread = threading.Thread(
@@ -121,10 +123,10 @@ class Journal:
         )
 
     def recover(self) -> list[RecoveredStream]:
-        """Return the unsettled streams of dead processes; they are in this journal from now on.
+        """Move the unsettled streams of dead processes into this journal, and return them.
 
         Raises:
-            JournalError: a file is damaged, holds more than data, or is of a later version.
+            JournalError: a file is damaged, contains more than plain data, or was written by a later version.
         """
         streams: dict[tuple[str, str], RecoveredStream] = {}
         with contextlib.ExitStack() as locks:
@@ -133,7 +135,7 @@ class Journal:
             candidates = itertools.chain(
                 _read_legacy_files(files), *itertools.starmap(_read, databases.items())
             )
-            for recovered in candidates:  # in two files where its heir died before it was done
+            for recovered in candidates:  # a stream is in two files if a takeover was interrupted
                 stream = recovered.recipient, recovered.runs[0].sender_session
                 streams[stream] = max(streams.get(stream, recovered), recovered, key=attrgetter("settled"))
             for recipient, runs, settled in streams.values():
@@ -143,7 +145,7 @@ class Journal:
             self._thread.start()
             if streams:
                 self.sync()
-            for file in files.values():  # somebody else may open them before they are gone
+            for file in files.values():  # empty them first: another process may open them before removal
                 file.truncate(0)
                 os.fsync(file)
             for database in databases.values():
@@ -152,42 +154,43 @@ class Journal:
             _remove(path)
         return list(streams.values())
 
-    # -- the life of a message ----
+    # -- recording messages ----
 
     @staticmethod
     def check_data(message: dict[str, Any], payload: bytes) -> None:
-        """Raise `MessageError` where a message holds more than data: what is pickled in ``payload``."""
+        """Raise `MessageError` unless ``message``, pickled as ``payload``, is plain data."""
         if type(message) is dict and _SCALAR_TYPES.issuperset(map(type, (*message, *message.values()))):
             return
         try:
             _DataOnlyUnpickler(BytesIO(payload)).load()
         except Exception as error:
             raise MessageError(
-                "message: must be plain data (numbers, text, containers, arrays, tensors) where the bus has "
+                "message: must be plain data (numbers, text, containers, arrays, tensors) if the bus has "
                 f"a journal, got {sorted(map(str, message))}: {error}; send its values instead, for example "
                 "with dataclasses.asdict"
             ) from error
 
     def add(self, recipient: str, sender_session: str, first: int, envelopes: Sequence[RawEnvelope]) -> None:
-        """Note admitted messages and the number of the first; call it in the order of the stream."""
+        """Queue admitted messages, numbered from ``first``, for writing. Call this in stream order."""
         self._added.append((recipient, sender_session, first, envelopes))
 
     def settle(self, recipient: str, sender_session: str, offset: int) -> None:
-        """Note that a stream needs no log up to a mark. It may be lost in a crash: marks weed out the
-        doubles.
+        """Record that a stream is settled up to ``offset``.
+
+        A crash may lose this record, which is safe because recipients drop duplicates.
         """
         self._settled.append((recipient, sender_session, offset))
 
     def sync(self) -> None:
-        """Wait until everything that was added before is on the disk; one thread writes for all who wait.
+        """Wait until all previously added messages are on disk. Concurrent callers share one write.
 
         Raises:
-            JournalError: it cannot be written, or is not within 30 s.
+            JournalError: the write fails, or another write blocks it for 30 seconds.
         """
         ticket = next(self._order)
         if not self._write_lock.acquire(timeout=SYNC_SECONDS):
             raise JournalError(
-                f"journal: {self.folder} cannot be written: no answer within {SYNC_SECONDS:g} s"
+                f"journal: {self.folder} cannot be written: no response within {SYNC_SECONDS:g} s"
             )
         try:
             if self._written < ticket:
@@ -197,12 +200,12 @@ class Journal:
         self.check()
 
     def check(self) -> None:
-        """Raise `JournalError` where it could not be written last; that is tried again every second."""
+        """Raise `JournalError` if the last write failed. A failed write is retried every second."""
         if self._failed is not None:
             raise JournalError(f"journal: {self.folder} cannot be written: {self._failed}")
 
     def close(self) -> None:
-        """Write what is left; keep the database of unsettled messages for whoever comes next."""
+        """Flush and close the journal. Its database is kept only if it holds unsettled messages."""
         self._closing.set()
         if self._thread.is_alive():
             self._thread.join(SYNC_SECONDS)
@@ -215,10 +218,10 @@ class Journal:
                 _remove(self._path)
 
     def abandon(self) -> None:
-        """Never touch the database again, in a process that was forked: closing it would damage it."""
+        """Leak the database connection in a forked child, because closing it would damage the file."""
         ctypes.pythonapi.Py_IncRef(ctypes.py_object(self._database))
 
-    # -- writing: by whoever holds the disk ----
+    # -- writing, under the write lock ----
 
     def _write_periodically(self) -> None:
         while True:
@@ -230,7 +233,7 @@ class Journal:
                 return
 
     def _write(self) -> None:
-        """Write what was added. What fails or is interrupted forgets nothing: the next write has it too."""
+        """Write the queued changes. After a failure or an interrupt, they stay queued for the next write."""
         ticket = next(self._order)  # drawn first, so that the counts cover every call with an earlier ticket
         settled = len(self._settled)
         added = len(self._added)
@@ -250,11 +253,11 @@ class Journal:
                 queue.popleft()
 
     def _commit(self, added: int, settled: int) -> None:
-        """Write the first so many messages, those of a stream together as one run, and what is settled."""
+        """Commit the first ``added`` batches, as one run per stream, and the first ``settled`` offsets."""
         runs: dict[tuple[str, str], tuple[int, list[RawEnvelope]]] = {}
         for recipient, sender_session, start, more in (self._added[index] for index in range(added)):
             first, envelopes = runs.get((recipient, sender_session), (start, []))
-            if start != first + len(envelopes):  # there is a gap only after what is settled
+            if start != first + len(envelopes):  # everything before a gap is settled
                 first = start
                 envelopes = []
             envelopes += more
@@ -280,7 +283,7 @@ class Journal:
 
 
 def _open(path: Path) -> sqlite3.Connection:
-    """Return a new database that nobody else can open until it is closed."""
+    """Create a database that stays exclusively locked until it is closed."""
     database = sqlite3.connect(path, timeout=0.0, isolation_level=None, check_same_thread=False)
     try:
         database.executescript(_SCHEMA)
@@ -291,39 +294,39 @@ def _open(path: Path) -> sqlite3.Connection:
 
 
 def _remove(path: Path) -> None:
-    """Remove an emptied file. Windows refuses while another process has it open; it is then left."""
+    """Remove an emptied file. On Windows, it is left in place if another process has it open."""
     with contextlib.suppress(FileNotFoundError, PermissionError):
         path.unlink()
 
 
 def _lock_databases(folder: Path, own: Path, locks: contextlib.ExitStack) -> dict[Path, sqlite3.Connection]:
-    """Return the databases of dead processes, locked and as they are."""
+    """Lock and return the databases of dead processes, without modifying them."""
     databases = {}
     for path in sorted(folder.glob(f"*{SUFFIX}")):
         try:
-            if path == own or path.stat().st_size == 0:  # its process is just making it
+            if path == own or path.stat().st_size == 0:  # our own, or still being created
                 continue
             database = sqlite3.connect(path, timeout=0.0, isolation_level=None)
             locks.callback(database.close)
             database.executescript("PRAGMA locking_mode = EXCLUSIVE; BEGIN EXCLUSIVE; COMMIT;")
             databases[path] = database
-        except FileNotFoundError:  # its process has just ended
+        except FileNotFoundError:  # its process has just exited
             continue
         except sqlite3.Error as error:
-            # Its process lives, or has ended since.
+            # These two errors mean that its process is alive, or has just exited.
             if not error.sqlite_errorname.startswith(("SQLITE_BUSY", "SQLITE_IOERR_FSTAT")):
                 raise _invalid_file_error(f"{path}: {error}") from error
     return databases
 
 
 def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, BinaryIO]:
-    """Return the files of records that dead processes have left, locked."""
+    """Lock and return the legacy record files left by dead processes."""
     files: dict[Path, BinaryIO] = {}
     for path in folder.glob(f"*{LEGACY_SUFFIX}"):
         try:
             file = locks.enter_context(path.open("r+b"))
             # Not `FileLock`, which may empty or remove the file that it locks.
-            if lock_descriptor(file.fileno(), blocking=False):  # else its process lives
+            if lock_descriptor(file.fileno(), blocking=False):  # fails if its process is alive
                 files[path] = file
         except FileNotFoundError:  # another process was quicker
             continue
@@ -333,7 +336,7 @@ def _lock_legacy_files(folder: Path, locks: contextlib.ExitStack) -> dict[Path, 
 
 
 def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
-    """Return the streams in a database."""
+    """Return the unsettled streams in a database."""
     try:
         columns = tuple(name for _, name, *_ in database.execute("PRAGMA table_info(runs)"))
         if columns == _COLUMNS:
@@ -342,15 +345,15 @@ def _read(path: Path, database: sqlite3.Connection) -> list[RecoveredStream]:
         if columns in legacy.TABLES:
             return _parse_streams(*legacy.from_tables(database.execute(legacy.TABLES[columns])))
         tables = {name for (name,) in database.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
-        if tables <= {"marks", "streams"}:  # no runs: nothing was said, or another has taken it over
+        if tables <= {"marks", "streams"}:  # no runs table: unused, or already taken over
             return []
-        raise ValueError(f"its tables are of another version: {', '.join(sorted(tables))}")
+        raise ValueError(f"its tables belong to another version: {', '.join(sorted(tables))}")
     except Exception as error:
         raise _invalid_file_error(f"{path}: {error}") from error
 
 
 def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
-    """Return the streams in files of records."""
+    """Return the unsettled streams in legacy record files."""
     try:
         return _parse_streams(
             *legacy.from_files({str(path): file.read() for path, file in files.items()}, time.time())
@@ -362,13 +365,13 @@ def _read_legacy_files(files: dict[Path, BinaryIO]) -> list[RecoveredStream]:
 def _parse_streams(
     offsets: Iterable[tuple[str, str, int]], rows: Iterable[tuple[Any, ...]]
 ) -> list[RecoveredStream]:
-    """Return the streams in the rows of the two tables, checked: somebody may have changed them."""
+    """Build streams from the rows of the two tables, validating them because the file is untrusted."""
     settled = {(recipient, sender_session): offset for recipient, sender_session, offset in offsets}
     streams: dict[tuple[str, str], list[EnvelopeRun]] = defaultdict(list)
     for recipient, *row in rows:
         run = EnvelopeRun(*row)
         for _, payload in _DataOnlyUnpickler(BytesIO(run.block)).load():
-            if payload:  # else it had expired, and its recipient will say that it cannot be read
+            if payload:  # an expired message is empty; its recipient rejects it as undecodable
                 _DataOnlyUnpickler(BytesIO(payload)).load()
         streams[recipient, run.sender_session].append(run)
     return [

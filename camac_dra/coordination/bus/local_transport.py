@@ -1,4 +1,4 @@
-"""The bus within one process: the same client and shard, and plain calls between them."""
+"""The in-process transport: the usual client and shard, connected by direct calls."""
 
 from __future__ import annotations
 
@@ -17,36 +17,36 @@ Result = TypeVar("Result")
 
 
 class LocalTransport:
-    """Carries between a client and a shard in the same process; whoever has something to say carries it."""
+    """Connects a client to a shard in the same process. Data is moved by the calling thread."""
 
     num_shards = 1
 
     def __init__(self) -> None:
         self.client: BusClient
         self._shard = Shard(now=0.0)
-        self._lock = threading.Condition()  # notified of new values
+        self._lock = threading.Condition()  # notified when a value is published
 
     def start(self, client: BusClient) -> None:
-        """Begin to carry for a client."""
+        """Attach the transport to a client."""
         self.client = client
 
     def wake(self, index: int) -> None:
-        """Carry where somebody waits for it; else leave it to whoever needs it first (``urge``)."""
+        """Move the data now if a thread is waiting; otherwise leave it for the next ``pump``."""
         if self.client.waiters:
             self.pump(index)
 
     def pump(self, index: int) -> None:
-        """Carry everything there is, both ways."""
+        """Move all pending data in both directions."""
         self._pump_and_call(lambda shard: None)
 
     def _pump_and_call(self, call: Callable[[Shard], Result]) -> Result:
-        """Carry everything there is, and return what a call to the shard returns."""
+        """Move all pending data, then return the result of ``call`` on the shard."""
         with self._lock:
             published = self._shard.published
             try:
                 self._exchange()
                 result = call(self._shard)
-            except BaseException:  # Ctrl-C: who knows what it left half done
+            except BaseException:  # Ctrl-C may have left the shard inconsistent
                 self._shard = Shard(now=0.0)
                 self.client.suspend(0)
                 raise
@@ -76,30 +76,32 @@ class LocalTransport:
                 return
 
     def call_shard(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
-        """Return the answer of the shard to a call of a method of its."""
+        """Call a method of the shard, and return its result in a one-element list."""
         return [self._pump_and_call(lambda shard: getattr(shard, method)(*arguments))]
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
-        """Return the shard's answer to who wants to receive for an agent, and the session."""
+        """Register an agent with the shard; return the status and the session number."""
         name = self.client.name
         link = self.client.links[0]
         status = self._pump_and_call(lambda s: s.register(time.monotonic(), name, link.session, agent_id))
         return status, link.session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
-        """Return what this process has published: there is nobody else."""
+        """Return the latest values from this process, which is the only publisher on a local bus."""
         topics = self.client.topics
         with self._lock:
             self._lock.wait_for(lambda: topics.have_version(slots, at_least), timeout)
         return dict(zip(slots, topics.read(slots), strict=True))
 
     def kill(self, index: int) -> None:
-        """Raise `BusArgumentError`: there is no actor to kill."""
-        raise BusArgumentError(f"number: must be of the 0 actors of the bus, got {index!r}")
+        """Raise `BusArgumentError`, because a local bus has no actors."""
+        raise BusArgumentError(
+            f"number: must be the index of a bus actor (a local bus has none), got {index!r}"
+        )
 
     def handle(self) -> int:
-        """Return what others are told who would like to join."""
+        """Return this process's ID, for the error that is raised if another process tries to join."""
         return os.getpid()
 
     def close(self) -> None:
-        """There is nothing to end."""
+        """Do nothing, because a local transport holds no resources."""

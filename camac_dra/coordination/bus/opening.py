@@ -1,4 +1,4 @@
-"""The life of a bus in a process: opened, watched, passed on, closed."""
+"""The life cycle of a bus in one process: opening, monitoring, sharing and closing."""
 
 from __future__ import annotations
 
@@ -32,21 +32,21 @@ if TYPE_CHECKING:
 
     Transport: TypeAlias = LocalTransport | RayTransport
 
-MAX_DEFAULT_SHARDS = 4  # unless more are asked for
-MAX_CONCURRENT_CALLS = 10_000  # that one of them keeps open at once
+MAX_DEFAULT_SHARDS = 4  # `num_shards` may be set higher
+MAX_CONCURRENT_CALLS = 10_000  # per shard actor, including open polls
 MAX_WAIT_SECONDS = min(
     1e9, threading.TIMEOUT_MAX - 3600.0
 )  # seconds; Windows cannot wait for more than 49 days
-START_SECONDS = 60.0  # for them to start, at least: a busy machine takes its time
-CHECK_SECONDS = 0.1  # of a wait, between looks at what only time brings about
-LOCK = threading.RLock()  # of opening a bus that this process may have by then
+START_SECONDS = 60.0  # minimum timeout for starting the actors, which is slow on a busy machine
+CHECK_SECONDS = 0.1  # how often a blocked call rechecks its condition
+LOCK = threading.RLock()  # prevents two threads from opening the same bus
 OPEN_BUSES: weakref.WeakValueDictionary[str, OpenBus] = weakref.WeakValueDictionary()
-"""The buses that are open here, by identity."""
+"""The buses that are open in this process, by identity."""
 
 
 @dataclass(frozen=True)
 class BusSettings:
-    """The settings of a bus, see `MessageBus`; times in seconds."""
+    """The settings of a bus; see `MessageBus`. Times are in seconds."""
 
     timeout: float
     backend: str
@@ -54,27 +54,27 @@ class BusSettings:
     num_shards: int | None
 
     def __post_init__(self) -> None:
-        """Raise `BusArgumentError` where a setting is out of range."""
+        """Raise `BusArgumentError` if a setting is out of range."""
         if not (isinstance(self.timeout, int | float) and 0 < self.timeout < float("inf")):
-            raise BusArgumentError(f"timeout: must be seconds above 0, got {self.timeout!r}")
+            raise BusArgumentError(f"timeout: must be a positive number of seconds, got {self.timeout!r}")
         if self.backend not in ("ray", "local"):
             raise BusArgumentError(f"backend: must be 'ray' or 'local', got {self.backend!r}")
         check_whole("max_queue_size:", self.max_queue_size, 1, BusArgumentError)
-        check_whole("num_shards:", self.num_shards, 1, BusArgumentError, optional="for as many as suit")
+        check_whole("num_shards:", self.num_shards, 1, BusArgumentError, optional="for the default")
 
     def start(self) -> Transport:
-        """Start what carries a new bus."""
+        """Start the transport for a new bus."""
         if self.backend == "local":
             return LocalTransport()
         count = self.num_shards or max(1, min(MAX_DEFAULT_SHARDS, available_cores() // 2))
         return _start_shards(count, max(self.timeout, START_SECONDS))
 
     def join(self, handle: Any) -> Transport:
-        """Return what carries a bus that another process has passed on; see the carriers' `handle`."""
+        """Return a transport to an existing bus, given the `handle` of another process's transport."""
         if self.backend == "local":
             raise BusClosedError(
-                f"a local bus lives in one process ({handle}) until it is closed; to reach other processes "
-                f"(this is {os.getpid()}), make it with backend='ray'"
+                f"a local bus works only in the process that created it ({handle}), and only until it is "
+                f"closed; this is process {os.getpid()}. To share a bus, create it with backend='ray'"
             )
         from camac_dra.coordination.bus.ray_transport import RayTransport
 
@@ -82,7 +82,7 @@ class BusSettings:
 
 
 def _start_shards(count: int, seconds: float) -> RayTransport:
-    """Start so many actors, on the cluster of ``RAY_ADDRESS`` or one of this process where it has none."""
+    """Start ``count`` shard actors. If Ray is not running, join ``RAY_ADDRESS`` or start a local cluster."""
     import ray
 
     from camac_dra.coordination.bus.ray_transport import RayTransport, ShardActor
@@ -96,7 +96,7 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
     factory: Any = ray.remote(
         num_cpus=0, max_restarts=-1, max_concurrency=MAX_CONCURRENT_CALLS, enable_task_events=False
     )(ShardActor)
-    # The actors end with this process anyway: beside it, the loss of another node cannot take them.
+    # The actors die with this process anyway, so pinning them to its node protects them from other failures.
     actors = [factory.options(**pinned()).remote() for _ in range(count)]
     transport = RayTransport(actors, owner=True, started_ray=started_ray)
     try:
@@ -105,7 +105,7 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
         )
         if missing:
             raise BusPlacementError(
-                f"message bus: {count} actors must start within {seconds:g} s, got {len(ready)} that did"
+                f"message bus: {count} actors must start within {seconds:g} s, but only {len(ready)} did"
             )
     except BaseException:
         transport.close()
@@ -114,12 +114,12 @@ def _start_shards(count: int, seconds: float) -> RayTransport:
 
 
 class OpenBus:
-    """A bus as a process has it open. Pickled, it becomes a handle on the same bus."""
+    """A bus that is open in this process. Pickling it produces a handle to the same bus."""
 
     def __init__(
         self, identity: str, settings: BusSettings, transport: Transport, journal: StrPath | None
     ) -> None:
-        """Begin to carry, first what a dead process has left in the journal."""
+        """Start the transport, after queueing any messages that dead processes left in the journal."""
         self._identity = identity
         self._settings = settings
         self._transport = transport
@@ -140,15 +140,18 @@ class OpenBus:
             raise
         transport.start(self._client)
         OPEN_BUSES[identity] = self
-        # Ray leaves its cluster when the process ends. What is registered later runs earlier: the bus first.
+        # Exit handlers run in reverse order, so registering again closes the bus before Ray shuts down.
         atexit.unregister(_close_all)
         atexit.register(_close_all)
 
     def flush(self, timeout: float | None = None) -> None:
-        """Wait until everything that was admitted here is acknowledged or dead.
+        """Wait until every message admitted in this process is acknowledged or is a dead letter.
+
+        Args:
+            timeout: seconds to wait; None uses the bus's default.
 
         Raises:
-            MessageDeliveryTimeout: some of it is not in time.
+            MessageDeliveryTimeout: messages are still outstanding after the timeout.
         """
         seconds = self._resolve_timeout(timeout)
         deadline = time.monotonic() + seconds
@@ -161,21 +164,32 @@ class OpenBus:
             if time.monotonic() > deadline:
                 raise MessageDeliveryTimeout(
                     f"flush: all messages must be acknowledged within {seconds:g} s, got "
-                    f"{sum(queue.outstanding for queue in pending.values())} that are not, most of them for "
-                    f"{queue.recipient!r} ({queue.outstanding}); see whether it receives, or raise timeout"
+                    f"{sum(queue.outstanding for queue in pending.values())} outstanding. The largest "
+                    f"backlog is for {queue.recipient!r} ({queue.outstanding}). Check that this agent is "
+                    "receiving, or increase the timeout"
                 )
             with queue.lock:
                 if queue.outstanding:
                     queue.changed.wait(min(CHECK_SECONDS, max(0.0, deadline - time.monotonic())))
 
     def _pump_transport(self) -> None:
-        """See to what only time brings about."""
+        """Check that the bus is open, and let the transport move any pending data."""
         self._client.check_open()
         for shard in range(self.num_shards):
             self._transport.pump(shard)
 
     def stats(self, *, shards: bool = True) -> dict[str, Any]:
-        """Return figures of this process; with ``shards``, those too, for which it may have to wait."""
+        """Return this process's message counters.
+
+        Args:
+            shards: whether to query the shards too, which may block for up to the bus's default timeout.
+
+        Returns:
+            A dict with the numbers of messages that are `outstanding` (sent but not settled), `dead_letters`,
+                `handed` (delivered), `waiting` (in an inbox) and `doubles` (dropped duplicates), and the
+                number of `shard_restarts`. If requested, `shards` lists the `recipients`, `queued` and
+                `topics` counts of each shard that responded.
+        """
         self._pump_transport()
         counters: dict[str, Any] = dict(self._client.stats())
         if shards:
@@ -184,29 +198,37 @@ class OpenBus:
 
     @property
     def num_shards(self) -> int:
-        """Number of actors (or, with backend ``local``, of their state machines) that recipients are spread
-        over.
-        """
+        """The number of shards that the recipients are spread over. A local bus has one."""
         return self._transport.num_shards
 
     def kill_shard(self, number: int) -> None:
-        """Kill an actor of the bus as a crash would, to see that nothing is lost; Ray starts it again.
+        """Kill a shard actor to simulate a crash. Ray restarts it, and no admitted message is lost.
+
+        Args:
+            number: the index of the shard, below `num_shards`.
 
         Raises:
-            BusArgumentError: the bus has no actor of that number.
+            BusArgumentError: the index is out of range, or the bus is local and has no actors.
         """
         self._transport.kill(number)
 
     def dead_letters(self, sender_id: str | None = None) -> list[DeadLetter]:
-        """Return messages sent from this process that were admitted and not handled (the newest 10,000)."""
+        """Return the messages from this process that were admitted but not handled, oldest first.
+
+        The bus keeps the newest 10,000, up to 64 MiB in total. They remain available after `close`.
+
+        Args:
+            sender_id: return only this sender's messages; None returns all of them.
+        """
         if not self._client.closed:
             self._pump_transport()
         return self._client.outbox.dead_letters(sender_id)
 
     def close(self) -> None:
-        """Stop: the process that created the bus ends it for all, others let it go.
+        """Close the bus. The process that created it shuts it down; any other process only disconnects.
 
-        What is not acknowledged by then is lost, unless there is a journal: ``flush`` first.
+        Unacknowledged messages are lost unless the bus has a journal, so call `flush` first. Blocked calls
+        raise `BusClosedError`. Closing again has no effect.
         """
         if OPEN_BUSES.pop(self._identity, None) is None:
             return
@@ -216,8 +238,8 @@ class OpenBus:
             self._journal.close()
 
     def _forked(self) -> None:
-        """Refuse to work in a process that was forked: what carries messages is in the other."""
-        self._client.closed = "this process was forked from the one that opened it; open another here"
+        """Disable the bus in a forked child, because its transport belongs to the parent."""
+        self._client.closed = "this process was forked from the one that opened it; open a new bus here"
         if self._journal is not None:
             self._journal.abandon()
 
@@ -229,7 +251,7 @@ class OpenBus:
 
     def __reduce__(self) -> tuple[Any, ...]:
         if self._client.closed:
-            raise BusClosedError("a message bus that was closed cannot be passed on")
+            raise BusClosedError("a closed message bus cannot be pickled or passed to another process")
         journal = None if self._journal is None else self._journal.folder
         return _rejoin, (type(self), self._identity, self._settings, self._transport.handle(), journal)
 
@@ -240,7 +262,7 @@ class OpenBus:
 def _rejoin(
     bus_class: type[OpenBus], identity: str, settings: BusSettings, handle: Any, journal: StrPath | None
 ) -> OpenBus:
-    """Return this process's handle on a bus that was pickled."""
+    """Return this process's instance of a pickled bus, opening it if necessary."""
     with LOCK:
         bus = OPEN_BUSES.get(identity)
         if bus is None:
@@ -250,7 +272,7 @@ def _rejoin(
 
 
 def check_seconds(name: str, value: float) -> float:
-    """Return seconds from 0 up; for ever is as long as the system can wait."""
+    """Validate a non-negative timeout, and cap it at the longest wait that the system supports."""
     return min(check_number(f"{name}:", value, BusArgumentError, least=0.0, of="seconds"), MAX_WAIT_SECONDS)
 
 

@@ -1,10 +1,11 @@
-"""The sender's side: for each recipient a bounded log of what was admitted, kept until it is settled.
+"""The sender's side: a bounded log of admitted messages for each recipient.
 
-Every message of a log is settled in one of two ways: handled by the recipient, or a dead letter. Until then
-it is sent again whenever it may have been lost.
+A message stays in the log until it is *settled*, which means either handled by the recipient or turned into a
+dead letter. Until then, it is resent whenever it may have been lost.
 
-Ctrl-C may end any call in the main thread between two of its own calls. So each method makes its changes
-first and lets the one call that completes them come last: what was interrupted has happened, or has not.
+In the main thread, Ctrl-C can interrupt a method at any function call. Each method therefore makes its plain
+assignments first, and ends with the single call that completes them. An interrupted operation then happens
+either fully or not at all.
 """
 
 from __future__ import annotations
@@ -26,20 +27,20 @@ from camac_dra.utils.errors import MessageError
 if TYPE_CHECKING:
     from camac_dra.coordination.bus.journal import Journal
 
-MAX_MESSAGE_BYTES = 16 * 2**20  # that a message may take
+MAX_MESSAGE_BYTES = 16 * 2**20  # per pickled message
 LARGE_BYTES = 64 * 2**10
-MAX_PROCESS_BYTES = 512 * 2**20  # of messages under way from one process, where another large one is admitted
-MAX_QUEUE_BYTES = 64 * 2**20  # under way to one recipient; the last message may exceed it
-RUN_BYTES = 512 * 2**10  # a run of messages ends where it exceeds this
+MAX_PROCESS_BYTES = 512 * 2**20  # large messages are admitted only while the process holds less than this
+MAX_QUEUE_BYTES = 64 * 2**20  # per recipient; the last message may exceed it
+RUN_BYTES = 512 * 2**10  # a run is packed once it exceeds this size
 MAX_DEAD_LETTERS = 10_000
 MAX_DEAD_LETTER_BYTES = 64 * 2**20  # total over all dead letters
 
 
 def encode(message: dict[str, Any], portable: bool = False) -> bytes:
-    """Return the message as it is now, pickled; ``portable``: for other processes too.
+    """Pickle a message. If ``portable``, other processes can unpickle it too.
 
     Raises:
-        MessageError: it is no dict, cannot be pickled, or is too large.
+        MessageError: the message is not a dict, cannot be pickled, or is too large.
     """
     if not isinstance(message, dict):
         raise MessageError(f"message: must be a dict, got {type(message).__name__}")
@@ -47,42 +48,42 @@ def encode(message: dict[str, Any], portable: bool = False) -> bytes:
         payload = dumps(message, portable)
     except Exception as error:
         culprit = _describe_unpicklable(message, portable)
-        raise MessageError(f"message: must be what pickle can encode, got {culprit}: {error}") from error
+        raise MessageError(f"message: must be picklable, got {culprit}: {error}") from error
     if len(payload) > MAX_MESSAGE_BYTES:
-        raise MessageError(f"message: must take at most {MAX_MESSAGE_BYTES:,} bytes, got {len(payload):,}")
+        raise MessageError(f"message: must be at most {MAX_MESSAGE_BYTES:,} bytes, got {len(payload):,}")
     return payload
 
 
 def _describe_unpicklable(message: dict[str, Any], portable: bool) -> str:
-    """Return which entry of the message cannot be encoded."""
+    """Describe the first entry of a message that cannot be pickled."""
     for key, value in message.items():
         try:
             dumps((key, value), portable)
-        except Exception:  # noqa: BLE001  whatever a user's __reduce__ raises
+        except Exception:  # noqa: BLE001  a user's __reduce__ can raise anything
             return f"{key!r}: {type(value).__name__}"
     return "a dict"
 
 
 def pack(envelopes: Sequence[RawEnvelope]) -> Block:
-    """Return letters as one opaque block."""
+    """Pickle envelopes into one opaque block."""
     block = pickle.dumps(envelopes, 5)
     return block if len(block) < LARGE_BYTES else np.frombuffer(block, np.uint8)
 
 
 class DeadLetter(NamedTuple):
-    """A message that was admitted and not handled."""
+    """A message that was admitted but never handled, with the reason."""
 
     sender: str
     recipient: str
     reason: str
-    message: dict[str, Any] | None  # None where it cannot be decoded here
+    message: dict[str, Any] | None  # None if it cannot be unpickled in this process
 
 
 class SendQueue:
-    """What this process has said to one recipient, as far as it is not settled. Whoever calls holds ``lock``.
+    """The unsettled messages from this process to one recipient. Callers must hold ``lock``.
 
-    ``changed`` is notified when there is room. Beside its own life's messages there may be those of dead
-    ones, from a journal: they come first.
+    ``changed`` is notified when room becomes available. Messages recovered from dead processes' journals are
+    sent before this process's own.
     """
 
     def __init__(self, recipient: str, shard: int, sender_session: str, max_count: int, first: int) -> None:
@@ -90,36 +91,36 @@ class SendQueue:
         self.shard = shard
         self.lock = threading.Lock()
         self.changed = threading.Condition(self.lock)
-        self.outstanding = 0  # messages
+        self.outstanding = 0  # number of unsettled messages
         self.bytes = 0
-        self.settled = {sender_session: first - 1}  # by life, up to which message
+        self.settled = {sender_session: first - 1}  # settled offset of each sender session
         self.dropped = False
-        self.used = True  # since the last look
+        self.used = True  # since the last call to `idle`
         self._sender_session = sender_session
         self._max_size = max_count
         self._runs: deque[EnvelopeRun] = deque()
-        self._sent = 0  # how many of those were sent since all was sent anew
-        self._packed = first - 1  # the last message in a run
-        self._unpacked: list[RawEnvelope] = []  # admitted since
+        self._sent = 0  # number of runs sent since the last resend
+        self._packed = first - 1  # sequence number of the last packed message
+        self._unpacked: list[RawEnvelope] = []  # admitted but not yet packed into a run
         self._unpacked_bytes = 0
 
     @property
     def full(self) -> bool:
-        """Whether nothing more is admitted for now."""
+        """Whether the queue has reached its message limit or its byte limit."""
         return self.outstanding >= self._max_size or self.bytes + self._unpacked_bytes >= MAX_QUEUE_BYTES
 
     @property
     def last(self) -> int:
-        """Number of the newest message."""
+        """The sequence number of the newest message."""
         return self._packed + len(self._unpacked)
 
     @property
     def unsent(self) -> bool:
-        """Whether there is something to send."""
+        """Whether any message is waiting to be sent."""
         return bool(self._unpacked) or self._sent < len(self._runs)
 
     def admit(self, envelope: RawEnvelope) -> bool:
-        """Put a letter into the log; return whether there was room."""
+        """Append an envelope to the log; return False if the queue is full."""
         if self.full:
             return False
         if self._unpacked_bytes > RUN_BYTES:
@@ -144,7 +145,7 @@ class SendQueue:
             self._runs.append(run)
 
     def take(self, budget: int) -> list[Segment]:
-        """Return what is to be sent, up to ``room`` bytes and the run that exceeds it."""
+        """Return the next segments to send, stopping once they reach ``budget`` bytes."""
         self._pack_run()
         segments: list[Segment] = []
         for run in itertools.islice(self._runs, self._sent, None):
@@ -158,11 +159,11 @@ class SendQueue:
         return segments
 
     def resend_unsettled(self) -> None:
-        """Have everything sent again that is not settled."""
+        """Mark all unsettled messages for resending."""
         self._sent = 0
 
     def settle(self, ack: Ack) -> bool:
-        """Drop what an acknowledgement covers; return whether that was news."""
+        """Drop the messages that an acknowledgement covers; return whether the offset advanced."""
         sender_session = ack.sender_session
         offset = ack.offset
         before = self.settled.get(sender_session, offset)
@@ -177,7 +178,7 @@ class SendQueue:
         return True
 
     def rejected(self, ack: Ack) -> Iterator[tuple[int, str, RawEnvelope]]:
-        """Yield number, reason and letter of what was not handled and is not known to be settled."""
+        """Yield (sequence number, reason, envelope) for each rejection not known to be settled."""
         reasons = {}
         for number, reason, envelope in ack.rejections:
             if envelope is not None:
@@ -199,20 +200,21 @@ class SendQueue:
         self._runs.extend(runs)
 
     def idle(self) -> bool:
-        """Return whether nobody has used it since the last look."""
+        """Return whether the queue is empty and has not been used since the last call."""
         idle = not (self.used or self.outstanding)
         self.used = False
         return idle
 
 
 class Outbox:
-    """All that a process has sent and that is not settled. Called from any thread; nothing here blocks.
+    """All of a process's unsettled messages. Thread-safe and non-blocking.
 
     Attributes:
-        outlets: by recipient.
-        names: of the agents that have spoken here; the bus knows of them.
-        unsent, unknown: by shard, outlets that have something to send, and names that it is to learn.
-        dead: number of dead letters so far.
+        queues: the send queue for each recipient.
+        names: the agents that have sent or published from this process.
+        unsent: for each shard, the send queues that have data to send.
+        unannounced: for each shard, the agent names that have not been uploaded yet.
+        num_dead_letters: the total number of dead letters so far.
     """
 
     def __init__(
@@ -223,7 +225,7 @@ class Outbox:
         wake: Callable[[int], None],
         journal: Journal | None = None,
     ) -> None:
-        """Begin empty. ``wake`` hears of the shards for which there is something."""
+        """Create an empty outbox. ``wake`` is called with a shard's index when there is data for it."""
         self.queues: dict[str, SendQueue] = {}
         self.names: set[str] = set()
         self.unsent: list[deque[SendQueue]] = [deque() for _ in range(num_shards)]
@@ -233,19 +235,21 @@ class Outbox:
         self._max_queue_size = max_queue_size
         self._wake = wake
         self._journal = journal
-        self._lock = threading.Lock()  # of ``outlets``
-        self._first = 1  # of a new outlet: those that were dropped had lower numbers
-        self._dead_letters: dict[tuple[str, str, int], tuple[str, RawEnvelope]] = {}  # dead ones, each once
+        self._lock = threading.Lock()  # guards ``queues``
+        self._first = 1  # a new queue's first sequence number, above those of all dropped queues
+        self._dead_letters: dict[
+            tuple[str, str, int], tuple[str, RawEnvelope]
+        ] = {}  # keyed to avoid duplicates
         self._dead_letter_bytes = 0
 
     def announce(self, name: str) -> None:
-        """Have the bus know an agent that speaks here."""
+        """Announce a sending agent to the bus, unless it is already known."""
         if name not in self.names:
             self.unannounced[shard_of(name, len(self.unannounced))].append(name)
             self.names.add(name)
 
     def queue_for(self, recipient: str) -> SendQueue:
-        """Return the outlet to a recipient, made at first use."""
+        """Return the send queue for a recipient, creating it on first use."""
         with self._lock:
             queue = self.queues.get(recipient)
             if queue is None:
@@ -255,7 +259,7 @@ class Outbox:
         return queue
 
     def send(self, sender: str, recipient: str, payloads: Sequence[bytes]) -> int:
-        """Admit messages while there is room; return how many."""
+        """Admit messages until the queue is full; return the number admitted."""
         if sender not in self.names:
             self.announce(sender)
         while True:
@@ -263,7 +267,7 @@ class Outbox:
             with queue.lock:
                 if queue.dropped:
                     continue
-                if not queue.unsent:  # first: who collects it waits for the lock
+                if not queue.unsent:  # safe to enqueue first: the collector needs this lock
                     self.unsent[queue.shard].append(queue)
                 count = 0
                 for payload in payloads:
@@ -280,17 +284,17 @@ class Outbox:
             return count
 
     def _has_room(self) -> bool:
-        """Return whether the process holds little enough for a large message."""
+        """Return whether the process is below its byte limit for admitting large messages."""
         return sum(queue.bytes for queue in list(self.queues.values())) < MAX_PROCESS_BYTES
 
     def adopt(self, recipient: str, runs: Sequence[EnvelopeRun], settled: int) -> None:
-        """Take over the log that a dead process has left in a journal, before the first session begins."""
+        """Take over a log recovered from a journal. Call this before the first session starts."""
         queue = self.queue_for(recipient)
         queue.adopt(runs, settled)
         self.unsent[queue.shard].append(queue)
 
     def settle(self, ack: Ack) -> None:
-        """Drop what is settled, and keep what comes back with it."""
+        """Drop the acknowledged messages, and store the rejected ones as dead letters."""
         queue = self.queue_for(ack.recipient)
         with queue.lock:
             rejected = list(queue.rejected(ack))
@@ -320,14 +324,14 @@ class Outbox:
         ]
 
     def resend_unsettled(self, queues: Iterable[SendQueue]) -> None:
-        """Send again what is not settled and may have been lost."""
+        """Mark the unsettled messages in these queues for resending."""
         for queue in queues:
             with queue.lock:
                 self.unsent[queue.shard].append(queue)
                 queue.resend_unsettled()
 
     def collect(self, shard: int, budget: int) -> list[Segment]:
-        """Return what is to be sent to a shard, up to ``room`` bytes and the run that exceeds it."""
+        """Return the next segments for a shard, stopping once they reach ``budget`` bytes."""
         segments: list[Segment] = []
         while self.unsent[shard] and budget > 0:
             queue = self.unsent[shard].popleft()
@@ -340,7 +344,7 @@ class Outbox:
         return segments
 
     def clean_up(self) -> None:
-        """Forget outlets that nobody has used since the last look."""
+        """Drop the empty send queues that have not been used since the last call."""
         for name, queue in list(self.queues.items()):
             with queue.lock:
                 if queue.idle():
@@ -353,5 +357,5 @@ class Outbox:
 def _try_decode(payload: bytes) -> dict[str, Any] | None:
     try:
         return pickle.loads(payload)
-    except Exception:  # noqa: BLE001  whatever unpickling raises: it is a dead letter all the same
+    except Exception:  # noqa: BLE001  unpickling can raise anything; it is still a dead letter
         return None

@@ -1,7 +1,7 @@
-"""Turns messages into bytes that `pickle.loads` reads.
+"""Serialization of messages to bytes that `pickle.loads` can read.
 
-Unlike with `pickle.dumps`, a view of a tensor leaves the rest of its storage behind, and classes and
-functions that the recipient cannot import travel by value (see `definitions`).
+Unlike with `pickle.dumps`, a tensor view is stored without the rest of its storage, and classes and functions
+that the recipient cannot import are pickled by value (see `definitions`).
 """
 
 from __future__ import annotations
@@ -33,13 +33,13 @@ class _MessagePickler(pickle.Pickler):
         super().__init__(SimpleNamespace(write=self.chunks.append), PROTOCOL)
 
     def reducer_override(self, value: Any) -> Any:
-        """Return how to pickle a value, or `NotImplemented` for the usual way."""
+        """Return a custom reduce value, or `NotImplemented` to use the default."""
         if type(value) in self._ordinary_types:
             return NotImplemented
         if isinstance(value, _DEFINITIONS):
             return NotImplemented if value in self._named else self._reduce_definition(value)
         if isinstance(value, np.dtype) and value.isbuiltin == 1 and value.kind in "biufc":
-            return np.dtype, (value.str,)  # numpy's long form takes more time than a small array's numbers
+            return np.dtype, (value.str,)  # numpy's default is slower than pickling a small array's data
         if _is_tensor(value):
             return _reduce_tensor(value)
         if isinstance(value, np.generic) or type(value) in self._named:
@@ -49,7 +49,7 @@ class _MessagePickler(pickle.Pickler):
     def _reduce_definition(self, definition: Any) -> Any:
         if not has_usable_name(definition, self._portable):
             return reduce_definition(definition)
-        if definition.__module__ != "__main__":  # a notebook may give the name to another class
+        if definition.__module__ != "__main__":  # a notebook may rebind the name to another class
             self._named.add(definition)
         return NotImplemented
 
@@ -58,7 +58,7 @@ _idle: tuple[list[_MessagePickler], ...] = ([], [])  # indexed by ``portable``
 
 
 def dumps(value: Any, portable: bool) -> bytes:
-    """Return a value pickled; ``portable``: for processes with another ``__main__`` too. Thread-safe."""
+    """Pickle a value; if ``portable``, also for processes with a different ``__main__``. Thread-safe."""
     idle = _idle[portable]
     try:
         pickler = idle.pop()  # making a pickler takes longer than pickling a small message
@@ -78,7 +78,7 @@ def _is_tensor(value: Any) -> bool:
 
 
 def _reduce_tensor(tensor: torch.Tensor) -> Any:
-    """Return the reduce value of a tensor without the part of its storage that it does not show."""
+    """Return a reduce value for a tensor that omits the storage outside its view."""
     import torch
 
     if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _own_bytes(tensor):
@@ -92,7 +92,7 @@ def _reduce_tensor(tensor: torch.Tensor) -> Any:
 
 
 def _pickles_its_storage(tensor: torch.Tensor) -> bool:
-    """Return False for parameters, sparse tensors and other wrappers: they pickle the tensors inside them."""
+    """Return False for parameters, sparse tensors and other wrappers, which pickle their inner tensors."""
     import torch
 
     kind = type(tensor)
@@ -113,7 +113,7 @@ def _own_bytes(tensor: torch.Tensor) -> int:
 
 
 def _compact(tensor: torch.Tensor) -> torch.Tensor:
-    """Return a copy in a storage of `_own_bytes`; expanded dimensions stay expanded."""
+    """Return a copy whose storage is only `_own_bytes` long. Expanded dimensions stay expanded."""
     if 0 not in tensor.stride():
         return tensor.clone()
     distinct = tuple(slice(None) if stride else slice(1) for stride in tensor.stride())

@@ -35,7 +35,7 @@ class RayConnection:
     """
 
     def __init__(self, interrupt: Callable[[], None]) -> None:
-        """Begin to watch for a shutdown, at which ``interrupt`` must make all threads leave `in_use`."""
+        """Watch for a shutdown, at which ``interrupt`` is called to make all threads leave `in_use`."""
         self.ended = False
         self._interrupt = interrupt
         self._threads: set[int] = set()
@@ -66,7 +66,7 @@ class RayConnection:
 
 
 def _wrap_disconnect(disconnect: Callable[..., None]) -> Callable[..., None]:
-    """Return Ray's ``disconnect``, preceded by the end of all connections."""
+    """Wrap Ray's ``disconnect`` so that it ends all bus connections first."""
 
     @functools.wraps(disconnect)
     def wrapper(*arguments: Any, **options: Any) -> None:

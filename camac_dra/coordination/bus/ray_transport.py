@@ -1,7 +1,7 @@
-"""The bus over Ray: the actor that each shard is, and the threads that carry between it and a process.
+"""The Ray transport: an actor for each shard, and the threads that connect a process to those actors.
 
-A process has two threads per shard, one that pushes and one that polls; ``send`` itself touches no Ray. This
-module imports neither torch nor RLlib, so that an actor that was killed is back soon.
+Each process runs two threads per shard, one that pushes and one that polls, so ``send`` never calls Ray. This
+module imports neither torch nor RLlib, so that a killed actor restarts quickly.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from camac_dra.coordination.bus.shard import TICK_SECONDS, Shard, shard_of
 from camac_dra.coordination.bus.wire import Download, Hello, Latest, Slot, Upload
 from camac_dra.utils.errors import BusArgumentError
 
-GRACE_SECONDS = 1.0  # after an actor's restart, for clients to report
-HELLO_REQUIRED = "hello"  # the answer to a client whose session a shard does not know
-POLL_SECONDS = 1.0  # how long a shard keeps a poll that it has nothing for
-CALL_TIMEOUT_SECONDS = 2.5  # after which a call is taken for lost: those to a dying actor may never fail
-MAX_POLL_TIMEOUT_SECONDS = 20.0  # for polls whose answers did not come
-TIMEOUT_SCALE_BYTES = 2**24  # an upload of this size has as long again, a larger one in proportion
-RESTART_SECONDS = 10.0  # for an actor to come back
-REPLY_SECONDS = 0.25  # beyond the time a question may take, for its answer to arrive
+GRACE_SECONDS = 1.0  # time for clients to reconnect after an actor restarts
+HELLO_REQUIRED = "hello"  # the reply to a client whose session the shard does not know
+POLL_SECONDS = 1.0  # how long a shard holds a poll open when it has no data
+CALL_TIMEOUT_SECONDS = 2.5  # needed because a call to a dying actor may hang forever
+MAX_POLL_TIMEOUT_SECONDS = 20.0  # the poll timeout doubles after each miss, up to this limit
+TIMEOUT_SCALE_BYTES = 2**24  # each this many bytes add one call timeout to an upload's time limit
+RESTART_SECONDS = 10.0  # how long to wait for an actor to restart
+REPLY_SECONDS = 0.25  # added to a query's timeout for the reply to arrive
 RETRY_SECONDS = 0.05
 CHECK_SECONDS = 0.1
-BATCH_SECONDS = 0.005  # before a push, for more to join it, when there is much to say
-BUSY_MESSAGES = 32  # messages in the last push
-SHUT_DOWN = "ray.shutdown() was called under it: close the bus before"
+BATCH_SECONDS = 0.005  # under load, the delay before each push to collect a larger batch
+BUSY_MESSAGES = 32  # a push with more messages than this indicates load
+SHUT_DOWN = "ray.shutdown() was called while it was open. Close the bus first"
 _log = logging.getLogger(__name__)
 
 
 class ShardActor:
-    """Carries between the calls of clients and a shard's state machine."""
+    """A Ray actor that exposes a shard's state machine to the clients."""
 
     def __init__(self) -> None:
         restarted = ray.get_runtime_context().was_current_actor_reconstructed
@@ -52,7 +52,7 @@ class ShardActor:
         self._ticker: asyncio.Task[None] | None = None
 
     async def hello(self, hello: Hello) -> str:
-        """Begin a session; return a name that no earlier life of this actor had."""
+        """Start a client's session; return an ID that is unique to this incarnation of the actor."""
         if self._ticker is None:
             self._ticker = asyncio.create_task(self._tick())
         self._shard.hello(time.monotonic(), hello)
@@ -60,7 +60,7 @@ class ShardActor:
         return self._incarnation
 
     async def push(self, upload: Upload) -> bool:
-        """Take in an upload; return False where the client must say hello first."""
+        """Process an upload; return False if the client must start a new session first."""
         published = self._shard.published
         known = self._shard.push(time.monotonic(), upload)
         self._wake()
@@ -70,7 +70,7 @@ class ShardActor:
         return known
 
     async def poll(self, client: str, session: int, seconds: float) -> Download | str | None:
-        """Return what there is for a client, once there is something, or that it must say hello first."""
+        """Long-poll for a client's next download; return `HELLO_REQUIRED` if its session is unknown."""
         if not self._shard.alive(time.monotonic(), client, session):
             return HELLO_REQUIRED
         download = self._shard.collect(client)
@@ -78,19 +78,19 @@ class ShardActor:
             event = self._events[client] = asyncio.Event()
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(event.wait(), seconds)
-            if not self._shard.knows(client, session):  # that it was woken is no sign of its life
+            if not self._shard.knows(client, session):  # a wake-up does not prove that the client is alive
                 return HELLO_REQUIRED
             download = self._shard.collect(client)
         return download
 
     async def register(self, client: str, session: int, agent_id: str) -> str:
-        """Return the answer to a client that wants to receive for an agent."""
+        """Register an agent for a client, and return the status; see `Shard.register`."""
         status = self._shard.register(time.monotonic(), client, session, agent_id)
         self._wake()
         return status
 
     async def read_latest(self, slots: list[Slot], at_least: int | None, seconds: float) -> list[Latest]:
-        """Return values, once all have versions of at least so much or time is up."""
+        """Return the latest values once all have reached version ``at_least``, or after ``seconds``."""
         deadline = time.monotonic() + seconds
         while (
             not self._shard.topics.have_version(slots, at_least)
@@ -101,7 +101,7 @@ class ShardActor:
         return self._shard.topics.read(slots)
 
     async def call_shard(self, method: str, *arguments: Any) -> Any:
-        """Return what another method of the shard returns."""
+        """Call the named method of the shard, and return its result."""
         reply = getattr(self._shard, method)(*arguments)
         self._wake()
         return reply
@@ -119,10 +119,13 @@ class ShardActor:
 
 
 class RayTransport:
-    """Carries between one process and the shards' actors."""
+    """Connects one process to the shard actors."""
 
     def __init__(self, actors: Sequence[Any], *, owner: bool = False, started_ray: bool = False) -> None:
-        """Reach these actors. Who owns them ends them with `close`, and Ray with them where it started it."""
+        """Create a transport to the given actors.
+
+        `close` kills the actors if ``owner`` is set, and shuts Ray down if ``started_ray`` is set.
+        """
         self.client: BusClient
         self._actors = list(actors)
         self._owner = owner
@@ -135,11 +138,11 @@ class RayTransport:
 
     @property
     def num_shards(self) -> int:
-        """How many actors there are."""
+        """The number of shard actors."""
         return len(self._actors)
 
     def start(self, client: BusClient) -> None:
-        """Begin to carry for a client."""
+        """Attach a client, and start the push and poll threads."""
         self.client = client
         for index in range(len(self._actors)):
             for work in (self._poll, self._push):
@@ -149,13 +152,13 @@ class RayTransport:
                 self._threads.append(thread)
 
     def wake(self, index: int) -> None:
-        """Note that there is something to tell a shard."""
+        """Wake a shard's push thread."""
         event = self._events[index]
         if not event.is_set():
             event.set()
 
     def pump(self, index: int) -> None:
-        """Leave it to the threads, which carry anyway."""
+        """Do nothing, because the background threads move the data."""
 
     # -- the two threads of a shard ----
 
@@ -167,7 +170,7 @@ class RayTransport:
             self.client.close(SHUT_DOWN)
 
     def _push(self, index: int) -> None:
-        """Push one upload after the other, so that they arrive in order."""
+        """Push uploads one at a time, so that they arrive in order."""
         event = self._events[index]
         client = self.client
         busy = False
@@ -198,7 +201,7 @@ class RayTransport:
                 client.suspend(index)  # the polling thread begins a new session
 
     def _wait_for_push(self, pushed: Any, index: int, session: int, seconds: float) -> bool:
-        """Return whether an upload has arrived; a new session makes it void."""
+        """Return whether the shard accepted an upload. Gives up if the session changes."""
         deadline = time.monotonic() + seconds
         link = self.client.links[index]
         while link.ready and link.session == session and time.monotonic() < deadline:
@@ -231,17 +234,17 @@ class RayTransport:
                 if isinstance(error, GetTimeoutError) and link.ready:
                     poll_timeout = min(
                         2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS
-                    )  # a large answer on a slow network
+                    )  # the reply may be large or the network slow
                 client.suspend(index)
                 if isinstance(error, ActorDiedError) and not self._wait_for_restart(actor):
                     self._close_client(
-                        f"its actor for shard {index} is gone for good (was the bus closed elsewhere?)"
+                        f"its actor for shard {index} has stopped permanently (was the bus closed elsewhere?)"
                     )
                     return
                 self._closing.wait(RETRY_SECONDS)
 
     def _wait_for_restart(self, actor: Any) -> bool:
-        """Return whether an actor that died is being restarted."""
+        """Wait for a dead actor to restart; return whether it did."""
         deadline = time.monotonic() + RESTART_SECONDS
         while not self._ray_is_shutting_down() and not self._closing.is_set() and time.monotonic() < deadline:
             try:
@@ -260,15 +263,16 @@ class RayTransport:
         return self._connection.ended
 
     def _interrupt(self) -> None:
-        """Close the bus because Ray shuts down. It takes no lock of the client: a signal handler may be the
-        caller.
+        """Close the bus because Ray is shutting down.
+
+        This takes none of the client's locks, because the caller may be a signal handler.
         """
         if self._threads:
             self.client.closed = self.client.closed or SHUT_DOWN
         self._stop_threads()
 
     def _stop_threads(self) -> None:
-        """Make the threads end soon, and say good-bye to the shards."""
+        """Signal the threads to stop, and end the sessions with the shards."""
         running = bool(self._threads) and not self._stopped
         self._stopped = True
         self._closing.set()
@@ -283,18 +287,16 @@ class RayTransport:
             self._closing.set()
             self.client.close(reason)
 
-    # -- questions ----
+    # -- queries ----
 
     def _query(self, indices: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
-        """Return the answers to a question that may be asked twice, by shard; without those that did not
-        come in time.
-        """
+        """Run an idempotent query with retries; return the replies that arrive in time, by shard."""
         with self._connection.in_use():  # around the call: dropping an object reference enters Ray too
             return self._gather(indices, call, timeout)
 
     def _gather(self, indices: Sequence[int], call: Callable[[int], Any], timeout: float) -> dict[int, Any]:
         links = [self.client.links[index] for index in indices]
-        down = any(link.incarnation and not link.ready for link in links)  # then there is no answer to expect
+        down = any(link.incarnation and not link.ready for link in links)  # if so, expect no reply
         deadline = time.monotonic() + timeout + (0.0 if down else REPLY_SECONDS)
         replies: dict[int, Any] = {}
         missing = list(indices)
@@ -317,7 +319,7 @@ class RayTransport:
         return replies
 
     def _wait_for(self, replies: list[Any], deadline: float) -> None:
-        """Wait for all answers, in short steps so that closing the bus ends the wait."""
+        """Wait for all replies, in short steps so that closing the bus ends the wait."""
         while True:
             remaining = max(deadline - time.monotonic(), 0.0)
             _, pending = ray.wait(replies, num_returns=len(replies), timeout=min(remaining, CHECK_SECONDS))
@@ -325,9 +327,7 @@ class RayTransport:
                 return
 
     def call_shard(self, method: str, *arguments: Any, timeout: float, shard: int | None = None) -> list[Any]:
-        """Return the answers of all shards, or of one, to a call of a method of theirs, as far as they come
-        in time.
-        """
+        """Call a method on one shard or on all of them; return the results that arrive in time."""
         indices = range(self.num_shards) if shard is None else [shard]
         replies = self._query(
             indices, lambda n: self._actors[n].call_shard.remote(method, *arguments), timeout
@@ -335,9 +335,7 @@ class RayTransport:
         return list(replies.values())
 
     def register(self, index: int, agent_id: str) -> tuple[str, int]:
-        """Return a shard's answer to who wants to receive for an agent, and the session in which it was
-        asked.
-        """
+        """Register an agent with a shard; return the status and the session number used."""
         session = self.client.links[index].session
         actor = self._actors[index]
         client = self.client.name
@@ -347,7 +345,7 @@ class RayTransport:
         return replies.get(index, "wait"), session
 
     def read_latest(self, slots: Sequence[Slot], at_least: int | None, timeout: float) -> dict[Slot, Latest]:
-        """Return values, once all have versions of at least so much or time is up."""
+        """Return the latest values once all have reached version ``at_least``, or after ``timeout``."""
         deadline = time.monotonic() + timeout
         requests: dict[int, list[Slot]] = {}
         for slot in slots:
@@ -363,10 +361,10 @@ class RayTransport:
         return latest
 
     def kill(self, index: int) -> None:
-        """Kill an actor as a crash would."""
+        """Kill an actor to simulate a crash."""
         if not isinstance(index, int) or not 0 <= index < self.num_shards:
             raise BusArgumentError(
-                f"number: must be of the {self.num_shards} actors of the bus, got {index!r}"
+                f"number: must be the index of a bus actor (0 to {self.num_shards - 1}), got {index!r}"
             )
         with self._connection.in_use():
             if self._ray_is_shutting_down():
@@ -374,11 +372,11 @@ class RayTransport:
             ray.kill(self._actors[index], no_restart=False)
 
     def handle(self) -> list[Any]:
-        """Return what another process needs to reach the bus."""
+        """Return the actor handles that another process needs to join the bus."""
         return self._actors
 
     def close(self) -> None:
-        """Say good-bye to the shards and end the threads; who owns the bus ends it for all."""
+        """End the sessions and stop the threads. The owner also kills the actors."""
         with self._connection.in_use():
             if not self._ray_is_shutting_down():
                 self._stop_threads()

@@ -1,11 +1,11 @@
-"""The logic of one shard: it passes on what is said to the agents whose names hash to it. No I/O, no clock.
+"""A shard's state machine: it routes messages to the agents whose names hash to it. No I/O, no clock.
 
-A shard keeps no messages: senders keep theirs until they are settled. Where something may have been lost (a
-recipient has come or moved, a connection broke, the shard itself died), senders begin anew with all that is
-not settled, and recipients weed out what they have had.
+A shard does not store messages; senders keep them until they are settled. Whenever a message may have been
+lost (a recipient registered or moved, a connection broke, or the shard died), senders resend everything
+unsettled, and recipients drop the duplicates.
 
-Between a client and a shard there is one session at a time. Uploads of an older session are ignored; within
-one, they arrive in order.
+A client has one session with a shard at a time. Uploads from an older session are ignored, and uploads within
+a session arrive in order.
 """
 
 from __future__ import annotations
@@ -28,15 +28,15 @@ from camac_dra.coordination.bus.wire import (
     Upload,
 )
 
-CHALLENGE_SECONDS = 2.0  # within which a live host answers a ping
+CHALLENGE_SECONDS = 2.0  # time for a live host to answer a ping
 DEAD_AFTER_SECONDS = 20.0  # of silence; live clients poll every second
 TICK_SECONDS = 0.1
-MAX_UNREGISTERED = 10_000  # agents that were unregistered
+MAX_UNREGISTERED = 10_000  # unregistered agents whose offsets are kept
 GONE = "recipient gone"
 
 
 def shard_of(name: str, num_shards: int) -> int:
-    """Return the shard that serves an agent: the same in every process."""
+    """Return the index of an agent's shard, which is the same in every process."""
     return zlib.crc32(name.encode()) % num_shards
 
 
@@ -45,26 +45,30 @@ class _Session:
     number: int
     last_seen: float
     out: Download
-    segments: deque[Segment] = field(default_factory=deque)  # for the agents that it receives for
+    segments: deque[Segment] = field(default_factory=deque)  # queued for the agents that the client hosts
 
 
 @dataclass(slots=True)
 class _Recipient:
-    """An agent. ``senders`` are the clients that have written to it, and whether all of that went to its
-    host: else they are asked to begin anew once it has one.
+    """The routing state of one agent.
+
+    ``senders`` maps each client that has sent to the agent to whether all of its segments reached the agent's
+    host. If not, the client is asked to resend once the agent has a host.
     """
 
-    host: str | None = None  # the client that receives for it
-    challenged: float | None = None  # since when that must show that it lives
+    host: str | None = None  # the client that holds the agent's inbox
+    challenged: float | None = None  # when the host was pinged, if a ping is pending
     senders: dict[str, bool] = field(default_factory=dict)
 
 
 class Shard:
-    """One shard's state machine. ``woken`` collects clients for whom there is something new."""
+    """One shard's state machine. ``woken`` collects the clients that have new data to download."""
 
     def __init__(self, *, now: float, grace: float = 0.0) -> None:
-        """Know nothing. For ``grace`` seconds no agent moves or is given up: after a restart, whoever
-        receives for it may yet report.
+        """Create an empty shard.
+
+        For the first ``grace`` seconds, no agent is reassigned or treated as gone, so that hosts have time to
+        reconnect after a restart.
         """
         self.woken: set[str] = set()
         self.topics = TopicStore()
@@ -73,22 +77,20 @@ class Shard:
         self._next_tick = now
         self._sessions: dict[str, _Session] = {}
         self._recipients: dict[str, _Recipient] = {}
-        self._unregistered: dict[
-            str, tuple[str, Offsets]
-        ] = {}  # unregistered agents: where, and how far they had come
-        self._adopters: dict[str, str] = {}  # clients that hold the log of a dead one
+        self._unregistered: dict[str, tuple[str, Offsets]] = {}  # agent -> (last client, final offsets)
+        self._adopters: dict[str, str] = {}  # dead sender session -> the client that took over its log
 
     # -- sessions ----
 
     def hello(self, now: float, hello: Hello) -> None:
-        """Begin a session: forget what this client will say again, and take in whom it receives for."""
+        """Start a client's session: discard its old state, and record the agents that it hosts."""
         client = hello.client
         self.forget(client)
         self._sessions[client] = _Session(hello.session, now, Download(hello.session))
         for (
             name,
             offsets,
-        ) in hello.unregistered.items():  # unless it is elsewhere by now, or will be said to be soon
+        ) in hello.unregistered.items():  # unless the agent has a new host, now or soon
             if self._recipient(name).host is None:
                 self._unregistered.setdefault(name, (client, offsets))
         for name in hello.names:
@@ -100,17 +102,17 @@ class Shard:
                 self._pending_download(client).fenced.append(name)
 
     def knows(self, client: str, session: int) -> bool:
-        """Return whether this is the client's session."""
+        """Return whether ``session`` is the client's current session."""
         return client in self._sessions and self._sessions[client].number == session
 
     def alive(self, now: float, client: str, session: int) -> bool:
-        """Note a sign of life; return whether this is the client's session."""
+        """Record a heartbeat; return whether ``session`` is the client's current session."""
         if known := self.knows(client, session):
             self._sessions[client].last_seen = now
         return known
 
     def collect(self, client: str) -> Download | None:
-        """Return what there is for a client, about 4 MiB at most, or None."""
+        """Return a client's next download (about 4 MiB at most), or None if there is nothing to send."""
         session = self._sessions.get(client)
         if session is None or not (session.out or session.segments):
             return None
@@ -125,7 +127,7 @@ class Shard:
         return download
 
     def tick(self, now: float) -> None:
-        """Forget clients that have been silent for long, and agents that have left."""
+        """Drop the clients that have timed out and the agents that were unregistered."""
         if now < self._next_tick:
             return
         self._next_tick = now + TICK_SECONDS
@@ -134,11 +136,11 @@ class Shard:
                 self.forget(client)
         if now >= self._ready_at:
             for name in self._unregistered.keys() & self._recipients.keys():
-                self._request_resend(name)  # this time it all comes back
+                self._request_resend(name)  # the resent messages become dead letters
                 del self._recipients[name]
 
     def forget(self, client: str) -> None:
-        """Let a client go that closed or died: what is said to its agents waits for another."""
+        """Drop a client that closed or died. Messages to its agents wait for a new host."""
         self._sessions.pop(client, None)
         self.woken.add(client)
         self.topics.forget_client(client)
@@ -153,10 +155,14 @@ class Shard:
     # -- recipients ----
 
     def register(self, now: float, client: str, session: int, name: str) -> str:
-        """Make a client the one that receives for an agent; return a status.
+        """Try to make a client the host of an agent, and return the status.
 
-        Statuses: ``ok``; ``taken``, where a live client does; ``wait`` until that has answered, or not;
-        ``hello``, where the session is not this one.
+        Statuses:
+
+        - ``ok``: the client is now the host.
+        - ``taken``: another live client is the host.
+        - ``wait``: try again, because the current host is being pinged or the grace period has not ended.
+        - ``hello``: the session is not the client's current one.
         """
         if not self.alive(now, client, session):
             return "hello"
@@ -183,7 +189,7 @@ class Shard:
         return "wait"
 
     def _assign_host(self, client: str, name: str) -> None:
-        """Have a client receive for an agent, from what is not settled on."""
+        """Make a client an agent's host, and request a resend of the agent's unsettled messages."""
         recipient = self._recipient(name)
         self._drop_queued(name)
         recipient.host = client
@@ -196,20 +202,20 @@ class Shard:
         self._request_resend(name)
 
     def _drop_queued(self, name: str) -> None:
-        """Take back what is on its way to an agent's host."""
+        """Drop an agent's segments that are still queued for its host."""
         session = self._sessions.get(self._recipient(name).host or "")
         if session is not None:
             session.segments = deque(segment for segment in session.segments if segment.recipient != name)
 
     def _request_resend(self, name: str) -> None:
-        """Have everybody who wrote to an agent send again what is not settled."""
+        """Ask all of an agent's senders to resend their unsettled messages."""
         senders = self._recipients[name].senders
         for client in senders:
             senders[client] = False
             self._pending_download(client).resend.append(name)
 
     def unregister(self, client: str, name: str, offsets: Offsets) -> None:
-        """End an agent's life: what it was not handed, and what is sent to it from now on, is returned."""
+        """Unregister an agent. Its undelivered and future messages become dead letters."""
         recipient = self._recipient(name)
         if recipient.host in (None, client):
             self._drop_queued(name)
@@ -220,7 +226,7 @@ class Shard:
                 del self._unregistered[next(iter(self._unregistered))]
 
     def recipients(self) -> list[str]:
-        """Return the names of all agents known here."""
+        """Return the names of all agents known to this shard."""
         return [name for name in self._recipients if name not in self._unregistered]
 
     def _recipient(self, name: str) -> _Recipient:
@@ -229,7 +235,7 @@ class Shard:
     # -- uploads ----
 
     def push(self, now: float, upload: Upload) -> bool:
-        """Take in what a client says; return False where it has to say hello first."""
+        """Process a client's upload; return False if the client must start a new session first."""
         client = upload.client
         if not self.alive(now, client, upload.session):
             return False
@@ -248,13 +254,13 @@ class Shard:
             else:
                 self._forward(client, segment)
         for value in upload.values:
-            if self._recipient(value.sender).host in (None, client):  # else it speaks elsewhere by now
+            if self._recipient(value.sender).host in (None, client):  # ignore an agent's former host
                 self.topics.put(value)
                 self.published += 1
         return True
 
     def _forward(self, client: str, segment: Segment) -> None:
-        """Give a segment to its recipient's host, unless something before it is missing there."""
+        """Forward a segment to its recipient's host, unless that would leave a gap in the stream."""
         recipient = self._recipient(segment.recipient)
         host = self._sessions.get(recipient.host or "")
         if host is None:
@@ -268,7 +274,7 @@ class Shard:
             self._pending_download(client).resend.append(segment.recipient)
 
     def _reject_undelivered(self, segment: Segment) -> Ack:
-        """Return an acknowledgement that makes dead letters of what an agent that left was not handed."""
+        """Return an acknowledgement that rejects the messages that an unregistered agent never received."""
         recipient, run, settled, _ = segment
         offsets = self._unregistered[recipient][1]
         delivered = max(settled, offsets[HANDED].get(run.sender_session, 0))
@@ -281,14 +287,14 @@ class Shard:
         return Ack(recipient, run.sender_session, run.last, tuple(rejections))
 
     def stats(self) -> dict[str, int]:
-        """Return figures of this shard."""
+        """Return this shard's counts of recipients, queued messages and topics."""
         queued = sum(
             segment.run.length for session in self._sessions.values() for segment in session.segments
         )
         return {"recipients": len(self.recipients()), "queued": queued, "topics": len(self.topics)}
 
     def _pending_download(self, client: str) -> Download:
-        """Return what a client is told next."""
+        """Return the download being assembled for a client, and wake that client."""
         session = self._sessions.get(client)
         if session is None:
             return Download(-1)

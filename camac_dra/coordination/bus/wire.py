@@ -1,11 +1,12 @@
-"""What clients and shards tell each other.
+"""The data that clients and shards exchange.
 
-A *life* is one process's time on the bus, named as its client is. All that a life says to one recipient is
-one stream, numbered from 1. A message is a snapshot of the moment when it is sent: one pickle. Messages from
-one process to one recipient travel together, as a block that shards never look into.
+A *sender session* is one process's lifetime on the bus, identified by its client's name. (It outlasts the
+client's numbered sessions with each shard.) The messages from one sender session to one recipient form a
+*stream*, with sequence numbers starting at 1. Each message is pickled when it is sent. Messages of one stream
+travel together in a block, which shards never open.
 
-Trust: recipients unpickle, so a bus is for parties that trust each other, as everything on one Ray cluster
-must. What comes from a disk is checked first: it must be plain data.
+Trust: recipients unpickle messages, so all parties on a bus must trust each other, as on any Ray cluster.
+Data read from disk is first checked to be plain data.
 """
 
 from __future__ import annotations
@@ -15,18 +16,18 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple, TypeAlias
 
-RawEnvelope: TypeAlias = tuple[str, bytes]  # (sender, message), the message pickled
-Block: TypeAlias = Any  # letters pickled; large ones as an array of them, which Ray does not copy
+RawEnvelope: TypeAlias = tuple[str, bytes]  # (sender, pickled message)
+Block: TypeAlias = Any  # pickled envelopes; a large block is a byte array, which Ray does not copy
 Slot: TypeAlias = tuple[str, str]  # (sender, topic)
-Latest: TypeAlias = tuple[int, bytes] | None  # version and message of a topic; None: nothing was published
-Offsets: TypeAlias = dict[str, Any]  # how far a recipient has come, see `Inbox.offsets`
-HANDED, RETURNED = "handed", "returned"  # keys of marks
-MAX_TOPICS = 100_000  # of one sender; the oldest is forgotten first
-MAX_TRANSFER_BYTES = 4 * 2**20  # after which an upload or a download ends; its last run may exceed it
+Latest: TypeAlias = tuple[int, bytes] | None  # (version, pickled message), or None if never published
+Offsets: TypeAlias = dict[str, Any]  # a recipient's position in each stream; see `Inbox.offsets`
+HANDED, RETURNED = "handed", "returned"  # keys of `Offsets`, which users store
+MAX_TOPICS = 100_000  # per sender; the least recently updated is dropped first
+MAX_TRANSFER_BYTES = 4 * 2**20  # per upload or download; the last run may exceed it
 
 
 class EnvelopeRun(NamedTuple):
-    """Letters of one stream with consecutive numbers, packed."""
+    """Consecutive envelopes of one stream, packed into a block."""
 
     sender_session: str
     first: int
@@ -35,7 +36,7 @@ class EnvelopeRun(NamedTuple):
 
     @property
     def last(self) -> int:
-        """Number of the last letter."""
+        """The sequence number of the last envelope."""
         return self.first + self.length - 1
 
 
@@ -44,12 +45,12 @@ class Segment(NamedTuple):
 
     recipient: str
     run: EnvelopeRun
-    settled: int  # up to which its sender knows the stream to be settled
-    starts_resend: bool  # whether all that is not settled begins with it
+    settled: int  # the stream's settled offset, as known to the sender
+    starts_resend: bool  # whether this is the first of the sender's unsettled runs
 
 
 class Rejection(NamedTuple):
-    """Why a letter was not handled; with the letter where its sender may have dropped it already."""
+    """The reason that a message was not handled, with its envelope if the sender may have dropped it."""
 
     number: int
     reason: str
@@ -57,7 +58,7 @@ class Rejection(NamedTuple):
 
 
 class Ack(NamedTuple):
-    """All of a stream up to ``mark`` is settled: handled, or refused."""
+    """Acknowledges that a stream is settled up to ``offset``: each message was handled or rejected."""
 
     recipient: str
     sender_session: str
@@ -66,26 +67,26 @@ class Ack(NamedTuple):
 
 
 class TopicValue(NamedTuple):
-    """The newest value of a sender's topic."""
+    """The latest value of a sender's topic."""
 
     sender: str
     topic: str
     version: int
     payload: bytes
-    client: str  # whose process published it
+    client: str  # the client that published it
 
 
 class TopicStore:
-    """The newest value of each topic of each sender."""
+    """The latest value of each (sender, topic) pair."""
 
     def __init__(self) -> None:
-        self._senders: dict[str, OrderedDict[str, TopicValue]] = {}  # of each sender, oldest first
+        self._senders: dict[str, OrderedDict[str, TopicValue]] = {}  # topics by sender, oldest first
 
     def __len__(self) -> int:
         return sum(map(len, self._senders.values()))
 
     def put(self, value: TopicValue) -> None:
-        """Make a value the newest of its topic."""
+        """Store a value as the latest of its topic."""
         topics = self._senders.setdefault(value.sender, OrderedDict())
         topics[value.topic] = value
         topics.move_to_end(value.topic)
@@ -93,26 +94,26 @@ class TopicStore:
             topics.popitem(last=False)
 
     def get(self, slot: Slot) -> TopicValue | None:
-        """Return the newest value of a sender's topic."""
+        """Return the latest value of a sender's topic, or None."""
         return self._senders.get(slot[0], OrderedDict()).get(slot[1])
 
     def read(self, slots: Sequence[Slot]) -> list[Latest]:
-        """Return version and message of each."""
+        """Return (version, pickled message) for each slot, or None if it has no value."""
         values = map(self.get, slots)
         return [None if value is None else (value.version, value.payload) for value in values]
 
     def have_version(self, slots: Sequence[Slot], at_least: int | None) -> bool:
-        """Return whether each has a version of at least so much."""
+        """Return whether every slot has reached version ``at_least``."""
         if at_least is None:
             return True
         return all((value := self.get(slot)) is not None and value.version >= at_least for slot in slots)
 
     def slots(self) -> list[Slot]:
-        """Return all of them, oldest first within a sender."""
+        """Return all (sender, topic) pairs, oldest first for each sender."""
         return [(sender, topic) for sender, topics in list(self._senders.items()) for topic in list(topics)]
 
     def forget_sender(self, sender: str, keep_client: str = "") -> None:
-        """End all topics of a sender, but those whose newest value is of one client."""
+        """Drop a sender's topics, except those last published by ``keep_client``."""
         topics = self._senders.pop(sender, OrderedDict())
         if kept := OrderedDict(
             (topic, value) for topic, value in topics.items() if value.client == keep_client
@@ -120,7 +121,7 @@ class TopicStore:
             self._senders[sender] = kept
 
     def forget_client(self, client: str) -> None:
-        """End all topics whose newest value is of a client."""
+        """Drop all topics that were last published by a client."""
         for sender, topics in list(self._senders.items()):
             self._senders[sender] = OrderedDict(
                 (topic, value) for topic, value in topics.items() if value.client != client
@@ -131,20 +132,18 @@ class TopicStore:
 
 @dataclass(slots=True)
 class Hello:
-    """What a shard must know of a client before anything else; all the rest is sent again after it."""
+    """The handshake that starts a session. The client resends all its other state afterwards."""
 
     client: str
     session: int
-    names: list[str]  # agents that have spoken there
-    hosted: list[str]  # agents that it receives for
-    unregistered: dict[
-        str, Offsets
-    ]  # agents that it does not receive for any more, and how far they had come
+    names: list[str]  # agents that have sent or published from the client
+    hosted: list[str]  # agents whose inboxes the client holds
+    unregistered: dict[str, Offsets]  # final offsets of the agents that the client unregistered
 
 
 @dataclass(slots=True)
 class Upload:
-    """What a client tells a shard."""
+    """A batch of data from a client to a shard."""
 
     client: str
     session: int
@@ -159,17 +158,15 @@ class Upload:
 
 @dataclass(slots=True)
 class Download:
-    """What a shard tells a client."""
+    """A batch of data from a shard to a client."""
 
     session: int
-    unregistered: dict[str, Offsets] = field(
-        default_factory=dict
-    )  # how far earlier lives of its agents had come
+    unregistered: dict[str, Offsets] = field(default_factory=dict)  # offsets of earlier agent instances
     acks: list[Ack] = field(default_factory=list)
     segments: list[Segment] = field(default_factory=list)
-    resend: list[str] = field(default_factory=list)  # recipients who are to be sent everything again
-    fenced: list[str] = field(default_factory=list)  # recipients that another client receives for by now
-    moved: list[str] = field(default_factory=list)  # that left here, and are elsewhere now
+    resend: list[str] = field(default_factory=list)  # recipients whose unsettled messages must be resent
+    fenced: list[str] = field(default_factory=list)  # agents that another client now hosts
+    moved: list[str] = field(default_factory=list)  # agents unregistered here that now have another host
     ping: bool = False
 
     def __bool__(self) -> bool:
