@@ -1,4 +1,4 @@
-"""One training run from configuration to files: set up, train, resume."""
+"""The life cycle of a training run: set-up, training, resuming and the final evaluation."""
 
 from __future__ import annotations
 
@@ -47,8 +47,8 @@ from camac_dra.utils.reporting.progress import Display, EventWriter, as_text
 from camac_dra.utils.schema import CHANGEABLE, Config
 from camac_dra.utils.shipping import data_digests, data_files
 
-# Which held-out episodes scores are of, and the options of ``evaluate`` for them.
-JUDGING = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
+# The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
+_EVALUATE_OPTIONS = {"training.evaluation_episodes": "--episodes", "training.evaluation_seed": "--seed"}
 
 
 @dataclass(frozen=True)
@@ -57,28 +57,28 @@ class SessionOptions:
 
     display: Display = field(default_factory=Display)
     address: str | None = None  # of a Ray cluster to sample on
-    trust: Trust = False  # whose code a checkpoint may name, see `saved_config`
+    trust: Trust = False  # which code a checkpoint may import, see `saved_config`
 
 
-Options = SessionOptions  # as released
+Options = SessionOptions  # alias for backward compatibility
 
 
 class Experiment:
-    """A run: its folder, its algorithm, its training loop. Make one with `start` or `resume`; close it.
+    """A training run with its directory, algorithm and loop. Create with `start` or `resume`, then `close`.
 
-    Ray is started, or connected to, where sampling needs it (see `ray_session`), and left at the end.
+    If sampling needs Ray, the experiment starts it or connects to it (see `ray_session`) until it is closed.
 
     Attributes:
-        config: the whole configuration.
-        run: the folder.
-        algorithm: what trains.
-        loop: the training.
+        config: the full configuration.
+        run: the run directory.
+        algorithm: the training algorithm.
+        loop: the training loop.
     """
 
     def __init__(
         self, config: Config, run: RunDirectory, options: SessionOptions, team: Team | None = None
     ) -> None:
-        """Build what trains for the run in this folder; ``team`` is that of a checkpoint to go on from."""
+        """Build the algorithm and the loop; when resuming, ``team`` comes from the checkpoint."""
         self.config = config
         self.run = run
         training = config.training
@@ -104,21 +104,21 @@ class Experiment:
 
     @classmethod
     def start(cls, config: Config, options: SessionOptions | None = None) -> Experiment:
-        """Begin a new run in a folder of its own; no folder is left where that fails.
+        """Start a new run in a new folder, which is removed again if set-up fails.
 
         Raises:
-            ConfigurationError: something about the problem or the network is wrong.
-            TraceError: so is a file that the problem is made of; or ``TopologyError``.
+            ConfigurationError: the problem or the network is misconfigured.
+            TraceError, TopologyError: one of the problem's data files is invalid.
             OutputError: the folder cannot be written, or the disk is full.
         """
         options = options or SessionOptions()
-        _prove(config, options)
+        _check_setup(config, options)
         run = RunDirectory.create(config)
         try:
             run.write_config(config)
             run.add_provenance(_provenance(config))
-            if (said := stakes(config.environment)) is not None:
-                options.display.say(said)
+            if (message := stakes(config.environment)) is not None:
+                options.display.say(message)
             return cls(config, run, options)
         except BaseException:
             run.discard()
@@ -128,33 +128,33 @@ class Experiment:
     def resume(
         cls, path: StrPath, overrides: Mapping[str, Any] | None = None, options: SessionOptions | None = None
     ) -> Experiment:
-        """Go on from a checkpoint, or from the latest of a run; later checkpoints of the run are set aside.
+        """Resume from a checkpoint, or from a run's latest one; any later checkpoints are set aside.
 
-        The run's folder is used again; for a checkpoint that lies elsewhere a new one is made. ``overrides``
-        are values by dotted path; those of ``CHANGEABLE`` can be made.
+        The run's folder is reused; a checkpoint outside a run gets a new folder. ``overrides`` maps dotted
+        paths to values, and may change only the settings in ``CHANGEABLE``.
 
         Raises:
-            CheckpointError: there is none, it is damaged or names code that is not trusted, or another
-                process works on the run.
-            ConfigurationError: a setting cannot be changed, or is wrong.
+            CheckpointError: the checkpoint is missing or damaged, it refers to untrusted code, or another
+                process is using the run.
+            ConfigurationError: a setting is invalid or cannot be changed.
             OutputError: the folder cannot be written.
         """
         options = options or SessionOptions()
         overrides = overrides or {}
-        _refuse_other_episodes(path, overrides)
-        home = run_of(path)
-        if home is not None and (given := {"training.name", "training.output_dir"} & overrides.keys()):
+        _check_evaluation_unchanged(path, overrides)
+        run_dir = run_of(path)
+        if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
             raise ConfigurationError(
-                f"--{min(given)}: cannot be changed when a run is resumed, as it stays in its folder; copy "
-                "a checkpoint elsewhere, and resume that"
+                f"--{min(fixed)}: cannot be changed when a run is resumed, because it stays in its folder. "
+                "Copy a checkpoint elsewhere and resume from the copy"
             )
-        with ExitStack() as undo:  # the folder is locked first, so that nobody else changes what is read
-            run = None if home is None else RunDirectory.open(home)
+        with ExitStack() as undo:  # lock the folder first, so that no other process changes it meanwhile
+            run = None if run_dir is None else RunDirectory.open(run_dir)
             if run is not None:
                 undo.callback(run.close)
             source = find_checkpoint(path, prefer_best=False)
             checkpoint = read_checkpoint(source)
-            config, team = _taken_up(source, checkpoint, overrides, options)
+            config, team = _resumed_config(source, checkpoint, overrides, options)
             if run is None:
                 run = RunDirectory.create(config)
                 undo.callback(run.discard)
@@ -176,22 +176,26 @@ class Experiment:
     def begin_or_resume(
         cls, config: Config, options: SessionOptions | None = None, overrides: Mapping[str, Any] | None = None
     ) -> Experiment:
-        """Return the run that a configuration names, from its latest checkpoint where it has one.
+        """Resume the run named in the configuration from its latest checkpoint, or start it if it has none.
 
-        A run that was stopped before its first checkpoint starts again. ``overrides`` are as in `resume`.
+        A run that stopped before its first checkpoint starts again. ``overrides`` are as in `resume`.
 
         Raises:
-            CheckpointError: another process is working on it.
+            CheckpointError: another process is using the run.
         """
         options = options or SessionOptions()
-        home = Path(config.training.output_dir) / str(config.training.name)
-        if found := checkpoints_in(home / FOLDER):
-            options.display.say(f"Resuming from {found[-1]}")
-            return cls.resume(home, overrides, replace(options, trust=config))
-        files = (path.relative_to(home) for path in home.rglob("*") if path.is_file())
+        run_dir = Path(config.training.output_dir) / str(config.training.name)
+        if checkpoints := checkpoints_in(run_dir / FOLDER):
+            options.display.say(f"Resuming from {checkpoints[-1]}")
+            return cls.resume(run_dir, overrides, replace(options, trust=config))
+        files = (path.relative_to(run_dir) for path in run_dir.rglob("*") if path.is_file())
         names = [str(file) for file in files if not any(part.startswith(".") for part in file.parts)]
-        if home.is_dir() and ((home / LOCK).exists() or not any(home.iterdir())) and barely_begun(names):
-            RunDirectory.open(home).discard()
+        if (
+            run_dir.is_dir()
+            and ((run_dir / LOCK).exists() or not any(run_dir.iterdir()))
+            and barely_begun(names)
+        ):
+            RunDirectory.open(run_dir).discard()
         return cls.start(config, options)
 
     def train(self) -> Status:
@@ -205,38 +209,38 @@ class Experiment:
         learning: RequestPolicy | None = None,
         rivals: Rivals | None = None,
     ) -> ComparisonResult:
-        """Compare the best policy with heuristics and the optimum, or in somebody else's environment with
-        random actions and the baselines, and write the result into the run's folder.
+        """Compare the best checkpoint with the baselines, and write the results to the run directory.
 
-        The episodes are those of ``evaluation_seed``, which neither training nor the choice of the best saw.
-        ``learning`` and ``rivals`` are as in `comparison.judge`.
+        The baselines are the heuristics and the optimum, or random actions and ``environment.baselines`` in a
+        third-party environment. The episodes come from ``evaluation_seed``, which neither training nor
+        checkpoint selection uses. ``learning`` and ``rivals`` are as in `comparison.judge`.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
-        verdict = judge(policy, self.config, heuristics, self.run.path, learning=learning, rivals=rivals)
-        FileHandler.save({"checkpoint": best.name, **verdict.to_dict()}, self.run.path / COMPARISON)
-        atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(verdict.table()))
+        comparison = judge(policy, self.config, heuristics, self.run.path, learning=learning, rivals=rivals)
+        FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
+        atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(comparison.table()))
         if self.config.training.report:
             from camac_dra.training.evaluation.report import page_of
 
             scores = [(row["episodes"], row["score"]) for row in self.loop.history.evaluations]
-            own = ["--config", str(self.run.path / CONFIG), "--training.name", "null"]  # another run
-            again = f"python -m camac_dra.run {shell.join(own)}"
-            page = page_of(self.config, policy, verdict, self.run.path.name, scores, [again])
+            arguments = ["--config", str(self.run.path / CONFIG), "--training.name", "null"]  # a new run
+            again = f"python -m camac_dra.run {shell.join(arguments)}"
+            page = page_of(self.config, policy, comparison, self.run.path.name, scores, [again])
             page.write(self.run.path / REPORT)
             with closing(EventWriter(self.run.path)) as events:
-                events.add_text("report", as_text(verdict.table()))
-        self.loop.write_final({**verdict.evaluation(), "checkpoint": best.name})
-        if isinstance(verdict, Comparison) and (rule := best_rule(verdict).name) != policy.name:
+                events.add_text("report", as_text(comparison.table()))
+        self.loop.write_final({**comparison.evaluation(), "checkpoint": best.name})
+        if isinstance(comparison, Comparison) and (rule := best_rule(comparison).name) != policy.name:
             write_reference(self.config, rule, self.run.path, [0, self.algorithm.counters.env_steps])
-        return verdict
+        return comparison
 
     def best_checkpoint(self) -> Path:
-        """Return the folder of the best checkpoint, or of the latest where none was evaluated."""
+        """Return the folder of the best checkpoint, or of the latest if none was evaluated."""
         return find_checkpoint(self.run.path, prefer_best=True)
 
     def close(self) -> None:
-        """Stop the algorithm, leave Ray, and let go of the folder."""
+        """Stop the algorithm, disconnect from Ray, and unlock the run directory."""
         self._session.close()
         self.run.close()
 
@@ -249,8 +253,8 @@ class Experiment:
         self.close()
 
 
-def _prove(config: Config, options: SessionOptions, team: Team | None = None) -> Team:
-    """Do what `prove` does; on a cluster the GPU may be on another machine."""
+def _check_setup(config: Config, options: SessionOptions, team: Team | None = None) -> Team:
+    """Validate the configuration with `prove`; on a cluster, the GPU may be on another machine."""
     return prove(config, team, gpu_elsewhere=options.address is not None)
 
 
@@ -264,40 +268,41 @@ def _provenance(config: Config) -> dict[str, Any]:
     return {**provenance(), "seeds": seeds, "data": data_digests(config)}
 
 
-# Taking up a run
+# Resuming a run
 
 
-def _taken_up(
+def _resumed_config(
     source: Path, checkpoint: Checkpoint, overrides: Mapping[str, Any], options: SessionOptions
 ) -> tuple[Config, Team]:
-    """Return the configuration and the team with which a training resumes."""
+    """Return the configuration and the policy mapping for a resumed run."""
     if "online" in checkpoint.state:
         raise CheckpointError(
-            f"{source}: holds agents that learned in a deployment, and no training to resume. "
-            f"They go on learning with: deploy --learn --checkpoint {source}"
+            f"{source}: holds agents that learned in a deployment, not a training run to resume. "
+            f"To continue their learning: deploy --learn --checkpoint {source}"
         )
     name = f"{source}/{CONFIG}"
     for setting in changed(checkpoint.config, name, overrides):
         if setting not in CHANGEABLE:
             raise ConfigurationError(
-                f"--{setting}: cannot be changed when a run is resumed, since its state belongs to the old "
-                f"value; start a new run, or change one of {', '.join(sorted(CHANGEABLE))}"
+                f"--{setting}: cannot be changed when a run is resumed, since the saved state depends on "
+                f"the old value; start a new run, or change one of {', '.join(sorted(CHANGEABLE))}"
             )
     config = saved_config(checkpoint.config, name, overrides, trust=options.trust)
-    now = _prove(config, options, checkpoint.team)
-    if differing := checkpoint.team.differences(now):
+    current = _check_setup(config, options, checkpoint.team)
+    if differing := checkpoint.team.differences(current):
         raise CheckpointError(f"{source}: belongs to another environment: {'; '.join(differing.values())}")
-    return config, replace(checkpoint.team, own_spaces=now.own_spaces)  # older checkpoints have none
+    return config, replace(checkpoint.team, own_spaces=current.own_spaces)  # older checkpoints have none
 
 
-def _refuse_other_episodes(path: StrPath, overrides: Mapping[str, Any]) -> None:
-    """Refuse to judge the rest of a run on other episodes, and say how to judge all of it on them."""
-    given = {name: option for name, option in JUDGING.items() if name in overrides}
-    if given:
+def _check_evaluation_unchanged(path: StrPath, overrides: Mapping[str, Any]) -> None:
+    """Reject overrides that change the evaluation episodes mid-run, and suggest ``evaluate`` instead."""
+    overridden = {name: option for name, option in _EVALUATE_OPTIONS.items() if name in overrides}
+    if overridden:
         words = ("evaluate", "--checkpoint", path)
-        options = [word for name, option in given.items() for word in (option, overrides[name])]
+        options = [word for name, option in overridden.items() for word in (option, overrides[name])]
         raise ConfigurationError(
-            f"--{', --'.join(given)}: cannot be changed when a run is resumed: the best checkpoint and early "
-            "stopping compare the scores of all evaluations, which must be of the same episodes; to judge "
-            f"the run on others: python -m camac_dra.run {shell.join(map(str, [*words, *options]))}"
+            f"--{', --'.join(overridden)}: cannot be changed when a run is resumed: the best checkpoint "
+            "and early stopping compare the scores of all evaluations, which must use the same episodes. "
+            "To evaluate the run on other episodes: "
+            f"python -m camac_dra.run {shell.join(map(str, [*words, *options]))}"
         )

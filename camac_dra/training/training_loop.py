@@ -1,4 +1,4 @@
-"""The training loop: iterate, evaluate, keep checkpoints, write down, until done, stopped or diverged."""
+"""The training loop: iterate, evaluate, checkpoint and log until training ends or diverges."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ from camac_dra.utils.schema.model import MOST_LIKELY
 from camac_dra.utils.time_limit import TimeLimit, time_limit
 
 IDLE_SECONDS = 1.0  # between attempts while every env runner is down
-GRACE_SECONDS = 5.0  # in which an iteration may still be finished when the time is up, or a signal came
+GRACE_SECONDS = 5.0  # time allowed to finish an iteration after the time limit or a signal
 
 
 class Status(Enum):
-    """How a training ended, or that it has not."""
+    """The state of a training run: still in progress, or the reason it ended."""
 
     TRAINING = "training"
     COMPLETE = "complete"
@@ -52,13 +52,13 @@ class Status(Enum):
 
 
 class TrainingLoop:
-    """The training loop of runs and of `Trainer`: `train` iterates and evaluates; `run` adds the files.
+    """The loop behind `Experiment` and `Trainer`: `train` iterates and evaluates; `run` also writes files.
 
     Attributes:
-        history: what happened so far.
+        history: the metrics recorded so far.
         signal_number: the signal that ended ``run``, if any.
-        measure: evaluates the policy in place of `validate`, if set; must return a ``score``.
-        on_iteration, on_evaluation: called with every iteration's row and every evaluation, once recorded.
+        measure: if set, evaluates the policy instead of `validate`; its result must include a ``score``.
+        on_iteration, on_evaluation: called with each iteration's row and each evaluation, once recorded.
     """
 
     def __init__(
@@ -77,7 +77,7 @@ class TrainingLoop:
         self._events: EventWriter | None = None
         self._session_start = time.monotonic()
         self._seconds_before = 0.0
-        self._limit: TimeLimit  # of all that runs until a signal comes
+        self._limit: TimeLimit  # covers the whole run; unlimited until a signal arrives
         self._remark = ""
         self._status = Status.TRAINING
 
@@ -92,7 +92,7 @@ class TrainingLoop:
         """Continue from a checkpoint, as if the training had never stopped.
 
         Raises:
-            CheckpointError: it does not fit this algorithm.
+            CheckpointError: the checkpoint does not match this algorithm.
         """
         state = checkpoint.state["algorithm"]
         if state.get("begun") and not self.config.training.num_workers:
@@ -103,7 +103,7 @@ class TrainingLoop:
         set_global_generators(checkpoint.state["global_generators"])
 
     def snapshot(self) -> Checkpoint:
-        """Return what a checkpoint of this moment holds."""
+        """Return a checkpoint of the current training state."""
         state = self.algorithm.get_training_state()
         return Checkpoint(
             weights=state["learner"].pop("weights"),
@@ -114,7 +114,7 @@ class TrainingLoop:
             team=self.algorithm.team,
             iteration=self.algorithm.counters.iterations,
             env_steps=self.algorithm.counters.env_steps,
-            score=self._score_now(),
+            score=self._current_score(),
             action_mode=self._action_mode(),
         )
 
@@ -128,27 +128,28 @@ class TrainingLoop:
         self._run.write_metrics({"status": status.value, **self.history.to_metrics()})
 
     def write_final(self, evaluation: dict[str, Any]) -> None:
-        """Write ``metrics.json`` anew with the evaluation at the end in place of the last one on the way."""
+        """Rewrite ``metrics.json`` with the final evaluation in place of the last validation result."""
         metrics = {"status": self._status.value, **self.history.to_metrics(), "evaluation": evaluation}
         self._run.write_metrics(metrics)
 
-    def _score_now(self) -> float | None:
-        """Return the score of these very weights, None where they were not evaluated."""
+    def _current_score(self) -> float | None:
+        """Return the score of the current weights, or None if they have not been evaluated."""
         last = self.history.evaluations[-1] if self.history.evaluations else {}
         return last["score"] if last.get("iteration") == self.algorithm.counters.iterations else None
 
     # Running
 
     def run(self) -> Status:
-        """Train to the end, with checkpoints on the way and one at the end; write ``metrics.json``.
+        """Train to the end, saving periodic checkpoints and a final one, and write ``metrics.json``.
 
         Raises:
             TrainingDivergedError: a loss or weight is not finite; the message names the last good checkpoint.
-            ConfigurationError: what the user wrote fails on the way, such as a reward function that returns
-                NaN; or `ModelError`, a model. The message names the last good checkpoint too.
-            OutputError: something cannot be written; the last good checkpoint stays.
+            ConfigurationError, ModelError: user code failed, such as a reward function that returns NaN or a
+                custom model. This message also names the last good checkpoint.
+            OutputError: a file cannot be written; the last good checkpoint is preserved.
         """
-        self._session_start, self._seconds_before = time.monotonic(), self.history.seconds
+        self._session_start = time.monotonic()
+        self._seconds_before = self.history.seconds
         counters = self.algorithm.counters
         self._events = EventWriter(
             self._run.path, purge_step=counters.env_steps + 1 if counters.iterations else None
@@ -156,26 +157,26 @@ class TrainingLoop:
         chosen = self.config.model_dump(exclude_defaults=True, exclude={"training": {"name", "output_dir"}})
         settings = {f"{part}.{name}": value for part in chosen for name, value in chosen[part].items()}
         self._events.add_settings(settings, as_yaml(self.config), ["evaluation/score"])
-        self._run.checkpoints.save(self.snapshot())  # so that there is one whatever comes
+        self._run.checkpoints.save(self.snapshot())  # so that a checkpoint exists even if training fails
         self._display.begin(self._title(), counters.env_steps, self._total)
         try:
-            with time_limit(math.inf) as self._limit, StopRequest(self._acknowledge) as stop:
+            with time_limit(math.inf) as self._limit, StopRequest(self._on_stop_signal) as stop:
                 status = self.train(lambda: self._ended(stop))
-                evaluates = status is not Status.INTERRUPTED and self._score_now() is None
-                if evaluates and not self._evaluated():
+                needs_evaluation = status is not Status.INTERRUPTED and self._current_score() is None
+                if needs_evaluation and not self._try_evaluate():
                     status = Status.INTERRUPTED
-                    evaluates = False
+                    needs_evaluation = False
                 self.signal_number = stop.signal_number
                 self._run.checkpoints.save(self.snapshot())
                 self._write_metrics(status)
-                if evaluates:
+                if needs_evaluation:
                     self.on_evaluation(self.history.evaluations[-1])
         except TrainingDivergedError as error:
             self._write_metrics(Status.DIVERGED)
-            raise self._diverged(error) from error
+            raise self._divergence_error(error) from error
         except (ConfigurationError, ModelError) as error:
             self._write_metrics(Status.FAILED)
-            raise self._failed(error) from error
+            raise self._failure_error(error) from error
         finally:
             self._display.end()
             self._events.close()
@@ -184,8 +185,8 @@ class TrainingLoop:
     def train(self, ended: Callable[[], Status | None]) -> Status:
         """Iterate until ``ended`` returns a status, the time is up or the score stops improving."""
         while True:
-            self._evaluate_and_save()  # also after an evaluation that the last session did not finish
-            if (status := ended() or self._why_stop()) is not None:
+            self._evaluate_and_save()  # first, in case the previous session stopped mid-evaluation
+            if (status := ended() or self._stop_reason()) is not None:
                 return status
             self.iterate()
 
@@ -196,8 +197,8 @@ class TrainingLoop:
         if iteration == 0:
             return
         interval = training.evaluation_interval
-        asked = interval is not None and iteration % interval == 0 and self._score_now() is None
-        evaluated = asked and self._evaluated()
+        evaluation_due = interval is not None and iteration % interval == 0 and self._current_score() is None
+        evaluated = evaluation_due and self._try_evaluate()
         if self._folder is None:
             return
         due = iteration % training.checkpoint_interval == 0 or (evaluated and self._is_best())
@@ -213,20 +214,20 @@ class TrainingLoop:
             return Status.COMPLETE
         return Status.INTERRUPTED if stop else None
 
-    def _why_stop(self) -> Status | None:
+    def _stop_reason(self) -> Status | None:
         training = self.config.training
         if training.time_limit is not None and self._seconds() >= training.time_limit:
             return Status.OUT_OF_TIME
-        if training.early_stopping and self._episodes_without_rise() >= training.early_stopping_patience:
+        if training.early_stopping and self._episodes_since_best() >= training.early_stopping_patience:
             return Status.STOPPED_EARLY
         return None
 
-    def _episodes_without_rise(self) -> int:
+    def _episodes_since_best(self) -> int:
         """Return the training episodes between the best evaluation and the latest one."""
         evaluations = self.history.evaluations
         if not evaluations:
             return 0
-        best = max(evaluations, key=lambda e: e["score"])  # the earliest of equals
+        best = max(evaluations, key=lambda e: e["score"])  # ties go to the earliest
         return int(evaluations[-1]["episodes"] - best["episodes"])
 
     def iterate(self) -> None:
@@ -255,7 +256,7 @@ class TrainingLoop:
             {f"training/{name}": value for name, value in scalars.items()}
             | {"timing/agent_steps_per_second": rate}
             | ({} if score is None else {TRAINING_REWARD: score})
-            | self._tell_apart(result)
+            | self._record_breakdown(result)
             | self._preview(before["env_steps"]),
             counters["env_steps"],
         )
@@ -264,7 +265,7 @@ class TrainingLoop:
         self._display.update(counters["env_steps"], rate, self._seconds_left(), self._remarks())
 
     def _preview(self, steps_before: int) -> dict[str, float]:
-        """Return points for the overview if they are due; history and random generators stay as they are."""
+        """Return the overview scalars if they are due, without changing the history or the random state."""
         counters = self.algorithm.counters
         due = preview_due(self.config, counters.iterations, steps_before, counters.env_steps, self._total)
         if not due or self.measure is not None:
@@ -276,46 +277,50 @@ class TrainingLoop:
         set_global_generators(generators)
         return scalars
 
-    def _tell_apart(self, result: dict[str, Any]) -> Row:
-        """Write down each policy and each agent by itself, where there are several; return their curves."""
+    def _record_breakdown(self, result: dict[str, Any]) -> Row:
+        """Record per-policy and per-agent metrics (only if there are several), and return them as scalars."""
         team = self.algorithm.team
         curves = Row()
         if len(team.policies) > 1:
-            self.history.by_policy = learned = policies_apart(result)
-            curves |= curves_apart("policy", team.policies, learned)
-        if len(team.agent_ids) > 1 and (earned := agents_apart(team.agent_ids, self.algorithm.returns)):
-            self.history.by_agent = earned
-            curves |= curves_apart("agent", team.agent_ids, earned)
+            self.history.by_policy = policy_metrics = policies_apart(result)
+            curves |= curves_apart("policy", team.policies, policy_metrics)
+        if len(team.agent_ids) > 1 and (
+            agent_metrics := agents_apart(team.agent_ids, self.algorithm.returns)
+        ):
+            self.history.by_agent = agent_metrics
+            curves |= curves_apart("agent", team.agent_ids, agent_metrics)
         return curves
 
-    def _evaluated(self) -> bool:
+    def _try_evaluate(self) -> bool:
         """Evaluate on held-out episodes; return False if a signal interrupted it."""
         try:
-            own = self.measure
+            custom = self.measure
             policy = self.algorithm.joint_policy
-            measures = validate(self.config, policy()) if own is None else own()
+            measures = validate(self.config, policy()) if custom is None else custom()
         except OutOfTimeError:
             return False
         counters = self.algorithm.counters
-        when = {"iteration": counters.iterations, "env_steps": counters.env_steps}
-        self.history.add_evaluation({**when, "episodes": counters.episodes, **measures})
+        progress = {"iteration": counters.iterations, "env_steps": counters.env_steps}
+        self.history.add_evaluation({**progress, "episodes": counters.episodes, **measures})
         if self._events is not None:
-            scalars = {f"evaluation/{name}": one for name, one in measures.items() if isinstance(one, float)}
+            scalars = {
+                f"evaluation/{name}": value for name, value in measures.items() if isinstance(value, float)
+            }
             self._events.add_scalars(scalars | overview_scalars(measures), counters.env_steps)
         return True
 
     def _is_best(self) -> bool:
-        """Whether no earlier evaluation was better than the last one."""
+        """Return whether the latest evaluation is at least as good as all earlier ones."""
         *before, last = [evaluation["score"] for evaluation in self.history.evaluations]
         return not before or last >= max(before)
 
-    # Words and times
+    # Timing and messages
 
     def _seconds(self) -> float:
         return self._seconds_before + time.monotonic() - self._session_start
 
     def _seconds_left(self) -> float:
-        """Return what is left by the pace of the whole training, or less where the time limit comes first."""
+        """Estimate the remaining seconds from the average pace so far, capped by the time limit."""
         done = self.algorithm.counters.env_steps
         left = self._seconds() * (self._total - done) / max(done, 1)
         limit = self.config.training.time_limit
@@ -330,45 +335,46 @@ class TrainingLoop:
         environment = self.config.environment
         training = self.config.training
         where = "in this process" if not training.num_workers else f"in {training.num_workers} processes"
-        what = f"on {environment.num_resources} resource{'s' * (environment.num_resources > 1)}"
+        problem = f"on {environment.num_resources} resource{'s' * (environment.num_resources > 1)}"
         if environment.factory is not None:
-            what = f"of {environment.factory}"
+            problem = f"of {environment.factory}"
         return (
-            f"Training {len(self.algorithm.team.agent_ids)} agents {what}, "
-            f"{self.algorithm.num_envs} copies {where}, {training.num_episodes} "
+            f"Training {len(self.algorithm.team.agent_ids)} agents {problem}, "
+            f"{self.algorithm.num_envs} environments {where}, {training.num_episodes} "
             f"episodes of {environment.max_episode_length} steps"
         )
 
-    def _acknowledge(self) -> None:
+    def _on_stop_signal(self) -> None:
         self._limit.shorten(GRACE_SECONDS)
         self.algorithm.stopping = True
         self._display.say("Stopping in a few seconds, with a checkpoint. Press Ctrl-C again to stop at once.")
 
-    def _diverged(self, error: TrainingDivergedError) -> TrainingDivergedError:
+    def _divergence_error(self, error: TrainingDivergedError) -> TrainingDivergedError:
         return TrainingDivergedError(
-            f"training diverged in iteration {self.history.iterations + 1}: {error}; {self._kept()}. "
-            "Try a lower model.learning_rate or training.grad_clip"
+            f"training diverged in iteration {self.history.iterations + 1}: {error}; "
+            f"{self._describe_checkpoints()}. Try a lower model.learning_rate or training.grad_clip"
         )
 
-    def _failed(self, error: ConfigurationError | ModelError) -> ConfigurationError | ModelError:
-        cause = getattr(error, "cause", error)  # Ray wraps what is raised in another process
+    def _failure_error(self, error: ConfigurationError | ModelError) -> ConfigurationError | ModelError:
+        cause = getattr(error, "cause", error)  # Ray wraps errors raised in other processes
         return type(cause)(
-            f"{cause}; training failed in iteration {self.history.iterations + 1}, {self._kept()}. "
+            f"{cause}; training failed in iteration {self.history.iterations + 1}, "
+            f"{self._describe_checkpoints()}. "
             f"Fix it, then resume: python -m camac_dra.run resume {self._run.path}"
         )
 
-    def _kept(self) -> str:
+    def _describe_checkpoints(self) -> str:
         best = self._run.checkpoints.best()
         latest = self._run.checkpoints.latest()
         kept = f"the last good checkpoint is {latest}"
-        return kept if best is None or best.path == latest else f"{kept}, the best one {best.path}"
+        return kept if best is None or best.path == latest else f"{kept}, and the best is {best.path}"
 
 
-# What users' reward functions, models and callbacks draw from
+# Global random generators, which user reward functions, models and callbacks may use
 
 
 def seed_global_generators(seed: int) -> None:
-    """Make what they draw the same in every run of this seed."""
+    """Seed the global random generators of Python, NumPy and torch."""
     random.seed(seed)
     np.random.seed(seed)  # noqa: NPY002
     torch.manual_seed(seed)
@@ -382,7 +388,7 @@ def global_generators() -> dict[str, Any]:
 
 
 def set_global_generators(state: dict[str, Any]) -> None:
-    """Continue from what `global_generators` returned."""
+    """Restore the states returned by `global_generators`."""
     random.setstate(state["python"])
     np.random.set_state(state["numpy"])  # noqa: NPY002
     torch.set_rng_state(state["torch"])

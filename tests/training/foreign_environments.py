@@ -1,4 +1,4 @@
-"""Environments as somebody else might write them, named by dotted paths in tests."""
+"""Stand-ins for third-party environments, which tests refer to by dotted path."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ NOT_CALLABLE = 3
 
 
 class Signals(ParallelEnv):
-    """Each agent sees a number and earns 1 where it answers with it; ``leaver`` is gone after two steps.
+    """Each agent sees a number and earns 1 for repeating it; ``leaver`` terminates after two steps.
 
-    ``stayer`` knows numbers 0 and 1 and sees them one-hot; ``leaver`` knows 0 to 2, and sees noise besides.
-    The best team earns 1 per agent and step.
+    ``stayer`` sees 0 or 1, one-hot; ``leaver`` sees 0 to 2, plus a noise feature. The optimal return is 1 per
+    agent and step.
     """
 
     metadata: ClassVar[dict[str, Any]] = {"name": "signals_v0"}
@@ -63,10 +63,10 @@ class Signals(ParallelEnv):
 
 
 class Forbidding(Signals):
-    """Two of three answers are allowed at a time, and ``leaver`` stays; the greater number earns more.
+    """Two of three actions are allowed in each step, and higher ones earn more; ``leaver`` stays.
 
-    Masks stand in observations, or in infos, then not in every third step. With ``several`` an action has two
-    parts, and the second must be 1.
+    Masks are in the observations, or in the infos, which omit them every third step. With ``several``, an
+    action has two parts, and the second must be 1.
     """
 
     def observation_space(self, agent: str) -> spaces.Space:
@@ -124,7 +124,7 @@ class Forbidding(Signals):
 
 
 class Hands(ParallelEnv):
-    """Two agents set the joints of their fingers, (fingers, joints); what all show is best."""
+    """Two agents choose (fingers, joints) arrays of joint positions; higher values earn more."""
 
     metadata: ClassVar[dict[str, Any]] = {"name": "hands_v0"}
 
@@ -158,7 +158,7 @@ class Hands(ParallelEnv):
 
 
 class Turns(AECEnv):
-    """Not for us: agents take turns."""
+    """An unsupported environment in which agents take turns."""
 
     def __init__(self) -> None:
         self.possible_agents = ["first", "second"]
@@ -169,13 +169,13 @@ def no_environment(answer: int = 42) -> int:
 
 
 def tells_the_truth(env: Any, observations: dict[str, Any]) -> dict[str, int]:
-    """A baseline: everybody answers with what it is asked."""
+    """The optimal baseline for `Signals`: each agent repeats the number that it sees."""
     sizes = {"stayer": 2, "leaver": 3}
     return {agent: int(np.argmax(observations[agent][: sizes[agent]])) for agent in env.agents}
 
 
 class Treasure(ParallelEnv):
-    """Each agent digs in one of five rows of its map, and earns 1 where the treasure lies."""
+    """Each agent digs in one of five rows of its map, and earns 1 if the treasure is there."""
 
     metadata: ClassVar[dict[str, Any]] = {"name": "treasure_v0"}
 
@@ -213,7 +213,7 @@ class Treasure(ParallelEnv):
 
 
 class Strict:
-    """Agents with the given action spaces, which no action may leave. Each step costs 1; the third ends all.
+    """Asserts that all actions are in the given spaces. Each step costs 1, and episodes last three steps.
 
     ``agents`` is never emptied. ``box`` gives the low, high and type of two agents' actions instead. In step
     ``spoiled``, the second agent observes NaN.

@@ -1,4 +1,4 @@
-"""Runs of the small problem, for tests: begin, stop, go on, compare to the last bit."""
+"""Test helpers that start, interrupt and resume small runs, and compare them bit for bit."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ITERATIONS = 6  # of 4 episodes each
 
 
 class SignalAfter(Display):
-    """Sends this process a signal when an iteration has been shown."""
+    """Sends this process a signal after a given number of iterations."""
 
     def __init__(self, iteration: int, number: int = signal.SIGINT) -> None:
         self._left = iteration
@@ -49,7 +49,7 @@ def resume(path: Path, **overrides: Any) -> tuple[Status, Path]:
 
 
 def metrics_of(run: Path) -> dict[str, Any]:
-    """Return the metrics of a run without what depends on the clock."""
+    """Return a run's metrics without the wall-clock timings."""
     metrics = json.loads((run / "metrics.json").read_text())
     del metrics["timing"]
     return metrics

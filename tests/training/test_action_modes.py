@@ -1,4 +1,4 @@
-"""Validation tries most likely and sampled actions, and whatever acts follows the better mode."""
+"""Validation tries both most likely and sampled actions, and inference uses the better mode."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def test_validation_scores_both_modes_and_the_checkpoint_records_the_better(run)
     assert read_manifest(find_checkpoint(run, prefer_best=True)).action_mode == "sampled"
 
 
-def test_evaluate_follows_the_checkpoint_and_can_be_overridden(run, tmp_path, capsys):
+def test_evaluate_uses_the_checkpoint_mode_unless_overridden(run, tmp_path, capsys):
     followed = evaluated(run, tmp_path)
     assert followed["action_mode"] == "sampled"
     assert followed["rows"][0]["reward"] > 4 * (RANDOM + 2)
@@ -117,7 +117,7 @@ def test_evaluate_follows_the_checkpoint_and_can_be_overridden(run, tmp_path, ca
     assert (overridden["action_mode"], overridden["rows"][0]["reward"]) == ("most_likely", 0.0)
 
 
-def test_act_follows_the_checkpoint_and_can_be_overridden(run):
+def test_act_uses_the_checkpoint_mode_unless_overridden(run):
     policy = load_policy(run)
     policy.seed(0)
     assert np.mean([policy.act(OBSERVATION) for _ in range(400)]) == pytest.approx(0.25, abs=0.12)
@@ -128,7 +128,7 @@ def test_act_follows_the_checkpoint_and_can_be_overridden(run):
         policy.act(OBSERVATION, action_mode="greedy")
 
 
-def test_copies_of_a_seeded_policy_draw_together_what_the_whole_team_would(run):
+def test_copies_of_a_seeded_policy_sample_the_same_actions_as_the_joint_policy(run):
     policy = load_policy(run)
     policy.seed(3)
     copies = {agent: pickle.loads(pickle.dumps(policy)) for agent in SENDERS}
@@ -138,12 +138,12 @@ def test_copies_of_a_seeded_policy_draw_together_what_the_whole_team_would(run):
     assert any(sum(actions) == 1 for actions in apart)
 
 
-def test_policies_without_a_seed_draw_independently(run):
+def test_unseeded_policies_sample_independently(run):
     first, second = ([policy.act(OBSERVATION) for _ in range(200)] for policy in map(load_policy, [run, run]))
     assert first != second
 
 
-def test_rounds_of_episodes_do_not_repeat_their_draws(run):
+def test_episode_batches_sample_different_actions(run):
     policy = load_policy(run)
     returns = play_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
     assert returns[:32].tolist() != returns[32:].tolist()
@@ -154,7 +154,7 @@ def test_the_progress_line_shows_training_and_validation_on_one_scale(trained):
     assert reward == pytest.approx(validation, abs=2.5)
 
 
-def test_in_the_allocation_problem_that_scale_is_not_the_credited_reward(small):
+def test_progress_line_shows_efficiency_rather_than_credited_reward(small):
     display = Remarks()
     _, run = train(small(environment__credit="marginal"), display)
     curves = metrics_of(run)["curves"]
@@ -174,21 +174,21 @@ def constant_reward(*_):
     return 1.0
 
 
-def test_agents_that_learn_no_distribution_are_not_sampled(small, capsys):
+def test_dqn_has_no_sampled_mode(small, capsys):
     _, run = train(small(model__type="dqn", training__num_episodes=8))
     assert "score_sampled" not in metrics_of(run)["evaluations"][-1]
     assert main(["evaluate", "--checkpoint", str(run), "--action_mode", "sampled"]) == 2
     assert "trained by dqn" in capsys.readouterr().err
 
 
-def test_a_trainer_samples_on_request():
+def test_trainer_evaluates_with_sampled_actions_on_request():
     env = Environment({"num_agents": 3, "max_episode_length": 10})
     trainer = Trainer(env, PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0), {})
     sampled = trainer.evaluate(2, action_mode="sampled")
     assert trainer.evaluate(2, action_mode="sampled") == sampled != trainer.evaluate(2)
 
 
-def test_a_trainer_stops_early_by_the_better_mode():
+def test_trainer_score_uses_the_better_mode():
     model = PolicyNetwork(64, 10, hidden_sizes=(8,), seed=0)
     with torch.no_grad():
         model.actor.output.bias[0] = 0.5  # the most likely action is to request nothing
@@ -208,7 +208,7 @@ def set_mode(run, mode):
     file.write_text(json.dumps({**json.loads(file.read_text()), "action_mode": mode}))
 
 
-def test_a_policy_keeps_its_mode_for_other_agents(finished):
+def test_policy_keeps_its_mode_when_loaded_for_more_agents(finished):
     set_mode(finished, "sampled")
     problem = load_policy(finished).config.environment.with_value("num_agents", 5)
     policy = load_policy_for(finished, problem)
@@ -218,7 +218,7 @@ def test_a_policy_keeps_its_mode_for_other_agents(finished):
     assert evaluate(policy, problem, 2, 0).efficiency.tolist() != sampled.tolist()
 
 
-def test_an_unknown_mode_in_a_manifest_is_damage(finished):
+def test_unknown_mode_in_a_manifest_is_reported_as_damage(finished):
     checkpoint = find_checkpoint(finished, prefer_best=True)
     set_mode(finished, "boldest")
     with pytest.raises(CheckpointError, match=r"damaged.*action_mode"):
@@ -226,14 +226,14 @@ def test_an_unknown_mode_in_a_manifest_is_damage(finished):
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_deploy_follows_the_checkpoint_and_earns_what_evaluate_does(finished, tmp_path):
+def test_deploy_uses_the_checkpoint_mode_and_matches_evaluate(finished, tmp_path):
     set_mode(finished, "sampled")
     earned = {}
     for options in ([], ["--action_mode", "most_likely"]):
         file = tmp_path / "deployed.json"
         given = ["deploy", "--checkpoint", str(finished), "--agents_per_actor", "2", "--json", str(file)]
         assert main([*given, *options]) == 0
-        figures = evaluated(finished, tmp_path, "--episodes", "1", "--heuristics", "none", *options)
-        earned[figures["action_mode"]] = json.loads(file.read_text())["episodes"][0]["efficiency"]
-        assert earned[figures["action_mode"]] == pytest.approx(figures["rows"][0]["measures"]["efficiency"])
+        results = evaluated(finished, tmp_path, "--episodes", "1", "--heuristics", "none", *options)
+        earned[results["action_mode"]] = json.loads(file.read_text())["episodes"][0]["efficiency"]
+        assert earned[results["action_mode"]] == pytest.approx(results["rows"][0]["measures"]["efficiency"])
     assert earned["sampled"] != earned["most_likely"]

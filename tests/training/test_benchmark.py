@@ -1,4 +1,4 @@
-"""A benchmark: what is in its grid, what its tables say, and that it goes on where it was killed."""
+"""Benchmarks: the grid of runs, the result tables, and resuming after a kill."""
 
 from __future__ import annotations
 
@@ -26,9 +26,9 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputEr
 TINY = {"training.num_episodes": 24, "training.evaluation_interval": 1, "training.checkpoint_interval": 1}
 
 
-def test_what_does_not_fit_a_scenario_is_said_and_left_out(tmp_path: Path) -> None:
-    said: list[str] = []
-    runs = grid(["test", "edge"], [OWN, "gnn"], 2, tmp_path, TINY, say=said.append)
+def test_incompatible_algorithm_is_logged_and_skipped(tmp_path: Path) -> None:
+    messages: list[str] = []
+    runs = grid(["test", "edge"], [OWN, "gnn"], 2, tmp_path, TINY, log=messages.append)
     assert [run.name for run in runs] == [
         "test_rules",
         "test_own_seed0",
@@ -46,12 +46,12 @@ def test_what_does_not_fit_a_scenario_is_said_and_left_out(tmp_path: Path) -> No
     }
     assert [run.config.training.seed for run in runs[1:3]] == [0, 1]
     assert all(run.config.training.num_episodes == 24 for run in runs)
-    (line,) = said
+    (line,) = messages
     assert line.startswith("Left out: gnn does not fit edge: environment.observation_type: must be 'field'")
 
 
-def test_what_a_scenario_has_for_its_own_algorithm_does_not_keep_others_out(tmp_path: Path) -> None:
-    """Agents that trade bid, as no others do; so do configurations that `init` makes."""
+def test_scenario_algorithm_does_not_force_its_action_type_on_others(tmp_path: Path) -> None:
+    """Only market agents use bid actions; `init` generates such configurations."""
     scenario = tmp_path / "mine.yaml"
     scenario.write_text("environment: {num_agents: 3}\nmodel: {type: market}\n")
     _, trading, other = grid([str(scenario)], [OWN, "actor_critic"], 1, tmp_path, {})
@@ -59,7 +59,7 @@ def test_what_a_scenario_has_for_its_own_algorithm_does_not_keep_others_out(tmp_
     assert kinds == ["bids", "discrete"]
 
 
-def test_another_algorithm_has_settings_of_its_own_and_the_same_held_out_episodes(tmp_path: Path) -> None:
+def test_other_algorithms_use_their_own_settings_and_the_same_held_out_episodes(tmp_path: Path) -> None:
     _, own, other = grid(["supply_chain"], [OWN, "actor_critic"], 1, tmp_path, {"model.gamma": 0.9})
     assert (own.config.model.type, own.config.model.learning_rate) == ("evolution", 0.03)
     assert (other.config.model.type, other.config.model.learning_rate) == ("actor_critic", 0.001)
@@ -84,7 +84,7 @@ def test_another_algorithm_has_settings_of_its_own_and_the_same_held_out_episode
         ("simple_spread", "market", {}, r"market does not fit simple_spread: .* got 'market', which trades"),
     ],
 )
-def test_what_is_wrong_is_refused_before_anything_starts(
+def test_invalid_grid_is_rejected_before_any_run_starts(
     scenarios: str, algorithms: str, overrides: dict[str, Any], message: str, tmp_path: Path
 ) -> None:
     with pytest.raises(ConfigurationError, match=message):
@@ -102,11 +102,11 @@ def test_what_is_wrong_is_refused_before_anything_starts(
         (["--address", "nowhere:1"], "--address: must be where a Ray cluster answers"),
     ],
 )
-def test_refusals_are_said_and_leave_nothing(
+def test_invalid_options_are_reported_and_create_no_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys, arguments: list[str], message: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    monkeypatch.setattr("ray.is_initialized", bool)  # another test's Ray is none of this one
+    monkeypatch.setattr("ray.is_initialized", bool)  # ignore a Ray started by another test
     Path("damaged/runs/test_rules").mkdir(parents=True)
     Path("damaged/runs/test_rules/result.json").touch()
     before = sorted(tmp_path.rglob("*"))
@@ -116,13 +116,13 @@ def test_refusals_are_said_and_leave_nothing(
 
 
 @pytest.mark.parametrize("scenarios", [["a/x.yaml", "b/x.yaml"], ["demand (2).yaml"]])
-def test_runs_need_folders_of_their_own(scenarios: list[str], tmp_path: Path) -> None:
-    with pytest.raises(ConfigurationError, match="--scenarios: files must have names of their own"):
+def test_duplicate_or_invalid_scenario_names_are_rejected(scenarios: list[str], tmp_path: Path) -> None:
+    with pytest.raises(ConfigurationError, match="--scenarios: file names must be distinct"):
         grid(scenarios, [OWN], 1, tmp_path, {})
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_each_benchmark_needs_a_folder_of_its_own(tmp_path: Path) -> None:
+def test_locked_or_unwritable_output_folder_is_rejected(tmp_path: Path) -> None:
     runs = grid(["test"], [OWN], 1, tmp_path, TINY)
     with hold(tmp_path), pytest.raises(CheckpointError, match="another process is working in this folder"):
         carry_out(runs, tmp_path, [], print)
@@ -132,7 +132,7 @@ def test_each_benchmark_needs_a_folder_of_its_own(tmp_path: Path) -> None:
         carry_out(grid(["test"], [OWN], 1, file, TINY), file, [], print)
 
 
-def test_loggers_need_their_packages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_unknown_logger_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "wandb", None)  # as if it were not installed
     with pytest.raises(ConfigurationError, match="--loggers: wandb is not installed: pip install wandb"):
         loggers_of(["wandb"])
@@ -144,7 +144,7 @@ def test_loggers_need_their_packages(monkeypatch: pytest.MonkeyPatch) -> None:
     ("name", "variable", "attribute"),
     [("wandb", "WANDB_PROJECT", "project"), ("mlflow", "MLFLOW_EXPERIMENT_NAME", "experiment_name")],
 )
-def test_the_environment_names_the_project_of_a_logger(
+def test_environment_variable_sets_the_logger_project(
     monkeypatch: pytest.MonkeyPatch, name: str, variable: str, attribute: str
 ) -> None:
     monkeypatch.setattr("camac_dra.training.studies.benchmark.find_spec", lambda name: True)
@@ -158,13 +158,13 @@ def test_the_environment_names_the_project_of_a_logger(
     assert getattr(loggers_of([name])[0], attribute) == "ours"
 
 
-# What the two algorithms earn with seeds 0 and 1, where random actions earn 10 and the best is 20.
+# The two algorithms' results for seeds 0 and 1; random actions earn 10, and the optimum is 20.
 EARNED = {"near": {"a": (18.0, 20.0), "b": (12.0, 19.0)}, "far": {"a": (15.0, 15.0), "b": (14.0,)}}
 
 
 @pytest.fixture
-def played(small: Any, tmp_path: Path) -> list[Run]:
-    """Return runs that are over, with results made by hand; seed 1 of ``b`` is missing in ``far``."""
+def finished_runs(small: Any, tmp_path: Path) -> list[Run]:
+    """Return finished runs with fixed results; seed 1 of ``b`` is missing in ``far``."""
     config = small()
     runs = []
 
@@ -188,9 +188,9 @@ def played(small: Any, tmp_path: Path) -> list[Run]:
     return [*runs, Run("far", "b", 1, config)]
 
 
-def test_tables_by_hand(played: list[Run], tmp_path: Path) -> None:
-    found = Findings.of(played)
-    scores = {(row["scenario"], row["algorithm"]): round(row["score"], 9) for row in found.scores}
+def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Path) -> None:
+    findings = Findings.of(finished_runs)
+    scores = {(row["scenario"], row["algorithm"]): round(row["score"], 9) for row in findings.scores}
     assert scores == {
         ("near", "a"): 0.9,
         ("near", "b"): 0.55,
@@ -199,22 +199,22 @@ def test_tables_by_hand(played: list[Run], tmp_path: Path) -> None:
         ("all", "a"): 0.65,  # the middle two of 0.5, 0.5, 0.8 and 1.0
         ("all", "b"): 0.3,  # of seed 0 only
     }
-    assert found.answer().startswith(
-        "a is best, b second: a run of the one scores more than one of the other with"
+    assert findings.answer().startswith(
+        "a is best, b second: a run of the former beats a run of the latter with"
     )
-    assert found.improvement == [{"better": "a", "than": "b", "probability": 1.0, "low": 1.0, "high": 1.0}]
-    half = [row["share"] for row in found.profiles if row["threshold"] == pytest.approx(0.5)]
+    assert findings.improvement == [{"better": "a", "than": "b", "probability": 1.0, "low": 1.0, "high": 1.0}]
+    half = [row["share"] for row in findings.profiles if row["threshold"] == pytest.approx(0.5)]
     assert half == [0.5, 0.0]
-    headings, rows = found.cells()
+    headings, rows = findings.cells()
     assert headings == ["scenario", "a", "b", "best rule"]
     assert [row[0] for row in rows] == ["near", "far", "all"]
     assert rows[1][1:] == ["50.0 [50, 50]", "40.0", "60.0 rule"]
 
 
-def test_tables_are_loaded_with_one_line_and_the_page_says_who_is_best(
-    played: list[Run], tmp_path: Path
+def test_csv_files_load_in_pandas_and_the_report_names_the_best_algorithm(
+    finished_runs: list[Run], tmp_path: Path
 ) -> None:
-    Findings.of(played).write(tmp_path, "again")
+    Findings.of(finished_runs).write(tmp_path, "again")
     runs = pd.read_csv(tmp_path / "runs.csv")
     assert runs.groupby("kind")["algorithm"].unique().map(list).to_dict() == {
         "optimum": ["optimum"],
@@ -222,7 +222,7 @@ def test_tables_are_loaded_with_one_line_and_the_page_says_who_is_best(
         "trained": ["a", "b"],
     }
     assert runs.query("kind == 'trained'")["seed"].tolist() == [0, 1, 0, 1, 0, 1, 0]
-    columns = {  # that programs know; a column per measure comes besides
+    columns = {  # stable columns that scripts rely on; each metric adds one more
         "runs": "scenario algorithm kind seed score status",
         "curves": "scenario algorithm seed episodes",
         "scores": "scenario algorithm runs score low high",
@@ -244,10 +244,10 @@ def test_tables_are_loaded_with_one_line_and_the_page_says_who_is_best(
 
 
 @pytest.mark.parametrize("trainer", ["own", "rllib"])
-def test_somebody_elses_environment_is_a_scenario_too(
+def test_third_party_environment_can_be_benchmarked(
     trainer: str, ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Agents are judged by their returns, from those of random actions to the best that anybody has."""
+    """Scores are returns, normalised between random actions and the best result."""
     scenario = tmp_path / "signals.yaml"
     scenario.write_text(
         "environment: {factory: tests.training.foreign_environments.Signals, max_episode_length: 5}\n"
@@ -259,23 +259,23 @@ def test_somebody_elses_environment_is_a_scenario_too(
     for run in runs:
         place = {"name": run.name, "algorithm": run.algorithm}
         benchmark.carry_out_one({"run": place}, configs=configs)
-    found = Findings.of(runs)
-    assert [row["algorithm"] for row in found.runs] == ["random", OWN, OWN]
-    assert found.runs[0]["score"] == 0.0
-    assert max(row["score"] for row in found.runs) <= 1.0
-    assert {row["seed"] for row in found.curves} == {0, 1}
-    found.write(tmp_path, "again")
+    findings = Findings.of(runs)
+    assert [row["algorithm"] for row in findings.runs] == ["random", OWN, OWN]
+    assert findings.runs[0]["score"] == 0.0
+    assert max(row["score"] for row in findings.runs) <= 1.0
+    assert {row["seed"] for row in findings.curves} == {0, 1}
+    findings.write(tmp_path, "again")
     page = (tmp_path / "report.html").read_text()
-    assert "signals: no optimum is known, 100 % is the best training." in page
+    assert "signals: no optimum is known, 100 % is the best training run." in page
 
 
-def test_without_rules_or_runs_there_is_nothing_to_say(played: list[Run]) -> None:
-    for left in ([run for run in played if run.algorithm == RULES], played[1:2]):
-        with pytest.raises(OutputError, match="no run of the benchmark got to its end"):
+def test_report_needs_both_baselines_and_a_finished_run(finished_runs: list[Run]) -> None:
+    for left in ([run for run in finished_runs if run.algorithm == RULES], finished_runs[1:2]):
+        with pytest.raises(OutputError, match="no scenario of the benchmark has both a finished run"):
             Findings.of(left)
 
 
-def test_what_was_stopped_before_its_first_checkpoint_begins_anew(small: Any) -> None:
+def test_run_stopped_before_its_first_checkpoint_restarts(small: Any) -> None:
     config = small(training__name="early")
     with Experiment.start(config) as stopped:
         pass
@@ -288,7 +288,7 @@ def test_what_was_stopped_before_its_first_checkpoint_begins_anew(small: Any) ->
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::FutureWarning")
-def test_killed_and_started_again_it_goes_on_and_repeats_nothing(
+def test_killed_benchmark_resumes_without_repeating_finished_runs(
     root: Path, ray_cluster: Any, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     folder = tmp_path / "benchmark"
@@ -317,4 +317,4 @@ def test_killed_and_started_again_it_goes_on_and_repeats_nothing(
     assert "2 of 2 runs are done already" in capsys.readouterr().err
     assert {path: path.stat().st_mtime_ns for path in results} == results
     assert main([*words[:-1], "900"]) == 2
-    assert "was begun with other settings" in capsys.readouterr().err
+    assert "was started with other settings" in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""A checkpoint comes back as it was saved, or is refused with the reason; the last good one always stays."""
+"""Checkpoints round-trip or are rejected with a reason, and the last good one is always kept."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def saved(tmp_path: Path) -> Path:
     return path
 
 
-def test_what_was_saved_comes_back(saved: Path) -> None:
+def test_checkpoint_round_trips(saved: Path) -> None:
     loaded = read_checkpoint(saved)
     original = make_checkpoint()
     assert torch.equal(loaded.weights["shared"]["layer"], original.weights["shared"]["layer"])
@@ -82,7 +82,7 @@ def test_what_was_saved_comes_back(saved: Path) -> None:
     assert loaded.team == original.team
 
 
-def test_files_are_the_specified_ones_and_what_resuming_needs(saved: Path) -> None:
+def test_checkpoint_contains_the_expected_files(saved: Path) -> None:
     assert {path.name for path in saved.iterdir()} == {
         "model_weights.pt",
         "optimizer_state.pt",
@@ -114,7 +114,7 @@ def flip(path: Path) -> None:
         (Path.unlink, "is missing"),
     ],
 )
-def test_damage_to_any_file_is_seen(
+def test_damage_to_any_file_is_detected(
     saved: Path, name: str, damage: Callable[[Path], None], message: str
 ) -> None:
     damage(saved / name)
@@ -137,7 +137,7 @@ def rewrite_manifest(saved: Path, **changes: Any) -> None:
         ({"iteration": "many"}, "manifest.json is foreign or damaged"),
     ],
 )
-def test_other_versions_and_foreign_manifests_are_refused(
+def test_other_versions_and_invalid_manifests_are_rejected(
     saved: Path, changes: dict[str, Any], message: str
 ) -> None:
     rewrite_manifest(saved, **changes)
@@ -145,7 +145,7 @@ def test_other_versions_and_foreign_manifests_are_refused(
         read_checkpoint(saved)
 
 
-def test_folders_without_a_readable_manifest_are_refused(saved: Path, tmp_path: Path) -> None:
+def test_folders_without_a_readable_manifest_are_rejected(saved: Path, tmp_path: Path) -> None:
     for path in (tmp_path / "nowhere", saved / CONFIG):
         with pytest.raises(CheckpointError, match=r"is no checkpoint, .*: manifest.json is missing"):
             read_checkpoint(path)
@@ -166,7 +166,7 @@ class Malice:
 
 
 def test_code_in_a_checkpoint_never_runs(saved: Path, tmp_path: Path) -> None:
-    """Even with a manifest that fits: whoever can put code into a file can write a manifest too."""
+    """This holds even with a matching manifest, since the manifest can be edited too."""
     data = pickle.dumps(Malice(tmp_path / "code_ran"))
     (saved / STATE).write_bytes(data)
     record = json.loads((saved / MANIFEST).read_text())
@@ -177,7 +177,7 @@ def test_code_in_a_checkpoint_never_runs(saved: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "code_ran").exists()
 
 
-def test_states_that_are_not_plain_are_not_saved(tmp_path: Path) -> None:
+def test_state_with_arbitrary_objects_is_rejected(tmp_path: Path) -> None:
     checkpoint = replace(make_checkpoint(), state={"inner": {"thing": object()}})
     with pytest.raises(CheckpointError, match=r"state.inner.thing must consist of numbers.*got object"):
         write_checkpoint(tmp_path / "iteration_000007", checkpoint)
@@ -197,7 +197,7 @@ def test_states_that_are_not_plain_are_not_saved(tmp_path: Path) -> None:
         ({"action_size": 5}, {"actions": "actions: Discrete(10), here Discrete(5)"}),
     ],
 )
-def test_what_differs_in_another_environment_is_said(
+def test_differences_from_another_environment_are_listed(
     saved: Path, changes: dict[str, Any], differing: dict[str, str]
 ) -> None:
     other = Team.of(VectorEnvironment({**ENVIRONMENT, **changes}))
@@ -209,7 +209,7 @@ def test_what_differs_in_another_environment_is_said(
 
 @contextmanager
 def largest_file(size: int) -> Iterator[None]:
-    """Let the system refuse to write beyond ``size`` bytes of a file, as a full disk does."""
+    """Limit files to ``size`` bytes, to simulate a full disk."""
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
     try:
@@ -252,7 +252,7 @@ def test_a_failing_disk_leaves_the_last_good_checkpoint(
     assert [path.name for path in tmp_path.iterdir()] == ["iteration_000001"]
 
 
-def test_interrupted_writing_leaves_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_write_leaves_no_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def interrupt(*arguments: object) -> None:
         raise KeyboardInterrupt
 
@@ -274,7 +274,7 @@ def names(store: CheckpointStore) -> list[str]:
     scores=st.lists(st.one_of(st.none(), st.integers(0, 3)), min_size=1, max_size=7),
     keep=st.integers(1, 3),
 )
-def test_the_latest_and_the_best_are_kept(
+def test_latest_and_best_checkpoints_are_kept(
     tmp_path_factory: pytest.TempPathFactory, scores: list[int | None], keep: int
 ) -> None:
     store = CheckpointStore(tmp_path_factory.mktemp("store"), keep)
@@ -290,7 +290,7 @@ def test_the_latest_and_the_best_are_kept(
     assert latest.name == f"iteration_{len(scores) - 1:06d}"
 
 
-def test_evaluating_later_adds_the_score(tmp_path: Path) -> None:
+def test_saving_again_only_adds_a_missing_score(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=1)
     path = store.save(make_checkpoint(1, score=None))
     before = path.stat().st_ino
@@ -303,7 +303,7 @@ def test_evaluating_later_adds_the_score(tmp_path: Path) -> None:
     assert names(store) == ["iteration_000001"]
 
 
-def test_leftovers_of_crashes_are_removed_or_brought_back(tmp_path: Path) -> None:
+def test_crash_leftovers_are_removed_or_restored(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=2)
     path = store.save(make_checkpoint(1))
     (tmp_path / ".iteration_000002.xyz.partial").mkdir()
@@ -323,7 +323,7 @@ def test_damaged_checkpoints_are_never_the_best(tmp_path: Path) -> None:
     assert best.iteration == 1
 
 
-def test_later_checkpoints_are_set_aside_not_lost(tmp_path: Path) -> None:
+def test_later_checkpoints_are_moved_aside_rather_than_deleted(tmp_path: Path) -> None:
     store = CheckpointStore(tmp_path, keep=5)
     for iteration in (1, 2, 3):
         store.save(make_checkpoint(iteration))
@@ -333,7 +333,7 @@ def test_later_checkpoints_are_set_aside_not_lost(tmp_path: Path) -> None:
     assert store.set_aside_after(1) == []
 
 
-def test_runs_and_checkpoints_are_found(tmp_path: Path) -> None:
+def test_find_checkpoint_accepts_run_and_checkpoint_paths(tmp_path: Path) -> None:
     run = tmp_path / "run"
     store = CheckpointStore(run / "checkpoints", keep=5)
     with pytest.raises(CheckpointError, match="run: no such run or checkpoint"):
@@ -348,7 +348,7 @@ def test_runs_and_checkpoints_are_found(tmp_path: Path) -> None:
     assert find_checkpoint(first, prefer_best=True) == first
 
 
-def test_numbers_that_json_lacks_become_null() -> None:
+def test_non_finite_numbers_become_null_in_json() -> None:
     data = {"a": [1.0, float("inf")], "b": {"c": float("nan"), "d": []}, "e": [{"f": 1}], "g": {}}
     text = json_bytes(data).decode()
     assert json.loads(text) == {"a": [1.0, None], "b": {"c": None, "d": []}, "e": [{"f": 1}], "g": {}}
@@ -357,7 +357,7 @@ def test_numbers_that_json_lacks_become_null() -> None:
 
 @pytest.mark.parametrize("value", [np.nan, np.inf])
 @pytest.mark.parametrize("part", ["weights", "optimizers", "score"])
-def test_nothing_is_written_or_pruned_for_a_checkpoint_that_is_not_finite(tmp_path, part, value):
+def test_non_finite_checkpoint_is_rejected_without_writing_or_pruning(tmp_path, part, value):
     store = CheckpointStore(tmp_path, keep=1)
     good = store.save(make_checkpoint(1, score=None))
     spoiled = {

@@ -1,4 +1,4 @@
-"""Evaluation: the same episodes for all, shares and intervals as defined, tables that say what is unknown."""
+"""Evaluation: identical episodes for all policies, shares of the optimum, intervals and tables."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def result(efficiency: list[float], name: str = "some", **measures: list[float])
 
 
 class ByObservation:
-    """Asks for a share of what is pending that it reads off its observations, as a trained policy does."""
+    """Computes its requests from its observations, as a trained policy does."""
 
     name = "ppo"
 
@@ -58,10 +58,10 @@ class ByObservation:
         return env.state.offer.most * np.minimum(env.observations[..., :1], 1.0)
 
 
-# Playing -----------------------------------------------------------------------------------------
+# Running -----------------------------------------------------------------------------------------
 
 
-def test_evaluation_plays_the_episodes_that_follow_the_seed() -> None:
+def test_evaluation_runs_the_episodes_of_the_given_seed() -> None:
     config = problem()
     env = VectorEnvironment(config, EPISODES, autoreset=False)
     env.reset(SEED)
@@ -81,7 +81,7 @@ def test_evaluation_plays_the_episodes_that_follow_the_seed() -> None:
     ).all()
 
 
-def test_the_reward_is_that_before_credit() -> None:
+def test_reward_is_measured_before_credit_assignment() -> None:
     marginal = problem(credit="marginal", action_type="discrete")
     evaluated = evaluate(HEURISTICS["greedy"](), marginal, EPISODES, SEED)
     np.testing.assert_allclose(evaluated.episodes["reward"], evaluated.efficiency)
@@ -102,7 +102,7 @@ def test_a_trained_policy_acts_on_observations_under_its_agreement() -> None:
     assert (alone.episodes["conflict_rate"] > 0.0).any()
 
 
-def test_a_central_planner_hears_and_answers_everybody() -> None:
+def test_central_planner_exchanges_two_messages_per_agent() -> None:
     evaluated = evaluate(HEURISTICS["myopic"](), problem(), 1, SEED)
     assert (evaluated.decides, evaluated.rounds, evaluated.messages) == ("centrally", 2, 8)
 
@@ -110,14 +110,14 @@ def test_a_central_planner_hears_and_answers_everybody() -> None:
 # Shares ------------------------------------------------------------------------------------------
 
 
-def test_shares_are_of_sums_and_of_episodes() -> None:
+def test_share_of_optimum_is_a_ratio_of_sums() -> None:
     reference = Reference(optimum=np.array([10.0, 20.0]))
     row = summarise([result([4.0, 20.0], jain=[0.5, 1.0])], reference)
     assert row.share_of_oracle == pytest.approx(24.0 / 30.0)
     assert (row.measures["efficiency"], row.measures["jain"]) == (12.0, 0.75)
 
 
-def test_an_episode_without_anything_to_earn_has_no_share() -> None:
+def test_non_positive_total_optimum_gives_no_share() -> None:
     reference = Reference(optimum=np.array([-2.0, 4.0]))
     row = summarise([result([-2.5, 2.0])], reference)
     assert row.share_of_oracle == pytest.approx(-0.25)
@@ -126,7 +126,7 @@ def test_an_episode_without_anything_to_earn_has_no_share() -> None:
     assert (row.share_of_oracle, row.interval) == (None, None)
 
 
-def test_an_episode_with_next_to_nothing_to_earn_does_not_drown_the_others() -> None:
+def test_near_zero_optimum_does_not_distort_the_interval() -> None:
     reference = Reference(optimum=np.array([30.0, 0.04, 40.0]))
     row = summarise([result([15.0, -5.0, 20.0])], reference)
     assert row.interval is not None
@@ -138,7 +138,7 @@ def test_one_run_in_one_episode_has_no_interval() -> None:
     assert (row.share_of_oracle, row.interval) == (0.5, None)
 
 
-def test_the_interval_is_over_episodes_of_one_run_and_over_runs_of_several() -> None:
+def test_interval_bootstraps_episodes_for_one_run_and_runs_for_several() -> None:
     reference = Reference(optimum=np.full(8, 10.0))
     efficiency = np.arange(1.0, 9.0)
     one = summarise([result(list(efficiency))], reference)
@@ -153,7 +153,7 @@ def test_the_interval_is_over_episodes_of_one_run_and_over_runs_of_several() -> 
     assert alike.interval.low == pytest.approx(alike.interval.high)  # runs that do not differ
 
 
-def test_policies_of_one_name_share_a_row() -> None:
+def test_policies_with_the_same_name_share_a_row() -> None:
     reference = Reference(np.ones(EPISODES))
     policies = [
         ByObservation(),
@@ -174,7 +174,7 @@ def compared() -> tuple[EnvironmentConfig, Comparison]:
     return config, compare([make() for make in HEURISTICS.values()], config, EPISODES, SEED)
 
 
-def test_all_are_measured_against_the_same_optimum(compared: Any) -> None:
+def test_all_policies_are_measured_against_the_same_optimum(compared: Any) -> None:
     config, comparison = compared
     solution = solve_oracle(record_episodes(config, EPISODES, SEED))
     np.testing.assert_allclose(comparison.reference.optimum, solution.efficiency)
@@ -185,7 +185,7 @@ def test_all_are_measured_against_the_same_optimum(compared: Any) -> None:
         )
 
 
-def test_a_comparison_is_plain_values(compared: Any) -> None:
+def test_comparison_serialises_to_json(compared: Any) -> None:
     _, comparison = compared
     data = json.loads(json.dumps(comparison.to_dict(), allow_nan=False))
     assert data["num_episodes"] == EPISODES
@@ -230,31 +230,37 @@ def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
         (
             1.0,
             0.999,
-            ["as much as the best simple rule", "There is nothing to learn here", "did not matter whose"],
+            [
+                "as much as the best simple rule",
+                "There is nothing to learn here",
+                "order of service did not matter",
+            ],
         ),
     ],
 )
-def test_the_table_says_whether_training_paid(trained: float, rule: float, sentences: list[str]) -> None:
-    known = Reference(optimum=np.ones(1))
+def test_table_reports_whether_training_beat_the_best_rule(
+    trained: float, rule: float, sentences: list[str]
+) -> None:
+    reference = Reference(optimum=np.ones(1))
     result = evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)
 
     def earning(name: str, share: float) -> Any:
         return replace(result, name=name, episodes={**result.episodes, "efficiency": np.array([share])})
 
     runs = [earning("trained", trained), earning("greedy", rule)]
-    rows = {run.name: summarise([run], known) for run in runs}
-    comparison = Comparison(rows, known, 1, SEED)
+    rows = {run.name: summarise([run], reference) for run in runs}
+    comparison = Comparison(rows, reference, 1, SEED)
     text = " ".join(printed(comparison).split())
     assert all(sentence in text for sentence in sentences)
     assert ("To run it" in text) is (len(sentences) > 1)
     others_first = dict(reversed(rows.items()))
-    assert "simple rule" not in printed(Comparison(others_first, known, 1, SEED))
+    assert "simple rule" not in printed(Comparison(others_first, reference, 1, SEED))
 
 
 @pytest.mark.parametrize(
-    ("served", "guess"), [(1.0, "was that a weekend?"), (0.0, "that nobody can share it better.")]
+    ("served", "guess"), [(1.0, "was it a weekend?"), (0.0, "that no policy can do better.")]
 )
-def test_where_rules_are_alike_the_table_asks_for_the_real_capacities(served: float, guess: str) -> None:
+def test_table_suggests_real_capacities_when_a_rule_is_optimal(served: float, guess: str) -> None:
     result = evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)
     idle = {
         **result.episodes,
@@ -262,15 +268,16 @@ def test_where_rules_are_alike_the_table_asks_for_the_real_capacities(served: fl
         "waited": np.zeros(1),
         "success_rate": np.full(1, served),
     }
-    known = Reference(optimum=np.ones(1))
+    reference = Reference(optimum=np.ones(1))
     rows = {
-        name: summarise([replace(result, name=name, episodes=idle)], known) for name in ("trained", "greedy")
+        name: summarise([replace(result, name=name, episodes=idle)], reference)
+        for name in ("trained", "greedy")
     }
-    text = " ".join(printed(Comparison(rows, known, 1, SEED)).split())
+    text = " ".join(printed(Comparison(rows, reference, 1, SEED)).split())
     assert f"{guess} If capacities were guessed, put the real ones" in text
 
 
-def test_the_table_says_how_far_the_optimum_is_known() -> None:
+def test_table_reports_the_optimality_gap() -> None:
     exact = Reference(optimum=np.ones(1))
     row = summarise([evaluate(HEURISTICS["greedy"](), problem(), 1, SEED)], exact)
     loose = Reference(optimum=np.ones(1), gap=0.034)
@@ -279,7 +286,7 @@ def test_the_table_says_how_far_the_optimum_is_known() -> None:
     assert "too high" not in printed(Comparison({"greedy": row}, exact, 1, SEED))
 
 
-def test_without_an_optimum_the_table_says_why() -> None:
+def test_table_explains_a_missing_optimum() -> None:
     config = problem(coupling="leontief")
     reference = reference_points(config, 1, SEED)
     assert reference.optimum is None
@@ -292,13 +299,13 @@ def test_without_an_optimum_the_table_says_why() -> None:
     assert "earned" in text
 
 
-def test_nothing_to_compare_is_refused() -> None:
-    with pytest.raises(ConfigurationError, match="policies must be at least one, got none"):
+def test_empty_policy_list_and_zero_episodes_are_rejected() -> None:
+    with pytest.raises(ConfigurationError, match="policies must contain at least one policy, got none"):
         compare([], problem(), 1, SEED)
     with pytest.raises(ConfigurationError, match="num_envs must be at least 1, got 0"):
         evaluate(HEURISTICS["greedy"](), problem(), 0, SEED)
 
 
-def test_a_field_that_is_solved_step_by_step_is_not_taken_for_a_long_programme() -> None:
+def test_stepwise_scenario_optimum_is_solved_within_the_time_limit() -> None:
     with time_limit(20.0):
         assert reference_points(build_config("edge").environment, 1, 0).optimum is not None

@@ -1,4 +1,4 @@
-"""A run leaves what it promises, and stops for the right reasons."""
+"""A run writes the documented files, and stops for the right reasons."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from tests.training.small_runs import (
     train,
 )
 
-# What a run leaves
+# Output files
 
 
 def test_metrics_have_the_specified_structure_and_the_curves(finished: Path) -> None:
@@ -60,7 +60,7 @@ def test_metrics_have_the_specified_structure_and_the_curves(finished: Path) -> 
     assert metrics["status"] == "complete"
 
 
-def test_a_run_records_what_made_it(finished: Path, small: Any) -> None:
+def test_run_records_its_provenance_and_configuration(finished: Path, small: Any) -> None:
     (session,) = json.loads((finished / "provenance.json").read_text())["sessions"]
     assert session["seeds"] == {"training": 0, "evaluation": 1_000_000, "selection": 1_000_001}
     assert {"commit", "packages", "command", "machine"} <= session.keys()
@@ -69,14 +69,14 @@ def test_a_run_records_what_made_it(finished: Path, small: Any) -> None:
     assert written == given
 
 
-def test_events_are_there_once_per_step(finished: Path) -> None:
+def test_tensorboard_events_are_logged_once_per_step(finished: Path) -> None:
     steps = event_steps(finished)
     assert steps["training/loss"] == [80 * i for i in range(1, ITERATIONS + 1)]
     assert steps["evaluation/score"] == [160, 320, 480]
     assert {"training/jain", "timing/agent_steps_per_second"} <= steps.keys()
 
 
-def test_policies_and_agents_can_be_told_apart(small: Any) -> None:
+def test_metrics_are_logged_per_policy_and_per_agent(small: Any) -> None:
     _, run = train(small(training__policies="per_agent"))
     metrics = metrics_of(run)
     events = EventAccumulator(str(run)).Reload()
@@ -89,14 +89,14 @@ def test_policies_and_agents_can_be_told_apart(small: Any) -> None:
         assert [latest[name] for name in agents] == pytest.approx([column[-1] for column in points])
 
 
-def test_a_divergence_names_the_policy(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_divergence_error_names_the_policy(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     with Experiment.start(small(training__policies="per_agent")) as experiment:
         learner = experiment.algorithm.learner
         original = learner.loss
 
         def poisoned(name: str, batch: Any) -> Any:
-            loss, figures = original(name, batch)
-            return loss * (math.nan if name == "agent_1" else 1.0), figures
+            loss, metrics = original(name, batch)
+            return loss * (math.nan if name == "agent_1" else 1.0), metrics
 
         monkeypatch.setattr(learner, "loss", poisoned)
         with pytest.raises(
@@ -113,7 +113,7 @@ def test_latest_and_best_checkpoints_are_kept(finished: Path) -> None:
     assert read_checkpoint(finished / "checkpoints" / f"iteration_{best:06d}").score == scores[best]
 
 
-def test_the_same_seed_gives_the_same_run_and_another_one_another(small: Any, finished: Path) -> None:
+def test_seed_determines_the_run(small: Any, finished: Path) -> None:
     _, again = train(small(training__name="again"))
     assert_same_training(finished, again)
     _, other = train(small(training__name="other", training__seed=1))
@@ -147,7 +147,7 @@ def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.M
         assert read_checkpoint(experiment.best_checkpoint()).iteration == 4  # the later of two
 
 
-def test_the_time_limit_counts_over_all_sessions(small: Any) -> None:
+def test_time_limit_applies_across_sessions(small: Any) -> None:
     status, run = train(small(training__time_limit=1e-6))
     assert status is Status.OUT_OF_TIME
     assert json.loads((run / "metrics.json").read_text())["timing"]["seconds"] == 0.0
@@ -158,7 +158,7 @@ def test_the_time_limit_counts_over_all_sessions(small: Any) -> None:
     assert metrics_of(longer)["curves"]["iteration"] == [1, 2]
 
 
-def test_without_evaluations_on_the_way_there_is_one_at_the_end(small: Any) -> None:
+def test_final_evaluation_runs_even_without_an_evaluation_interval(small: Any) -> None:
     _, run = train(small(training__evaluation_interval=None, training__checkpoint_interval=1))
     assert [evaluation["iteration"] for evaluation in metrics_of(run)["evaluations"]] == [ITERATIONS]
     assert read_checkpoint(run / "checkpoints" / f"iteration_{ITERATIONS:06d}").score is not None
@@ -178,7 +178,7 @@ def test_divergence_stops_and_keeps_the_last_good_checkpoint(small: Any) -> None
 
 
 class Failing:
-    """A reward function that works for so many calls, then returns NaN or raises."""
+    """A reward function that works for ``calls`` calls, then returns NaN or raises."""
 
     def __init__(self, calls: int, error: Exception | None = None) -> None:
         self._left = calls
@@ -198,7 +198,7 @@ def rewarded_by(config: Config, reward_fn: Any) -> Config:
     return config.model_copy(update={"environment": environment})
 
 
-def test_a_reward_that_fails_on_the_way_keeps_the_last_good_checkpoint(small: Any) -> None:
+def test_reward_failure_during_training_keeps_the_last_good_checkpoint(small: Any) -> None:
     config = small(environment__credit="team", training__checkpoint_interval=1)
     calls = int(1.5 * 80 * config.environment.num_agents)  # within the second iteration
     with (
@@ -213,12 +213,12 @@ def test_a_reward_that_fails_on_the_way_keeps_the_last_good_checkpoint(small: An
     run = experiment.run.path
     assert metrics_of(run)["status"] == "failed"
     assert metrics_of(run)["curves"]["iteration"] == [1]
-    mended = Failing(10**9)
-    assert resume(run, environment__reward_fn=mended)[0] is Status.COMPLETE
+    fixed = Failing(10**9)
+    assert resume(run, environment__reward_fn=fixed)[0] is Status.COMPLETE
 
 
 @pytest.mark.parametrize(("error", "got"), [(None, "got nan"), (KeyError("cpu"), "raised KeyError: 'cpu'")])
-def test_a_reward_that_fails_at_once_leaves_no_folder(
+def test_reward_failure_at_startup_leaves_no_folder(
     small: Any, tmp_path: Path, error: Exception | None, got: str
 ) -> None:
     with pytest.raises(ConfigurationError, match=f"environment.reward_fn: .*{got}"):
@@ -239,41 +239,39 @@ def share_of_own(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -
     [(per_unit, "per_unit.* raised ZeroDivisionError"), (share_of_own, "must return a finite number")],
 )
 @pytest.mark.filterwarnings("ignore:invalid value encountered:RuntimeWarning")
-def test_a_reward_that_divides_by_what_is_granted_is_only_warned_of(
-    small: Any, caplog: pytest.LogCaptureFixture, reward_fn: Any, what: str
+def test_reward_that_fails_on_a_zero_grant_causes_only_a_warning(
+    small: Any, caplog: pytest.LogCaptureFixture, reward_fn: Any, pattern: str
 ) -> None:
     config = rewarded_by(small(environment__credit="team"), reward_fn)
     prove(config)
     [warning] = [record.getMessage() for record in caplog.records]
-    assert re.search(f"environment.reward_fn: {what}", warning)
+    assert re.search(f"environment.reward_fn: {pattern}", warning)
     assert "training ends where an agent is granted nothing" in warning
     env = VectorEnvironment(config.environment, 1)
     env.reset()
     zeros = r"with the allocation \[0\.0, 0\.0\]"
-    with pytest.raises(ConfigurationError, match=f"environment.reward_fn: {what}.* {zeros}"):
+    with pytest.raises(ConfigurationError, match=f"environment.reward_fn: {pattern}.* {zeros}"):
         env.step(np.zeros((1, config.environment.num_agents), np.int64))
 
 
-def test_a_reward_that_knows_of_nothing_granted_is_not_warned_of(
+def test_reward_that_handles_a_zero_grant_causes_no_warning(
     small: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     prove(rewarded_by(small(environment__credit="team"), Failing(10**9)))
     assert not caplog.records
 
 
-def test_weights_that_left_the_finite_numbers_are_never_saved(
-    small: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The last step of an iteration has no loss after it that would tell."""
+def test_non_finite_weights_are_never_saved(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """No loss is computed after an iteration's last update, so only a check of the weights can catch this."""
     with Experiment.start(small(training__checkpoint_interval=1)) as experiment:
         learner = experiment.algorithm.learner
         learn_once = learner.learn
 
         def poisoned(*arguments: Any) -> Any:
-            figures = learn_once(*arguments)
+            metrics = learn_once(*arguments)
             if experiment.algorithm.counters.iterations == 1:
                 next(learner.policies["shared"].parameters()).data[0] = float("inf")
-            return figures
+            return metrics
 
         monkeypatch.setattr(learner, "learn", poisoned)
         with pytest.raises(
@@ -283,12 +281,12 @@ def test_weights_that_left_the_finite_numbers_are_never_saved(
         assert experiment.run.checkpoints.latest().name == "iteration_000001"
 
 
-# Where it is written
+# The run directory
 
 
-def test_names_of_runs_are_folders_and_taken_once(small: Any) -> None:
+def test_duplicate_or_invalid_run_names_are_rejected(small: Any) -> None:
     _, run = train(small(training__name="mine", training__num_episodes=4))
-    with pytest.raises(ConfigurationError, match=r"there is a run 'mine' in .* already: .*resume .*mine"):
+    with pytest.raises(ConfigurationError, match=r"a run named 'mine' already exists in .*resume .*mine"):
         Experiment.start(small(training__name="mine"))
     for name in ("../up", "a/b", ".hidden"):
         with pytest.raises(ConfigurationError, match=r"training.name: must be the name of a folder"):
@@ -296,30 +294,28 @@ def test_names_of_runs_are_folders_and_taken_once(small: Any) -> None:
     assert [path.name for path in run.parent.iterdir()] == ["mine"]
 
 
-def test_unnamed_runs_of_one_second_get_folders_of_their_own(small: Any) -> None:
+def test_unnamed_runs_started_together_get_separate_folders(small: Any) -> None:
     runs = {train(small(training__num_episodes=4))[1] for _ in range(2)}
     assert len(runs) == 2
 
 
-def test_a_file_in_the_way_is_named(small: Any, tmp_path: Path) -> None:
+def test_file_blocking_the_output_folder_is_reported(small: Any, tmp_path: Path) -> None:
     (tmp_path / "runs").write_text("")
-    with pytest.raises(OutputError, match=r"runs.*the run's folder cannot be made: Not a directory"):
+    with pytest.raises(OutputError, match=r"runs.*the run's folder cannot be created: Not a directory"):
         Experiment.start(small())
 
 
 @pytest.mark.parametrize("code", [errno.EROFS, errno.EACCES])
-def test_folders_that_cannot_be_made_are_named(
-    small: Any, monkeypatch: pytest.MonkeyPatch, code: int
-) -> None:
+def test_folder_creation_errors_are_reported(small: Any, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     def fail(*arguments: object, **options: object) -> None:
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(Path, "mkdir", fail)
-    with pytest.raises(OutputError, match=f"cannot be made: {os.strerror(code)}; choose another place"):
+    with pytest.raises(OutputError, match=f"cannot be created: {os.strerror(code)}; choose another place"):
         Experiment.start(small())
 
 
-def test_a_disk_that_fills_up_stops_the_run_and_keeps_the_last_checkpoint(
+def test_full_disk_stops_the_run_and_keeps_the_last_checkpoint(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     experiment = Experiment.start(small(training__name="full"))
@@ -355,7 +351,7 @@ def test_a_disk_that_fills_up_stops_the_run_and_keeps_the_last_checkpoint(
         ),
     ],
 )
-def test_what_cannot_be_built_leaves_no_folder(
+def test_failed_setup_leaves_no_folder(
     small: Any, tmp_path: Path, overrides: dict[str, Any], error: type[Exception], message: str
 ) -> None:
     (tmp_path / "bad.graphml").write_text("<graphml")
@@ -365,7 +361,7 @@ def test_what_cannot_be_built_leaves_no_folder(
     assert not (tmp_path / "runs").exists()
 
 
-def test_a_constant_that_is_not_finite_is_refused_at_once_with_a_remedy(small):
+def test_non_finite_model_buffer_is_rejected_with_a_remedy(small):
     causal = {"model__type": "tests.training.custom_model.Causal", "training__num_episodes": 4}
     with pytest.raises(ModelError, match=r"Causal\.mask must be finite .* persistent=False"):
         train(small(**causal, model__options={"persistent": True}))

@@ -26,7 +26,9 @@ STRICT = f"{HERE}.Strict"
     ("algorithm", "box"),
     [("actor_critic", [0.1, 0.3, "float64"]), ("sac", [-2, 3, "int32"])],
 )
-def test_any_box_is_trained_resumed_and_evaluated(algorithm: str, box: list[Any], tmp_path: Path) -> None:
+def test_box_actions_of_any_dtype_can_be_trained_resumed_and_evaluated(
+    algorithm: str, box: list[Any], tmp_path: Path
+) -> None:
     config = foreign(tmp_path, STRICT, environment__factory_options={"box": box}, model__type=algorithm)
     _, stopped = train(config, SignalAfter(2))
     status, run = resume(stopped)
@@ -34,23 +36,23 @@ def test_any_box_is_trained_resumed_and_evaluated(algorithm: str, box: list[Any]
     assert main(["evaluate", "--checkpoint", str(run), "--episodes", "2", "--trust"]) == 0
 
 
-def test_an_observation_that_is_not_finite_ends_the_run(tmp_path: Path) -> None:
+def test_non_finite_observation_ends_the_run(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"observation of 'agent_1' must be finite.* in step 2"):
         train(foreign(tmp_path, STRICT, environment__factory_options={"spoiled": 2}))
 
 
-def test_baselines_stop_where_agents_terminate_but_stay_listed() -> None:
-    played = play_baseline("random", RandomActions(0), ForeignFactory(STRICT, max_episode_length=20), 2, 0)
-    assert played.steps.tolist() == [3, 3]
-    assert played.reward.tolist() == [-6.0, -6.0]
+def test_baseline_episode_ends_when_terminated_agents_stay_listed() -> None:
+    result = play_baseline("random", RandomActions(0), ForeignFactory(STRICT, max_episode_length=20), 2, 0)
+    assert result.steps.tolist() == [3, 3]
+    assert result.reward.tolist() == [-6.0, -6.0]
 
 
-def test_baselines_meet_the_checks_of_training() -> None:
+def test_baseline_observations_are_validated_as_in_training() -> None:
     with pytest.raises(ConfigurationError, match=r"baseline 'random': .* 'agent_1' must be finite"):
         play_baseline("random", RandomActions(0), ForeignFactory(STRICT, {"spoiled": 2}, 20), 1, 0)
 
 
-def play_constant(space: spaces.Space, actions: Any) -> Any:
+def run_constant(space: spaces.Space, actions: Any) -> Any:
     """Return the action that the environment got from a baseline that always returns ``actions``."""
     seen = []
 
@@ -72,11 +74,11 @@ def play_constant(space: spaces.Space, actions: Any) -> Any:
         (spaces.MultiDiscrete([2, 2], start=[-1, 0]), [-1.0, 1.0], [-1, 1], False),
     ],
 )
-def test_actions_of_baselines_are_cast_and_clipped(
+def test_baseline_actions_are_cast_and_clipped(
     space: spaces.Space, action: Any, expected: Any, warned: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     say_once.cache_clear()
-    assert np.asarray(play_constant(space, {"agent_0": action})).tolist() == expected
+    assert np.asarray(run_constant(space, {"agent_0": action})).tolist() == expected
     assert ("clipped" in caplog.text) == warned
 
 
@@ -90,13 +92,13 @@ def test_actions_of_baselines_are_cast_and_clipped(
         (spaces.Discrete(2), None, "a dict by agent, got None"),
     ],
 )
-def test_wrong_actions_name_the_baseline(space: spaces.Space, actions: Any, message: str) -> None:
+def test_invalid_action_error_names_the_baseline(space: spaces.Space, actions: Any, message: str) -> None:
     with pytest.raises(ActionError, match=f"baseline 'constant': .*{message}"):
-        play_constant(space, actions)
+        run_constant(space, actions)
 
 
 @pytest.mark.parametrize("limits", [np.iinfo(np.int64), np.finfo(np.float64)])
-def test_random_actions_span_the_whole_range_of_a_type(limits: Any) -> None:
+def test_random_actions_support_a_box_spanning_its_whole_dtype(limits: Any) -> None:
     space = spaces.Box(limits.min, limits.max, (2,), limits.dtype.type)
     factory = ForeignFactory(STRICT, {"own": [space]}, 20)
     assert play_baseline("random", RandomActions(0), factory, 1, 0).steps.tolist() == [3]

@@ -1,4 +1,4 @@
-"""Somebody else's environments are trained on, judged, gone on with and refused like our own."""
+"""Training, evaluation, resuming and validation in third-party environments."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SPREAD = "mpe2.simple_spread_v3.parallel_env"
 
 
 def foreign(folder: Path, factory: str = f"{HERE}.Signals", length: int = 5, **settings: Any) -> Config:
-    """Return a configuration of 4 copies and 4 iterations of 2 episodes each."""
+    """Return a configuration with 4 environments and 4 iterations of 2 episodes each."""
     data = {
         "environment": {"factory": factory, "max_episode_length": length},
         "model": {"hidden_sizes": [16]},
@@ -55,7 +55,7 @@ def foreign(folder: Path, factory: str = f"{HERE}.Signals", length: int = 5, **s
     return build_config(data, {name.replace("__", "."): value for name, value in settings.items()})
 
 
-# What others wrote
+# PettingZoo environments
 
 PURSUIT = {"max_cycles": 20, "x_size": 6, "y_size": 6, "n_evaders": 4, "n_pursuers": 3}
 KNIGHTS = "pettingzoo.butterfly.knights_archers_zombies.knights_archers_zombies.parallel_env"
@@ -89,7 +89,7 @@ KNIGHTS = "pettingzoo.butterfly.knights_archers_zombies.knights_archers_zombies.
         (KNIGHTS, 30, {"factory_options": {"max_zombies": 6, "spawn_delay": 2}}, 4, (23, 5), "Discrete(6)"),
     ],
 )
-def test_environments_that_others_wrote_are_trained_on(
+def test_pettingzoo_environments_can_be_trained(
     tmp_path: Path,
     factory: str,
     length: int,
@@ -103,12 +103,12 @@ def test_environments_that_others_wrote_are_trained_on(
     config = foreign(tmp_path, factory, length, training__num_episodes=16, **given)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
-        verdict = experiment.judge([])
+        result = experiment.judge([])
         run = experiment.run.path
         policy = load_policy(run)
-    assert [played.name for played in verdict.rows] == ["trained", "random"]
-    assert all(np.isfinite(played.returns).all() for played in verdict.rows)
-    assert verdict.rows[0].returns.shape == (3, agents)
+    assert [entry.name for entry in result.rows] == ["trained", "random"]
+    assert all(np.isfinite(entry.returns).all() for entry in result.rows)
+    assert result.rows[0].returns.shape == (3, agents)
     assert policy.team.observation_shape == row
     assert actions in str(policy.team.action_space)
     env = ForeignFactory.of(config.environment).make()
@@ -122,7 +122,7 @@ def test_environments_that_others_wrote_are_trained_on(
     assert "return per agent" in (run / "comparison.txt").read_text()
 
 
-def test_agents_that_fall_leave_the_batch() -> None:
+def test_terminated_agents_are_excluded_from_the_batch() -> None:
     config = foreign(
         Path("unused"), KNIGHTS, 200, environment__factory_options={"max_zombies": 6, "spawn_delay": 2}
     )
@@ -133,22 +133,22 @@ def test_agents_that_fall_leave_the_batch() -> None:
     assert died.any()
     assert not fragment.active.all()
     assert fragment.agent_steps == fragment.active.sum()
-    columns = columns_of(fragment, valued(algorithm, 0.0), slice(None), 0.9, 0.9)
+    columns = columns_of(fragment, policy_with_constant_value(algorithm, 0.0), slice(None), 0.9, 0.9)
     assert len(columns["actions"]) == fragment.active.sum()
 
 
-def valued(algorithm: ArrayAlgorithm, value: float) -> Any:
-    """Return its policy, whose critic says ``value`` everywhere from now on."""
+def policy_with_constant_value(algorithm: ArrayAlgorithm, value: float) -> Any:
+    """Return the algorithm's policy, with its critic set to always predict ``value``."""
     module = algorithm.learner.policies["shared"]
     torch.nn.init.zeros_(module.value.output.weight)
     torch.nn.init.constant_(module.value.output.bias, value)
     return module
 
 
-# Agents that differ, and leave
+# Heterogeneous and departing agents
 
 
-def test_agents_that_differ_and_leave_learn_the_best_there_is(tmp_path: Path) -> None:
+def test_heterogeneous_departing_agents_learn_a_near_optimal_policy(tmp_path: Path) -> None:
     config = foreign(
         tmp_path,
         training__num_episodes=1000,
@@ -170,8 +170,8 @@ def test_agents_that_differ_and_leave_learn_the_best_there_is(tmp_path: Path) ->
     assert drawn.per_agent.mean() < 2.0
 
 
-def test_what_ends_is_worth_nothing_more_and_what_is_cut_off_is_bootstrapped() -> None:
-    """Values are 10 everywhere, and lambda is 0: a target is the reward and what is expected after it."""
+def test_targets_bootstrap_on_truncation_but_not_on_termination() -> None:
+    """Values are 10 everywhere, and lambda is 0: each target is the reward plus the discounted next value."""
     config = foreign(
         Path("unused"),
         training__num_envs=1,
@@ -183,7 +183,9 @@ def test_what_ends_is_worth_nothing_more_and_what_is_cut_off_is_bootstrapped() -
     algorithm.stop()
     assert fragment.active[:, 0].tolist() == [[True, True]] * 2 + [[True, False]] * 3
     for agent, after in ((0, [9.0] * 5), (1, [9.0, 0.0])):  # stayer is cut off at the end, leaver ends
-        columns = columns_of(fragment, valued(algorithm, 10.0), np.array([agent]), 0.9, 0.0)
+        columns = columns_of(
+            fragment, policy_with_constant_value(algorithm, 10.0), np.array([agent]), 0.9, 0.0
+        )
         earned = fragment.rewards[: len(after), 0, agent]
         assert columns["targets"].tolist() == pytest.approx([*(earned + after)])
 
@@ -197,7 +199,7 @@ def test_what_ends_is_worth_nothing_more_and_what_is_cut_off_is_bootstrapped() -
         ("dqn", {"in_infos": True, "several": True}),
     ],
 )
-def test_only_possible_actions_are_taken_and_learned(
+def test_action_masks_are_respected_in_training_and_inference(
     algorithm: str, options: dict[str, bool], tmp_path: Path
 ) -> None:
     config = foreign(
@@ -214,7 +216,7 @@ def test_only_possible_actions_are_taken_and_learned(
         training__name="whole",
         model__learning_rate=1e-2,
     )
-    _, run = train(config)  # the environment raises where an action is impossible
+    _, run = train(config)  # the environment raises on a masked action
     policy = load_policy(run)
     factory = ForeignFactory.of(config.environment)
     trained = play_policy(policy, factory, 20, 0)
@@ -228,7 +230,7 @@ def test_only_possible_actions_are_taken_and_learned(
     assert_same_training(run, resume(halfway, training__name="rest")[1])
 
 
-def test_episodes_that_are_cut_off_are_valued_by_what_would_be_possible() -> None:
+def test_truncated_transitions_keep_the_next_action_mask() -> None:
     config = foreign(Path("unused"), f"{HERE}.Forbidding", model__type="dqn")
     algorithm = build_algorithm(config, vector_factory(config))
     fragment = algorithm.env_runner.sample()
@@ -239,7 +241,7 @@ def test_episodes_that_are_cut_off_are_valued_by_what_would_be_possible() -> Non
     assert (following.sum(1) == 2).all()
 
 
-def test_baselines_see_infos_if_they_ask_for_them() -> None:
+def test_baselines_with_an_infos_parameter_receive_infos() -> None:
     def greatest(env: Any, seen: dict[str, Any], infos: dict[str, Any]) -> dict[str, int]:
         masks = {agent: infos[agent].get("action_mask", np.ones(3)) for agent in env.agents}
         return {agent: int(np.flatnonzero(mask)[-1]) for agent, mask in masks.items()}
@@ -264,7 +266,7 @@ def test_continuous_actions_may_have_several_axes(algorithm: str, alike: bool, t
     assert play_policy(load_policy(run), factory, 2, 0).per_agent.min() > 7.0  # of 10
 
 
-def test_networks_with_memory_begin_each_episode_with_none(tmp_path: Path) -> None:
+def test_recurrent_state_is_reset_for_each_episode(tmp_path: Path) -> None:
     config = foreign(tmp_path, model__recurrent_size=8, training__num_episodes=8)
     _, run = train(config)
     policy = load_policy(run, trust=True)
@@ -273,7 +275,7 @@ def test_networks_with_memory_begin_each_episode_with_none(tmp_path: Path) -> No
     assert np.array_equal(first, again)
 
 
-def test_per_agent_policies_and_remote_runners(tmp_path: Path, ray_cluster: Any) -> None:
+def test_per_agent_policies_train_with_remote_runners(tmp_path: Path, ray_cluster: Any) -> None:
     config = foreign(tmp_path, training__policies="per_agent", training__num_workers=1)
     status, run = train(config)
     assert status is Status.COMPLETE
@@ -292,7 +294,7 @@ MAPS: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("kind", MAPS)
-def test_a_network_of_one_s_own_learns_from_images_and_grids(kind: str, tmp_path: Path) -> None:
+def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) -> None:
     config = foreign(
         tmp_path,
         f"{HERE}.Treasure",
@@ -318,7 +320,7 @@ def test_a_network_of_one_s_own_learns_from_images_and_grids(kind: str, tmp_path
     assert_same_training(run, resume(halfway, training__name="rest")[1])
 
 
-def test_grids_were_read_as_rows_by_runs_that_do_not_say_how(
+def test_old_checkpoints_without_a_rows_key_read_grids_as_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checkpoints of commit 74f5e3e have no ``rows`` in their manifests."""
@@ -340,11 +342,11 @@ def test_grids_were_read_as_rows_by_runs_that_do_not_say_how(
         prove(config)
 
 
-# Judging
+# Evaluation
 
 
 class Constant:
-    """Does always the same, in place of a trained policy."""
+    """A stand-in for a trained policy that always takes action 1."""
 
     name = "constant"
 
@@ -356,15 +358,15 @@ class Constant:
 
 
 @pytest.mark.parametrize("episodes", [1, 5, 33])
-def test_policies_and_baselines_play_the_same_episodes(episodes: int) -> None:
+def test_policies_and_baselines_run_on_the_same_episodes(episodes: int) -> None:
     factory = ForeignFactory(f"{HERE}.Signals", {"length": 9}, max_episode_length=7)
-    ours = play_policy(Constant(), factory, episodes, 4)
-    theirs = play_baseline("ones", lambda env, seen: dict.fromkeys(env.agents, 1), factory, episodes, 4)
-    assert np.array_equal(ours.returns, theirs.returns)
-    assert ours.steps.tolist() == theirs.steps.tolist() == [7] * episodes
-    assert ours.agent_ids == theirs.agent_ids
+    by_policy = play_policy(Constant(), factory, episodes, 4)
+    by_baseline = play_baseline("ones", lambda env, seen: dict.fromkeys(env.agents, 1), factory, episodes, 4)
+    assert np.array_equal(by_policy.returns, by_baseline.returns)
+    assert by_policy.steps.tolist() == by_baseline.steps.tolist() == [7] * episodes
+    assert by_policy.agent_ids == by_baseline.agent_ids
     if episodes > 1:
-        assert len(np.unique(ours.returns[:, 0])) > 1
+        assert len(np.unique(by_policy.returns[:, 0])) > 1
     drawn = [play_baseline("r", RandomActions(s), factory, episodes, 4).returns for s in (0, 0, 1)]
     assert np.array_equal(drawn[0], drawn[1])
     assert not np.array_equal(drawn[0], drawn[2])
@@ -372,7 +374,7 @@ def test_policies_and_baselines_play_the_same_episodes(episodes: int) -> None:
         play_policy(Constant(), factory, 0, 0)
 
 
-def test_agents_that_never_came_count_for_nothing() -> None:
+def test_absent_agents_are_excluded_from_returns() -> None:
     class Lonely(Signals):
         def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
             super().reset(seed)
@@ -386,12 +388,14 @@ def test_agents_that_never_came_count_for_nothing() -> None:
     factory = Made("unused")
     truth = play_baseline("truth", tells_the_truth, factory, 2, 0)
     assert truth.per_agent.tolist() == truth.reward.tolist() == [5.0, 5.0]
-    ours = play_policy(Constant(), factory, 2, 0)
-    assert np.isnan(ours.returns[:, 1]).all()
-    assert np.isfinite(ours.per_agent).all()
+    by_policy = play_policy(Constant(), factory, 2, 0)
+    assert np.isnan(by_policy.returns[:, 1]).all()
+    assert np.isfinite(by_policy.per_agent).all()
 
 
-def test_the_commands_work(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_commands_handle_a_third_party_environment(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     config = tmp_path / "signals.json"
     data = json.loads(json.dumps(foreign(tmp_path / "runs", training__name="run").model_dump()))
     config.write_text(json.dumps(data))
@@ -412,7 +416,7 @@ def test_the_commands_work(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     assert FileHandler.load(steps, "/episodes/stayer").tolist() == [0, 0, 0, 0, 1, 1, 1, 1]
     assert FileHandler.load(steps, "/episodes/leaver").tolist() == [0, 0, 1, 1]
     assert main([*command, "--heuristics", "greedy"]) == 2
-    assert "environment.baselines are compared with" in capsys.readouterr().err
+    assert "use environment.baselines instead" in capsys.readouterr().err
     assert main(["deploy", "--checkpoint", run, "--trust"]) == 2
     assert "deploy works on the allocation problem" in capsys.readouterr().err
     other = ["--environment.factory", SPREAD, "--environment.factory_options", "{}"]
@@ -420,10 +424,10 @@ def test_the_commands_work(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
     assert "belongs to another environment" in capsys.readouterr().err
 
 
-# Going on
+# Resuming
 
 
-def test_a_run_goes_on_as_if_it_had_never_stopped(tmp_path: Path) -> None:
+def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
     config = {"factory": SPREAD, "length": 25, "training__num_episodes": 24, "training__fragment_length": 20}
     _, whole = train(foreign(tmp_path, training__name="whole", **config))
     status, stopped = train(foreign(tmp_path, training__name="stopped", **config), SignalAfter(3))
@@ -433,7 +437,7 @@ def test_a_run_goes_on_as_if_it_had_never_stopped(tmp_path: Path) -> None:
     assert_same_training(whole, resumed)
 
 
-def test_episodes_that_cannot_be_restored_begin_anew_with_a_warning(
+def test_unrestorable_episodes_restart_with_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     config = foreign(
@@ -460,7 +464,7 @@ def test_a_policy_is_loaded_without_importing_the_environment(
     assert policy.act(np.zeros(4, np.float32)) in (0, 1, 2)
 
 
-# Refusals
+# Invalid configurations
 
 
 @pytest.mark.parametrize(
@@ -481,7 +485,7 @@ def test_a_policy_is_loaded_without_importing_the_environment(
         ("gymnasium.spaces.Discrete", {"n": 2}, "must be a ParallelEnv"),
     ],
 )
-def test_factories_that_make_no_parallel_environment_are_refused(
+def test_factories_that_return_no_parallel_environment_are_rejected(
     tmp_path: Path, path: str, options: dict[str, Any], message: str
 ) -> None:
     config = foreign(tmp_path, path, environment__factory_options=options)
@@ -492,7 +496,7 @@ def test_factories_that_make_no_parallel_environment_are_refused(
 
 
 @pytest.mark.parametrize("text", ["def make(:", "raise RuntimeError('no key')"])
-def test_a_module_that_raises_when_imported_names_the_setting(
+def test_factory_import_error_names_the_setting(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text: str
 ) -> None:
     (tmp_path / "broken_factories.py").write_text(text)
@@ -504,7 +508,7 @@ def test_a_module_that_raises_when_imported_names_the_setting(
         prove(foreign(tmp_path, "broken_factories.make"))
 
 
-def test_ours_is_not_built_from_a_section_that_names_another(tmp_path: Path) -> None:
+def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_path: Path) -> None:
     config = foreign(tmp_path)
     with pytest.raises(ConfigurationError, match="must be null for the allocation problem, got"):
         VectorEnvironment(config.environment)
@@ -516,6 +520,6 @@ def test_ours_is_not_built_from_a_section_that_names_another(tmp_path: Path) -> 
         deploy(config, Request("unused"))
 
 
-def test_a_baseline_that_raises_is_named_with_its_signature():
+def test_baseline_error_names_the_expected_signature():
     with pytest.raises(ConfigurationError, match=r"'rule' must take \(env, observations\).*TypeError"):
         play_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)

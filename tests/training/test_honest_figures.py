@@ -1,4 +1,4 @@
-"""Held-out time is played in one piece; what was served, lost and left waiting is all that was asked for."""
+"""The held-out period runs as one episode, and served, lost and waiting work add up to the demand."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from camac_dra.utils.config.config_loader import build_config
 
 
 def demand(folder: Path) -> None:
-    """Write two weeks of hours in which teams want more than there is by day, and less at night."""
+    """Write two weeks of hourly demand that exceeds capacity by day and is below it at night."""
     hours = np.arange(14 * 24)
     rows = [
         f"2024-03-{1 + hour // 24:02} {hour % 24:02}:00,{team},{jobs},{amount}"
@@ -31,7 +31,7 @@ def demand(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("patience", [[], ["--patience", "large=6h,1h", "--quotas", "quotas.csv"]])
-def test_what_is_held_out_is_played_in_one_piece_and_all_of_it_is_accounted_for(
+def test_held_out_period_is_one_episode_and_demand_shares_sum_to_one(
     patience: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -48,11 +48,11 @@ def test_what_is_held_out_is_played_in_one_piece_and_all_of_it_is_accounted_for(
     for name, row in zip(rules, rows, strict=False):
         measures = comparison.rows[row[0]].measures
         assert sum(measures[f"{part}_share"] for part in ("served", "lost", "waiting")) == pytest.approx(1.0)
-        said = [row[headings.index(part)] for part in ("served", "lost", "left")]
-        assert sum(int(part.removesuffix(" %")) for part in said) == 100, name
+        shares = [row[headings.index(part)] for part in ("served", "lost", "left")]
+        assert sum(int(part.removesuffix(" %")) for part in shares) == 100, name
 
 
-def test_what_is_said_to_wait_at_the_end_does(tmp_path: Path) -> None:
+def test_waiting_share_matches_the_final_backlog(tmp_path: Path) -> None:
     env = VectorEnvironment({"max_episode_length": 30}, autoreset=False)
     env.reset(3)
     while not (result := env.step_requests(env.state.fair_share + env.state.pending * 0.0)).episodes:

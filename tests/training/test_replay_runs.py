@@ -1,4 +1,4 @@
-"""Runs of dqn and sac by the command line, and their checkpoints wherever policies are used."""
+"""DQN and SAC runs from the command line, and loading and resuming their checkpoints."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ KINDS = {
 
 
 @pytest.fixture(autouse=True)
-def _surroundings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Put back what commands set in the environment."""
+def _restore_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Restore the environment variables that commands set."""
     for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
         monkeypatch.setenv(name, os.environ.get(name, "0"))
 
@@ -51,11 +51,11 @@ def test_the_command_line_trains_and_evaluates(
     arguments = ["--checkpoint", str(tmp_path / "run"), "--heuristics", "fair_share", "--episodes", "1"]
     assert main(["evaluate", *arguments]) == 0
     assert "trained" in capsys.readouterr().out
-    assert_decides_alike_everywhere(tmp_path / "run")
+    assert_policy_copies_agree(tmp_path / "run")
 
 
-def assert_decides_alike_everywhere(run: Path) -> None:
-    """Compare the trained policy, the one without RLlib, and the one that travels to other processes."""
+def assert_policy_copies_agree(run: Path) -> None:
+    """Assert that loaded and pickled copies of a run's policy choose the same actions."""
     trained = load_policy(run)
     loaded = load_policy(run)
     env = VectorEnvironment(loaded.config.environment, num_envs=1, seed=3)
@@ -68,9 +68,7 @@ def assert_decides_alike_everywhere(run: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["dqn", "sac"])
-def test_resuming_with_what_was_remembered_is_as_if_it_had_not_stopped(
-    root: Path, tmp_path: Path, kind: str
-) -> None:
+def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Path, kind: str) -> None:
     def config(name: str, **more: Any) -> Any:
         options = {**KINDS[kind], "training.output_dir": str(tmp_path), "training.name": name, **more}
         return build_config(root / "rllib_configs" / "test.yaml", options)
@@ -87,7 +85,7 @@ def test_resuming_with_what_was_remembered_is_as_if_it_had_not_stopped(
     assert_same_training(whole, cut)
 
 
-def test_a_run_says_that_what_was_remembered_is_not_kept(root: Path, tmp_path: Path) -> None:
+def test_resume_without_a_saved_replay_buffer_warns(root: Path, tmp_path: Path) -> None:
     options = {**KINDS["dqn"], "training.output_dir": str(tmp_path), "training.name": "run"}
     display = SignalAfter(2)
     started = Experiment.start(

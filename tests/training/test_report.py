@@ -1,4 +1,4 @@
-"""The page that a run writes: what it says, that nothing in it can run, and that it stands by itself."""
+"""The HTML report: its content, escaping, and independence from external resources."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ VOID = {"meta", "br", "wbr", "img", "link"}
 
 
 class Checker(HTMLParser):
-    """Refuses elements that are not closed, or closed in another order."""
+    """Asserts that HTML elements are closed, in the right order."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -48,11 +48,11 @@ def checked(text: str) -> Checker:
     assert "script" not in checker.seen
     assert not re.findall(
         r'(?:src|href)="(?!#)[^"]', text.replace('xlink:href="#', "")
-    )  # it needs nothing else
+    )  # no external resources
     return checker
 
 
-def test_a_run_writes_a_page_that_stands_by_itself(tmp_path: Path, root: Path) -> None:
+def test_run_writes_a_self_contained_page(tmp_path: Path, root: Path) -> None:
     settings = {
         "training.output_dir": str(tmp_path),
         "training.name": "run",
@@ -72,31 +72,31 @@ def test_a_run_writes_a_page_that_stands_by_itself(tmp_path: Path, root: Path) -
 
 
 @pytest.mark.parametrize(("mine", "rule"), [("fair_share", "greedy_agreed"), ("greedy_agreed", "fair_share")])
-def test_where_a_simple_rule_is_better_the_page_says_so(mine: str, rule: str) -> None:
+def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) -> None:
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
-    trained = HEURISTICS[mine]()
+    trained = HEURISTICS[evaluated]()
     trained.name = "trained"
     page = page_of(config, trained, compare([trained, HEURISTICS[rule]()], config, 2, 0), "t")
     checked(page.text())
-    (found,) = page.findings
+    (finding,) = page.findings
     if rule == "greedy_agreed":
-        assert [line.partition(" reach")[0] for line in found.title] == ["A simple rule", "Trained agents"]
-        assert "points less than the best simple rule (greedy_agreed: everything, cut" in found.lead
-        better, *_ = found.cautions
+        assert [line.partition(" reach")[0] for line in finding.title] == ["A simple rule", "Trained agents"]
+        assert "points less than the best simple rule (greedy_agreed: everything, cut" in finding.lead
+        better, *_ = finding.cautions
         assert better.startswith("The simple rule is better here. To run it: python -m camac_dra.run")
         assert better.endswith(" --checkpoint RUN --policy greedy_agreed")
-        assert found.sections[0].heading == "1 of 1 other ways do better"
+        assert finding.sections[0].heading == "1 of 1 other policies do better"
     else:
-        assert [line.partition(" reach")[0] for line in found.title] == [
+        assert [line.partition(" reach")[0] for line in finding.title] == [
             "Trained agents",
             "The best simple rule",
         ]
-        assert "points more than the best simple rule (fair_share" in found.lead
-        assert found.cautions == ["This is one training: another one may come out a little better or worse."]
-        assert found.sections[0].heading == "No other way does better"
+        assert "points more than the best simple rule (fair_share" in finding.lead
+        assert finding.cautions == ["This is a single training run; another may do slightly better or worse."]
+        assert finding.sections[0].heading == "No other policy does better"
 
 
-def test_a_policy_that_is_no_better_than_a_rule_is_not_praised() -> None:
+def test_page_reports_a_tie_with_a_simple_rule() -> None:
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS["greedy_agreed"]()
     trained.name = "trained"
@@ -107,9 +107,9 @@ def test_a_policy_that_is_no_better_than_a_rule_is_not_praised() -> None:
 @pytest.mark.parametrize(
     ("earned", "heading"),
     [
-        ([1.0, 5.0, 9.0, 9.1], "30 practice runs were enough"),
-        ([1.0, 3.0, 5.0, 9.0], "They were still learning"),
-        ([5.0, 4.0, 3.0, 2.0], "Training brought nothing"),
+        ([1.0, 5.0, 9.0, 9.1], "30 training episodes were enough"),
+        ([1.0, 3.0, 5.0, 9.0], "The agents were still improving"),
+        ([5.0, 4.0, 3.0, 2.0], "Training did not improve the agents"),
     ],
 )
 def test_the_page_says_whether_more_training_would_help(earned: list[float], heading: str) -> None:
@@ -120,7 +120,9 @@ def test_the_page_says_whether_more_training_would_help(earned: list[float], hea
     assert page.findings[0].sections[-1].heading == heading
 
 
-def test_a_deployment_is_a_page_too(tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shadow_deployment_writes_a_report(
+    tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     config = ["--config", str(root / "rllib_configs" / "test.yaml"), "--training.report", "true"]
     assert main(["deploy", "--policy", "fair_share", "--shadow", "--quiet", *config, "--log", "log"]) == 0
@@ -131,7 +133,7 @@ def test_a_deployment_is_a_page_too(tmp_path: Path, root: Path, monkeypatch: pyt
     assert "no plant was connected" in text
 
 
-def test_a_deployment_that_acts_is_compared_with_nothing(
+def test_live_deployment_prints_no_shadow_comparison(
     tmp_path: Path, root: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     config = ["--config", str(root / "rllib_configs" / "test.yaml"), "--log", str(tmp_path)]
@@ -140,16 +142,16 @@ def test_a_deployment_that_acts_is_compared_with_nothing(
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_use_is_drawn_below_what_all_have_together(groups: int) -> None:
+def test_recorded_capacity_is_the_total_over_all_groups(groups: int) -> None:
     limits = {"num_resources": 2, "resource_limits": {"cpu": 100.0, "memory": 50.0}}
     shared = {"num_agents": 4, "max_episode_length": 3, "constraints": {"num_groups": groups}}
     problem = build_config({"environment": {**limits, **shared}}).environment
-    played = play_once(HEURISTICS["greedy"](), problem, 0)
-    assert played.capacity.tolist() == [[100.0, 50.0]] * 3
+    trace = play_once(HEURISTICS["greedy"](), problem, 0)
+    assert trace.capacity.tolist() == [[100.0, 50.0]] * 3
 
 
-def test_the_shadow_is_compared_where_both_use_all_there_is(tmp_path: Path, root: Path) -> None:
-    """Totals are the same then; who gets how much is not."""
+def test_shadow_report_compares_allocations_when_capacity_is_saturated(tmp_path: Path, root: Path) -> None:
+    """The totals are then equal, but the per-agent grants differ."""
     config = ["--config", str(root / "rllib_configs" / "test.yaml"), "--log", str(tmp_path / "log")]
     scarce = ["--environment.dynamics.synthetic.load", "6", "--environment.weights", "[1, 2, 9]"]
     figures = tmp_path / "figures.json"
@@ -167,8 +169,8 @@ def test_the_shadow_is_compared_where_both_use_all_there_is(tmp_path: Path, root
 def test_text_is_escaped(text: str, tmp_path: Path) -> None:
     table = Table(text, [text], [[text]], text, {text: text})
     curves = Curves("picture", text, [Line(text, [1.0, 2.0])], marks=[(1.0, text, OURS)])
-    found = Finding(text, [text], text, [text], [(text, text)], [Section(text, [text], curves, table)])
-    path = Page([found], [text], {text: [text]}, text).write(tmp_path / "report.html")
+    finding = Finding(text, [text], text, [text], [(text, text)], [Section(text, [text], curves, table)])
+    path = Page([finding], [text], {text: [text]}, text).write(tmp_path / "report.html")
     assert "img" not in checked(path.read_text()).seen
     picture = ElementTree.parse(tmp_path / "pictures" / "picture.svg")
     assert text in {element.text for element in picture.iter()}

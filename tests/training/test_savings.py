@@ -1,4 +1,4 @@
-"""Savings on a price trace: hand-computed figures, the conclusion, and the report."""
+"""Savings on a price trace: exact values for a toy problem, the conclusion, and the report."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.training.test_report import checked
 
 
 class Scripted(Heuristic):
-    """Asks for the given amounts, in a cycle."""
+    """Requests the given amounts, in a cycle."""
 
     description = "a script"
 
@@ -39,70 +39,70 @@ class Scripted(Heuristic):
 
 @pytest.fixture
 def config(tmp_path: Path) -> Config:
-    """Two held-out days with 4 units an hour, at 3 and 1 in turn: 384 at once, 192 at best."""
+    """Two held-out days of 4 units an hour, priced 3 and 1 alternately: 384 if run at once, 192 at best."""
     return priced(tmp_path, [3.0, 1.0] * 48, np.full((96, 1), 4.0), 48)
 
 
 def compared(config: Config, *amounts: float, names: str | None = "none", **options: Any) -> Comparison:
-    found = judge(Scripted("trained", *amounts), config, heuristics_for(config, names), **options)
-    assert isinstance(found, Comparison)
-    return found
+    result = judge(Scripted("trained", *amounts), config, heuristics_for(config, names), **options)
+    assert isinstance(result, Comparison)
+    return result
 
 
-def figures(comparison: Comparison, name: str) -> dict[str, Any]:
+def savings_row(comparison: Comparison, name: str) -> dict[str, Any]:
     rows = json.loads(json.dumps(comparison.to_dict(), allow_nan=False))["savings"]["rows"]
     return next(row for row in rows if row["name"] == name)
 
 
-def words(comparison: Comparison) -> str:
+def table_text(comparison: Comparison) -> str:
     return " ".join(as_text(comparison.table()).split())
 
 
-def test_figures_in_total_and_day_by_day(config: Config) -> None:
+def test_total_and_daily_savings_match_expected_values(config: Config) -> None:
     comparison = compared(config, 1.0, 7.0)  # 1 * 3 + 7 * 1 in every two hours
-    row = figures(comparison, "trained")
+    row = savings_row(comparison, "trained")
     assert [row[key] for key in ("cost", "less", "share", "on_time")] == pytest.approx([240, 0.375, 0.75, 1])
     assert row["by_period"]["cost"] == pytest.approx([120.0, 120.0])
     assert row["by_period"]["share"] == pytest.approx([0.75, 0.75])
-    assert figures(comparison, "least_slack")["cost"] == pytest.approx(384.0)
-    assert figures(comparison, "optimum")["cost"] == pytest.approx(192.0)
+    assert savings_row(comparison, "least_slack")["cost"] == pytest.approx(384.0)
+    assert savings_row(comparison, "optimum")["cost"] == pytest.approx(192.0)
     assert list(comparison.rows) == ["trained"]
 
 
 @pytest.mark.parametrize(("dearest", "warned"), [(20.0, False), (21.0, True)])
-def test_a_price_above_the_cost_of_lateness_is_named(tmp_path: Path, dearest: float, warned: bool) -> None:
-    config = priced(tmp_path, [3.0, 1.0] * 24 + [dearest, 1.0] * 24, np.full((96, 1), 4.0), 48)
-    said = words(compared(config, 0.0, 4.0))
-    assert "More work is late" in said
-    assert (f"Prices reach {dearest:g}, but late work costs only 20," in said) == warned
+def test_price_above_the_late_penalty_causes_a_warning(tmp_path: Path, highest: float, warned: bool) -> None:
+    config = priced(tmp_path, [3.0, 1.0] * 24 + [highest, 1.0] * 24, np.full((96, 1), 4.0), 48)
+    text = table_text(compared(config, 0.0, 4.0))
+    assert "More work is late" in text
+    assert (f"Prices reach {highest:g}, but late work costs only 20," in text) == warned
 
 
-def test_not_working_saves_nothing(config: Config) -> None:
-    row = figures(compared(config, 0.0), "trained")
+def test_dropping_all_work_saves_nothing(config: Config) -> None:
+    row = savings_row(compared(config, 0.0), "trained")
     assert (row["cost"], row["less"], row["on_time"]) == pytest.approx((384.0, 0.0, 0.0))
-    # 188 late units lose their worth of 2, nine times that, and no price of 2: 18 each, against 192.
+    # Each of 188 late units loses its value (2) plus a penalty (18), and saves the price (2).
     assert row["share"] == pytest.approx(-188 * 18 / 192)
 
 
-def test_the_table_has_all_rivals_and_admits_a_loss(config: Config) -> None:
+def test_table_lists_all_baselines_and_reports_a_loss(config: Config) -> None:
     comparison = compared(config, 4.0, names=None, learning=Scripted("learning", 1.0, 7.0))
     assert comparison.savings is not None
     rules = ["cheap_hours", "price_rank", "receding_horizon"]
     assert list(comparison.savings.rows) == ["least_slack", "trained", *rules, "learning", "optimum"]
     assert max(map(len, as_text(comparison.table()).splitlines())) <= 80
-    text = words(comparison)
+    text = table_text(comparison)
     assert "agents that keep learning (learning) 75.0 % 240.0 37.5 % 100.00 %" in text
     assert "25.0 points less than the best rule or planner, cheap_hours (100.0 %)" in text
     assert "--policy cheap_hours" in text
 
 
-def test_a_win_without_the_strong_rivals_is_not_overstated(config: Config) -> None:
+def test_win_without_the_strong_baselines_is_not_overstated(config: Config) -> None:
     page = page_of(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
     assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 
 
-def test_a_planner_counts_as_a_rival(config: Config) -> None:
-    assert "less than the best rule or planner, receding_horizon" in words(
+def test_planner_counts_as_a_baseline(config: Config) -> None:
+    assert "less than the best rule or planner, receding_horizon" in table_text(
         compared(config, 1.0, 7.0, names="receding_horizon")
     )
 
@@ -110,11 +110,11 @@ def test_a_planner_counts_as_a_rival(config: Config) -> None:
 @pytest.mark.parametrize("price", [0.0, 1.0, 3.0])
 def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> None:
     comparison = compared(priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24), 4.0, names=None)
-    assert figures(comparison, "trained")["share"] is None
-    assert "There is nothing to save" in words(comparison)
+    assert savings_row(comparison, "trained")["share"] is None
+    assert "There is nothing to save" in table_text(comparison)
 
 
-def test_rivals_can_be_played_elsewhere(config: Config) -> None:
+def test_precomputed_baselines_give_the_same_comparison(config: Config) -> None:
     rivals = pickle.loads(pickle.dumps(play_rivals(config, ["price_rank"])))
     here = compared(config, 4.0, names="price_rank")
     assert compared(config, 4.0, rivals=rivals).to_dict() == here.to_dict()
@@ -124,10 +124,10 @@ def test_the_learning_row_is_subject_to_the_time_limit(config: Config) -> None:
     hurried = config.with_value("training.evaluation_time_limit", 0.0)
     comparison = compared(hurried, 4.0, learning=Scripted("learning", 4.0))
     assert list(comparison.rows) == ["trained"]
-    assert "learning is left out" in words(comparison)
+    assert "learning is left out" in table_text(comparison)
 
 
-def test_learning_agents_are_no_rule_without_a_price() -> None:
+def test_learning_agents_are_never_chosen_as_the_best_rule() -> None:
     config = build_config({"environment": {"num_agents": 2, "max_episode_length": 5}})
     config = config.with_value("training.evaluation_episodes", 1)
     comparison = compared(config, 0.0, names="greedy", learning=Scripted("learning", 0.5))
@@ -142,7 +142,7 @@ def test_general_heuristics_stay_available_by_name(config: Config) -> None:
     assert "greedy" in heuristics_for(config, "all")
 
 
-def test_the_page_shows_use_then_savings_without_playing_again(
+def test_page_shows_usage_and_savings_without_rerunning_episodes(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = config.with_value("environment.observation_type", "slack")
@@ -169,7 +169,7 @@ def test_the_page_shows_use_then_savings_without_playing_again(
 
 
 @pytest.mark.parametrize("price", [0.0, 1.0])
-def test_the_page_of_a_flat_price_praises_nothing(tmp_path: Path, price: float) -> None:
+def test_page_for_a_flat_price_reports_nothing_to_save(tmp_path: Path, price: float) -> None:
     config = priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24)
     page = page_of(config, Scripted("trained"), compared(config, 4.0), "t")
     assert page.findings[0].title[0] == "There is nothing to save here."
@@ -185,7 +185,7 @@ def test_gpu_carbon_states_its_actual_assumptions() -> None:
     assert "within 12 hours and small jobs at once; a busy GPU draws 700 W" in assumed
 
 
-def test_agents_that_can_learn_online_get_a_row_of_their_own(config: Config, tmp_path: Path) -> None:
+def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> None:
     training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path), "report": False}
     environment = config.environment.model_dump(exclude_defaults=True)
     market = build_config({"environment": environment, "model": {"type": "market"}, "training": training})
@@ -209,6 +209,6 @@ def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
     assert as_text(comparison.table()).endswith(command)
 
 
-def test_agents_that_do_not_bid_by_slack_keep_the_table_of_an_episode(config: Config) -> None:
+def test_episode_csv_is_written_unless_agents_observe_slack(config: Config) -> None:
     page = page_of(config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t")
     assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]

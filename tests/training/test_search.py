@@ -1,4 +1,4 @@
-"""A tiny hyperparameter search from beginning to end, and trials that go on where they were."""
+"""A small end-to-end hyperparameter search, and resuming searches and trials."""
 
 from __future__ import annotations
 
@@ -33,28 +33,28 @@ def space(tmp_path: Path, small: Any) -> dict[str, Any]:
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::FutureWarning")
-def test_a_search_finds_a_configuration_that_runs(
+def test_search_ranks_trials_and_writes_the_best_configuration(
     ray_cluster: Any, small: Any, space: dict[str, Any], tmp_path: Path
 ) -> None:
     folder = tmp_path / "search"
     config = small(training__num_episodes=16)
-    found = Search(config, space, folder, samples=1).run(resume=False)
-    assert sorted(trial.settings["model.learning_rate"] for trial in found) == [1e-3, 3e-3]
-    assert all(trial.env_steps > 0 for trial in found)
-    scores = [trial.score for trial in found]
+    result = Search(config, space, folder, samples=1).run(resume=False)
+    assert sorted(trial.settings["model.learning_rate"] for trial in result) == [1e-3, 3e-3]
+    assert all(trial.env_steps > 0 for trial in result)
+    scores = [trial.score for trial in result]
     assert scores == sorted(scores, reverse=True)
     rows = list(csv.DictReader((folder / "results.csv").read_text().splitlines()))
-    assert [row["trial"] for row in rows] == [trial.name for trial in found]
+    assert [row["trial"] for row in rows] == [trial.name for trial in result]
     best = build_config(folder / "best.yaml")
-    assert best.model.learning_rate == found[0].settings["model.learning_rate"]
+    assert best.model.learning_rate == result[0].settings["model.learning_rate"]
     assert best.training.name is None
     assert best.training.output_dir == config.training.output_dir
     with pytest.raises(ConfigurationError, match=r"there is a search in .* already"):
         Search(config, space, folder, samples=1).run(resume=False)
-    assert Search(config, space, folder, samples=1).run(resume=True) == found
+    assert Search(config, space, folder, samples=1).run(resume=True) == result
 
 
-def test_a_search_that_tune_leaves_unfinished_is_interrupted(
+def test_unfinished_search_raises_keyboard_interrupt(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """After Ctrl-C, ``Tuner.fit`` returns as if all trials had run."""
@@ -71,13 +71,13 @@ def test_a_search_that_tune_leaves_unfinished_is_interrupted(
     assert (tmp_path / "results.csv").exists()
 
 
-def test_there_must_be_a_search_to_resume(small: Any, space: dict[str, Any], tmp_path: Path) -> None:
+def test_resume_without_a_search_is_rejected(small: Any, space: dict[str, Any], tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="--resume: there is no search in"):
         Search(small(), space, tmp_path / "search", samples=1).run(resume=True)
 
 
 class Interrupted:
-    """What Tune is to a search that is interrupted right after its beginning."""
+    """A fake Tuner that is interrupted right after it starts."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -87,7 +87,7 @@ class Interrupted:
         raise KeyboardInterrupt("the machine went down")
 
 
-def test_a_search_is_resumed_as_it_was_begun(
+def test_resume_requires_the_original_settings(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = tmp_path / "search"
@@ -96,9 +96,9 @@ def test_a_search_is_resumed_as_it_was_begun(
         Search(small(), space, folder, samples=1).run(resume=False)
     narrower = {"model.learning_rate": space["model.learning_rate"]}
     for config, drawn, samples, message in (
-        (small(), space, 2, "differ in search.samples: give"),
-        (small(), narrower, 1, "differ in space.training.num_epochs: give"),
-        (small(model__gamma=0.5), space, 1, "differ in model.gamma: give"),
+        (small(), space, 2, "differ in search.samples. Use the original"),
+        (small(), narrower, 1, "differ in space.training.num_epochs. Use the original"),
+        (small(model__gamma=0.5), space, 1, "differ in model.gamma. Use the original"),
     ):
         with pytest.raises(ConfigurationError, match=message):
             Search(config, drawn, folder, samples).run(resume=True)
@@ -106,11 +106,11 @@ def test_a_search_is_resumed_as_it_was_begun(
     with pytest.raises(ZeroDivisionError, match="division"):
         Search(small(training__output_dir="elsewhere"), space, folder, samples=1).run(resume=True)
     (folder / "search.json").unlink()
-    with pytest.raises(ConfigurationError, match=r"has no search.json to say what was searched"):
+    with pytest.raises(ConfigurationError, match=r"has no search.json with the search's settings"):
         Search(small(), space, folder, samples=1).run(resume=True)
 
 
-def test_a_search_whose_trials_all_fail_says_why(
+def test_search_reports_the_first_error_when_all_trials_fail(
     small: Any, space: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     failed = SimpleNamespace(path="t1", error=ConfigurationError("model.type: there is no such model"))
@@ -120,7 +120,7 @@ def test_a_search_whose_trials_all_fail_says_why(
 
 
 def crash(agent_id: str, allocation: Any, resources: Any) -> float:
-    """Reward agents, until the system kills the process, for want of memory say."""
+    """A reward function that eventually kills its process, as the out-of-memory killer would."""
     if next(rewards) == 1500:
         os.kill(os.getpid(), signal.SIGKILL)
     return 1.0
@@ -133,7 +133,7 @@ rewards = itertools.count()
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")
 @pytest.mark.filterwarnings("ignore::FutureWarning")
-def test_a_trial_that_crashed_is_not_said_to_be_stopped(ray_cluster: Any, small: Any, tmp_path: Path) -> None:
+def test_crashed_trial_is_reported_as_failed(ray_cluster: Any, small: Any, tmp_path: Path) -> None:
     config = small(environment__reward_fn=f"{__name__}.crash", environment__credit="individual")
     space = {"model.learning_rate": {"grid": [1e-3]}}
     (trial,) = Search(config, space, tmp_path / "search", samples=1).run(resume=False)
@@ -141,18 +141,16 @@ def test_a_trial_that_crashed_is_not_said_to_be_stopped(ray_cluster: Any, small:
     assert trial.status.startswith("failed: ")
 
 
-def test_a_trial_that_was_interrupted_goes_on(
-    small: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_trial_resumes(small: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[int] = []
 
-    def tell(figures: dict[str, Any]) -> None:
-        reported.append(figures["env_steps"])
+    def report(metrics: dict[str, Any]) -> None:
+        reported.append(metrics["env_steps"])
         if len(reported) == 2:
             raise KeyboardInterrupt("the machine went down")
 
     monkeypatch.setattr(search.tune, "get_context", lambda: SimpleNamespace(get_trial_id=lambda: "t1"))
-    monkeypatch.setattr(search.tune, "report", tell)
+    monkeypatch.setattr(search.tune, "report", report)
     config = as_yaml(small())
     folder = str(tmp_path / "trials")
     with pytest.raises(KeyboardInterrupt, match="the machine went down"):
@@ -163,7 +161,7 @@ def test_a_trial_that_was_interrupted_goes_on(
     assert build_config(tmp_path / "trials" / "t1" / "config.yaml").model.learning_rate == 2e-3
 
 
-def test_the_command_line_refuses_what_is_wrong(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_tune_script_rejects_invalid_options(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     spec = importlib.util.spec_from_file_location("tune_script", root / "experiments" / "tune.py")
     assert spec is not None
     assert spec.loader is not None

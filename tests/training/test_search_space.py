@@ -1,4 +1,4 @@
-"""Search spaces: what is drawn, and what is refused with file and setting."""
+"""Search spaces: sampling, and errors that name the file and setting."""
 
 from __future__ import annotations
 
@@ -30,26 +30,26 @@ def space_of(folder: Path, text: str) -> dict[str, Any]:
     return read_space(path, Config())
 
 
-def test_what_is_drawn_lies_where_the_file_says(tmp_path: Path) -> None:
+def test_samples_stay_within_the_declared_domains(tmp_path: Path) -> None:
     space = space_of(tmp_path, SPACE)
     assert num_grid_points(space) == 4
     drawn = [
-        found
+        sample
         for _ in range(50)
-        for _, found in generate_variants(domains(space), random_state=np.random.default_rng(0))
+        for _, sample in generate_variants(domains(space), random_state=np.random.default_rng(0))
     ]
     assert len(drawn) == 200
-    assert {found["training.num_epochs"] for found in drawn} == {2, 3, 4}
-    assert {tuple(found["model.hidden_sizes"]) for found in drawn} == {(16,), (32, 32)}
-    rates = [found["model.learning_rate"] for found in drawn]
+    assert {sample["training.num_epochs"] for sample in drawn} == {2, 3, 4}
+    assert {tuple(sample["model.hidden_sizes"]) for sample in drawn} == {(16,), (32, 32)}
+    rates = [sample["model.learning_rate"] for sample in drawn]
     assert 1e-4 <= min(rates) < 5e-4
     assert 5e-3 < max(rates) <= 1e-2
-    assert min(found["training.entropy_coeff"] for found in drawn) >= 0.0
-    pairs = {(found["model.gamma"], found["training.normalize_returns"]) for found in drawn[:4]}
+    assert min(sample["training.entropy_coeff"] for sample in drawn) >= 0.0
+    pairs = {(sample["model.gamma"], sample["training.normalize_returns"]) for sample in drawn[:4]}
     assert len(pairs) == 4
 
 
-def test_the_space_that_comes_with_the_project_is_valid(root: Path) -> None:
+def test_default_space_is_valid(root: Path) -> None:
     assert read_space(root / "experiments" / "spaces" / "default.yaml", Config())
 
 
@@ -60,9 +60,9 @@ def test_the_space_that_comes_with_the_project_is_valid(root: Path) -> None:
         ("model.gamma: {uniform: [0.9, 1.5]}", r"model.gamma: must be .* got 1.5"),
         ("model.gamma: {uniforn: [0.9, 1.0]}", "must be one of uniform, .* got 'uniforn'.*'uniform'"),
         ("model.gamma: 0.9", r"space.yaml: model.gamma: must be one of uniform, .* got 0.9"),
-        ("model.gamma: {uniform: [0.9]}", r"model.gamma: uniform needs two rising numbers, got \[0.9\]"),
-        ("model.gamma: {uniform: [0.9, 0.8]}", "uniform needs two rising numbers"),
-        ("training.num_epochs: {randint: [1, 2.5]}", "randint needs two rising whole numbers"),
+        ("model.gamma: {uniform: [0.9]}", r"model.gamma: uniform needs two increasing numbers, got \[0.9\]"),
+        ("model.gamma: {uniform: [0.9, 0.8]}", "uniform needs two increasing numbers"),
+        ("training.num_epochs: {randint: [1, 2.5]}", "randint needs two increasing whole numbers"),
         ("training.entropy_coeff: {loguniform: [0.0, 1.0]}", "loguniform needs numbers above 0"),
         ("training.num_epochs: {uniform: [1, 3]}", "num_epochs: must be a whole number .* got 1.6"),
         ("model.gamma: {choice: []}", "choice needs a list of values"),
@@ -73,17 +73,19 @@ def test_the_space_that_comes_with_the_project_is_valid(root: Path) -> None:
         ),
     ],
 )
-def test_what_is_wrong_is_refused_by_name(tmp_path: Path, text: str, message: str) -> None:
+def test_invalid_space_is_rejected_with_the_setting_name(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         space_of(tmp_path, text)
 
 
-def test_of_many_combinations_some_are_tried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_space_validates_only_a_sample_of_combinations(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     tried: list[Config] = []
     monkeypatch.setattr(search, "prove", tried.append)
     lists = {"model.gamma": 5, "training.gae_lambda": 5, "model.learning_rate": 5}
     text = "".join(f"{name}: {{choice: {[0.1 + i / 10 for i in range(n)]}}}\n" for name, n in lists.items())
     space_of(tmp_path, text)
     seen = {(config.model.gamma, config.model.learning_rate) for config in tried}
-    assert len(tried) == len(seen), "nothing is built twice for what training alone has"
+    assert len(tried) == len(seen), "combinations that differ only in training settings are built once"
     assert 10 < len(seen) <= 25

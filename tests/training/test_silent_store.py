@@ -1,4 +1,4 @@
-"""A remote store that stops answering never keeps a process from ending, and a slow one is waited for."""
+"""An unresponsive remote store never blocks process exit, and a slow one is waited for."""
 
 import signal
 import socket
@@ -17,7 +17,7 @@ from tests.real_kubernetes import eventually
 from tests.training.test_storage import checkpoints, save
 
 DEADLINE = 30.0  # PyArrow waits for a silent store three times as long
-# Leaves a call under way, as a refusal or Ctrl-C does, and ends when its standard input does.
+# Leaves calls in progress, as an error or Ctrl-C would, and exits when its standard input closes.
 PROGRAM = """
 import atexit, sys, threading
 from camac_dra.training.runs.stores import Store
@@ -65,7 +65,7 @@ def not_found(connection):
 
 
 @pytest.mark.parametrize("killed", [False, True], ids=["exit", "killed"])
-def test_a_program_ends_during_silent_calls_and_leaves_no_process(silent, root, killed):
+def test_program_exits_during_blocked_calls_and_leaves_no_workers(silent, root, killed):
     server, url = silent
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", PROGRAM, url], cwd=root, text=True, **pipes) as program:
@@ -80,7 +80,7 @@ def test_a_program_ends_during_silent_calls_and_leaves_no_process(silent, root, 
         assert (program.returncode, output) == (7, "buffered output\nexit handler\n")
 
 
-def test_a_refused_store_leaves_no_call_under_way(silent, workers, tmp_path, monkeypatch):
+def test_open_timeout_closes_the_store_and_its_worker(silent, workers, tmp_path, monkeypatch):
     _, url = silent
     store = Store(url)
     monkeypatch.setattr(mirror, "ANSWER_SECONDS", 0.2)
@@ -94,7 +94,7 @@ def test_a_refused_store_leaves_no_call_under_way(silent, workers, tmp_path, mon
         store.names()
 
 
-def test_a_call_survives_the_signals_of_a_job_and_a_lost_worker_is_replaced(silent, workers):
+def test_worker_ignores_job_signals_and_is_replaced_if_killed(silent, workers):
     server, url = silent
     with ThreadPoolExecutor() as pool, closing(Store(url)) as store:
         (worker,) = workers
@@ -131,7 +131,7 @@ class Stalling(Store):
 
 def test_a_slow_last_upload_is_announced_and_completed(tmp_path, monkeypatch, caplog):
     def recover():
-        eventually(lambda: "waiting for the last upload; Ctrl-C gives it up" in caplog.text)
+        eventually(lambda: "waiting for the last upload; press Ctrl-C to abandon it" in caplog.text)
         store.answering.set()
 
     store = Stalling(str(tmp_path / "store"))

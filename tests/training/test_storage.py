@@ -36,7 +36,7 @@ def episodes(run):
     return len(json.loads((run / "metrics.json").read_text())["training"]["episode_rewards"])
 
 
-def test_the_same_command_resumes_and_another_starts_anew(train, tmp_path):
+def test_same_command_resumes_and_a_different_one_starts_a_new_run(train, tmp_path):
     assert "Resuming" not in train("--storage", "kept")
     (run,) = (tmp_path / "kept").iterdir()
     again = train("--storage", "kept")
@@ -59,7 +59,7 @@ def test_a_named_run_at_a_url_resumes_without_its_working_copy(train, tmp_path):
     assert main(["evaluate", "--checkpoint", f"{url}2"]) == 2
 
 
-def test_a_run_is_known_by_the_content_of_its_data(train, tmp_path):
+def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
     def on(name, amount, *words, code=0):
         for old in tmp_path.glob("*.csv"):
             old.unlink()
@@ -80,7 +80,7 @@ def test_a_run_is_known_by_the_content_of_its_data(train, tmp_path):
     assert "b.csv: has changed since" in on("b.csv", 2, "--training.name", run.name, code=2)
 
 
-def test_an_old_working_copy_never_overwrites_another_run_of_its_name(train, tmp_path):
+def test_stale_working_copy_never_overwrites_a_stored_run_of_the_same_name(train, tmp_path):
     bucket = tmp_path / "bucket"
     place = "--storage", bucket.as_uri(), "--training.name", "mine"
     train(*place, "--training.num_episodes", "48")
@@ -95,7 +95,7 @@ def test_an_old_working_copy_never_overwrites_another_run_of_its_name(train, tmp
     assert checkpoints(fetched) == checkpoints(bucket / "mine")
 
 
-def test_a_run_whose_first_upload_was_cut_short_begins_again(train, tmp_path):
+def test_run_restarts_after_an_interrupted_first_upload(train, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
     train(*place)
     shutil.rmtree(tmp_path / "runs")
@@ -117,7 +117,7 @@ def test_a_run_whose_first_upload_was_cut_short_begins_again(train, tmp_path):
         (["--storage", "kept", "--training.output_dir", "other"], "give one of them"),
     ],
 )
-def test_wrong_storage_is_refused_and_nothing_is_left(train, tmp_path, words, message):
+def test_invalid_storage_is_rejected_and_creates_no_files(train, tmp_path, words, message):
     shown = train(*words, code=2)
     assert message in shown
     assert "sec/ret" not in shown
@@ -127,7 +127,7 @@ def test_wrong_storage_is_refused_and_nothing_is_left(train, tmp_path, words, me
 @pytest.mark.parametrize(
     "files", [["config.yaml"], [".lock", "runs/one/result.json"]], ids=["thesis", "study"]
 )
-def test_a_folder_with_other_things_is_never_taken_for_a_run(train, tmp_path, files):
+def test_unrelated_folder_is_never_mistaken_for_a_run(train, tmp_path, files):
     for name in files:
         atomic_write_text(tmp_path / "mine" / name, "mine")
     train("--storage", ".", "--training.name", "mine", code=2)
@@ -148,7 +148,7 @@ def test_a_ray_job_writes_to_the_home_folder(train, tmp_path, monkeypatch):
 
 
 class Failing(Store):
-    """Writes so many files of a run, then fails."""
+    """A store that fails after ``writes`` writes, not counting the lease."""
 
     writes = 10**9
 
@@ -181,7 +181,7 @@ def checkpoints(run):
 
 
 @pytest.mark.parametrize("written", [0, 1, 2])
-def test_a_checkpoint_that_was_half_uploaded_does_not_count(store, tmp_path, written):
+def test_partly_uploaded_checkpoint_is_ignored(store, tmp_path, written):
     here = tmp_path / "here"
     there = tmp_path / "there"
     with (
@@ -216,7 +216,7 @@ def test_a_damaged_checkpoint_is_ignored_and_repaired_from_a_good_copy(store, tm
     assert store.read(weights) == b"model_weights.pt 2"
 
 
-def test_pruned_checkpoints_go_but_a_deleted_working_copy_deletes_nothing(store, tmp_path):
+def test_pruning_is_mirrored_but_deleting_the_working_copy_is_not(store, tmp_path):
     with mirror.mirrored(lambda: store, tmp_path / "here", "url"):
         for iteration in (1, 2):
             save(tmp_path / "here", iteration)
@@ -227,7 +227,7 @@ def test_pruned_checkpoints_go_but_a_deleted_working_copy_deletes_nothing(store,
     assert checkpoints(tmp_path / "store") == {"iteration_000002": 3}
 
 
-def test_a_store_keeps_up_although_each_checkpoint_is_pruned_while_it_is_sent(store, tmp_path, monkeypatch):
+def test_uploads_keep_up_when_checkpoints_are_pruned_mid_upload(store, tmp_path, monkeypatch):
     here = tmp_path / "here"
     write = store.write
     latest = [1]
@@ -250,7 +250,7 @@ def test_a_store_keeps_up_although_each_checkpoint_is_pruned_while_it_is_sent(st
     assert checkpoints(tmp_path / "store") == {"iteration_000030": 3}
 
 
-def test_a_run_in_use_is_refused_and_that_of_a_dead_process_taken_over(store, tmp_path):
+def test_live_lease_blocks_access_and_a_stale_one_is_taken_over(store, tmp_path):
     with (
         mirror.mirrored(lambda: store, tmp_path / "here", "url"),
         pytest.raises(CheckpointError, match=r"url: process \d+ on .* is working on this run"),
@@ -265,7 +265,7 @@ def test_a_run_in_use_is_refused_and_that_of_a_dead_process_taken_over(store, tm
 def test_nothing_is_stored_once_another_process_has_taken_over(store, tmp_path, monkeypatch):
     monkeypatch.setattr(mirror, "RENEW_SECONDS", 60.0)
     with (
-        pytest.raises(CheckpointError, match="process 1 on other has taken this run over"),
+        pytest.raises(CheckpointError, match="process 1 on other has taken over this run"),
         mirror.mirrored(lambda: store, tmp_path / "here", "url"),
     ):
         store.write(mirror.LEASE, b"process 1 on other\n")
@@ -273,7 +273,7 @@ def test_nothing_is_stored_once_another_process_has_taken_over(store, tmp_path, 
     assert store.names() == [mirror.LEASE]
 
 
-def test_a_store_that_does_not_answer_is_given_up(tmp_path, monkeypatch):
+def test_unresponsive_store_times_out(tmp_path, monkeypatch):
     monkeypatch.setattr(mirror, "ANSWER_SECONDS", 0.05)
     never = threading.Event()
     with (

@@ -1,4 +1,4 @@
-"""A time limit holds inside iterations, evaluations and the comparison, whatever the size of the problem."""
+"""Time limits apply within iterations, evaluations and the final comparison, at any problem size."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ from camac_dra.utils.time_limit import time_limit
 
 
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn"])
-def test_an_iteration_ends_early_with_what_it_has(small: Any, kind: str) -> None:
+def test_time_limit_ends_an_iteration_with_partial_samples(small: Any, kind: str) -> None:
     with Experiment.start(small(model__type=kind)) as experiment:
         algorithm = experiment.algorithm
-        copies, steps = algorithm.learner.sampled(experiment.config)
+        num_envs, steps = algorithm.learner.sampled(experiment.config)
         with time_limit(0.0):
             algorithm.train()
         assert algorithm.counters.iterations == 1
-        assert algorithm.counters.env_steps == copies
+        assert algorithm.counters.env_steps == num_envs
         algorithm.train()
-        assert algorithm.counters.env_steps == copies * (1 + steps)
+        assert algorithm.counters.env_steps == num_envs * (1 + steps)
 
 
-def test_a_signal_ends_an_evaluation_too(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_signal_interrupts_an_evaluation(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.training.training_loop.GRACE_SECONDS", 0.0)
     with Experiment.start(small(training__evaluation_interval=1)) as experiment:
         loop = experiment.loop
@@ -48,7 +48,7 @@ def test_a_signal_ends_an_evaluation_too(small: Any, monkeypatch: pytest.MonkeyP
         assert (loop.history.iterations, loop.history.evaluations) == (1, [])
 
 
-def test_without_time_the_comparison_has_the_trained_policy_alone(
+def test_zero_time_limit_evaluates_only_the_trained_policy(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     options = ["--training.output_dir", str(tmp_path), "--training.name", "r", "--quiet"]
@@ -57,12 +57,12 @@ def test_without_time_the_comparison_has_the_trained_policy_alone(
     table = capsys.readouterr().out
     assert "No optimum: " in table
     assert "greedy is left out: " in table
-    found = json.loads((tmp_path / "r" / "comparison.json").read_text())
-    assert [row["name"] for row in found["rows"]] == ["trained"]
-    assert list(found["left_out"]) == list(HEURISTICS)
+    saved = json.loads((tmp_path / "r" / "comparison.json").read_text())
+    assert [row["name"] for row in saved["rows"]] == ["trained"]
+    assert list(saved["left_out"]) == list(HEURISTICS)
 
 
-def test_an_optimum_that_would_take_hours_is_not_begun() -> None:
+def test_optimum_is_skipped_if_it_would_exceed_the_time_limit() -> None:
     large = build_config(None, {"environment.num_agents": 1000}).environment
     with time_limit(60.0):
         reference = reference_points(large, 20, 0)

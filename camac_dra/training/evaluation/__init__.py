@@ -1,4 +1,4 @@
-"""How good policies are: episodes on held-out seeds, comparison with heuristics and the optimum, tables."""
+"""Policy evaluation: held-out episodes, comparison with heuristics and the optimum, and reports."""
 
 from camac_dra.migrations.names import moved_from
 

@@ -1,5 +1,6 @@
-"""How good a policy is: on held-out episodes during training, and beside heuristics and the optimum at the
-end of a run, as a table that fits a terminal of 80 columns.
+"""Validation during training, and the final comparison with heuristics and the optimum.
+
+The comparison table fits an 80-column terminal.
 """
 
 from __future__ import annotations
@@ -35,36 +36,34 @@ from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_m
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import duration, refuse_late, time_limit
 
-_WAITED = 0.05  # steps; less is nothing to speak of
-_SERVED = 0.9  # of agents' episodes; below, something was short
-_AS_GOOD = 0.005  # of the optimum between two policies that say the same
-_LARGEST_SILENT_GAP = 0.001  # below this, a table need not say that the optimum is not quite known
-_SHORT = {"together": "agreed", "centrally": "central"}
-_OPTIMUM = "Optimum: what a planner would earn that knows everything in advance."
-_INTERVAL = "The share is of all episodes together; its interval is of a typical one (interquartile mean)."
+_MIN_WAIT = 0.05  # in steps; shorter waits are negligible
+_MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
+_TIE_TOLERANCE = 0.005  # share of the optimum within which two policies tie
+_MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality gap
+_DECISION_LABELS = {"together": "agreed", "centrally": "central"}
+_OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
+_INTERVAL_NOTE = "The share covers all episodes; its interval is for a typical one (interquartile mean)."
 WORDS = (
-    "Served, lost (or late), and left waiting at the end: shares of what was asked for. Waits: steps that a "
-    "unit waits (mean). Fair: 1 where all got the same share (Jain's index)."
+    "Served, lost (or late), and left waiting at the end: shares of the demand. Waits: mean wait of a "
+    "unit, in steps. Fair: Jain's index, which is 1 if all agents got the same share."
 )
 
 
 @dataclass(frozen=True)
 class Comparison(ComparisonResult):
-    """Methods side by side on the same episodes; the first one is the one that it is about."""
+    """Results of several methods on the same episodes of the allocation problem, the evaluated one first."""
 
-    rows: dict[str, Row]  # by name, in the order in which they were given
+    rows: dict[str, Row]  # by name, in input order
     reference: Reference
     num_episodes: int
     seed: int
-    left_out: dict[str, str] = field(default_factory=dict)  # methods that there was no time for, and why
-    run: str = "RUN"  # folder of the run whose policy the first one is
+    left_out: dict[str, str] = field(default_factory=dict)  # the reason for each method that timed out
+    run: str = "RUN"  # run directory of the evaluated policy
     savings: Savings | None = None  # on a price trace
     action_mode: str | None = None  # of the trained agents
 
     def evaluation(self) -> dict[str, Any]:
-        """Return the ``evaluation`` part of ``metrics.json``, as specified and with the shares of the
-        optimum.
-        """
+        """Return the ``evaluation`` section of ``metrics.json``, including the share of the optimum."""
         first = next(iter(self.rows.values()))
         return {
             **{name: first.measures[name] for name in ("avg_reward", "std_reward", "success_rate")},
@@ -74,7 +73,7 @@ class Comparison(ComparisonResult):
         }
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the comparison as plain values, for JSON."""
+        """Return the comparison as JSON-serialisable values."""
         optimum = self.reference.optimum
         return {
             "num_episodes": self.num_episodes,
@@ -89,13 +88,9 @@ class Comparison(ComparisonResult):
         }
 
     def table(self) -> Table:
-        """Return the comparison for people.
-
-        Where it is about trained agents, it is said how they compare with the best simple rule, and what
-        follows. On a price trace it is the table of savings.
-        """
+        """Return the comparison as a terminal table; on a price trace, the table of savings."""
         if self.savings is not None:
-            unknown = [] if self.reference.optimum is not None else [_about_the_optimum(self.reference)]
+            unknown = [] if self.reference.optimum is not None else [_describe_optimum(self.reference)]
             return savings_table(self.savings, self.run, self.seed, [*unknown, *remarks(self)])
         return super().table()
 
@@ -104,21 +99,21 @@ class Comparison(ComparisonResult):
         return "\n".join([*_conclusion(self), notes(self)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
-        """Return headings, and a row of cells for each policy.
+        """Return the column headings and one row of cells per policy.
 
-        What the field itself judges episodes by takes the place of what all fields have.
+        If the scenario defines its own metrics, they replace the generic columns.
         """
-        figures = next(iter(self.rows.values())).figures
-        earned = "earned" if self.reference.optimum is None else "of optimum [95 %]"
-        headings = ["policy", "decides", earned]
-        headings += [name.replace("_", " ") for name in figures] or [
+        scenario_metrics = next(iter(self.rows.values())).figures
+        result_heading = "earned" if self.reference.optimum is None else "of optimum [95 %]"
+        headings = ["policy", "decides", result_heading]
+        headings += [name.replace("_", " ") for name in scenario_metrics] or [
             "served",
             "lost",
             "left",
             "waits",
             "fair",
         ]
-        return headings, [_row(row) for row in self.rows.values()]
+        return headings, [_format_row(row) for row in self.rows.values()]
 
 
 def compare(
@@ -130,26 +125,27 @@ def compare(
 ) -> Comparison:
     """Evaluate all policies on the same episodes.
 
-    Policies of the same name are runs of one method (trained with several seeds) and share a row.
+    Policies with the same name count as runs of one method (trained with different seeds) and share a row.
 
     Args:
-        policies: at least one.
-        config: the problem; of a whole configuration, its ``coordination`` acts too.
+        policies: the policies to compare; at least one.
+        config: the ``environment`` section, or a full configuration, whose ``coordination`` then applies too.
         num_episodes: episodes per policy.
-        seed: of the episodes.
-        reference: from `reference_points` with the same three arguments; None: computed here.
+        seed: random seed of the episodes.
+        reference: the result of `reference_points` for the same three arguments; computed if None.
 
     Raises:
-        ConfigurationError: there are no policies, a setting is wrong, or ``num_episodes`` is below 1.
+        ConfigurationError: there are no policies, a setting is invalid, or ``num_episodes`` is below 1.
     """
     if not policies:
-        raise ConfigurationError("policies must be at least one, got none")
-    known = reference_points(config, num_episodes, seed) if reference is None else reference
+        raise ConfigurationError("policies must contain at least one policy, got none")
+    if reference is None:
+        reference = reference_points(config, num_episodes, seed)
     by_name: dict[str, list[EvaluationResult]] = {}
     for policy in policies:
         by_name.setdefault(policy.name, []).append(evaluate(policy, config, num_episodes, seed))
-    rows = {name: summarise(runs, known) for name, runs in by_name.items()}
-    return Comparison(rows, known, num_episodes, seed)
+    rows = {name: summarise(runs, reference) for name, runs in by_name.items()}
+    return Comparison(rows, reference, num_episodes, seed)
 
 
 def judge(
@@ -161,18 +157,19 @@ def judge(
     learning: RequestPolicy | None = None,
     rivals: Rivals | None = None,
 ) -> ComparisonResult:
-    """Play the held-out episodes of a configuration with the policy and with what it is compared with.
+    """Evaluate a policy and its baselines on the configuration's held-out episodes.
 
-    In the allocation problem these are the ``heuristics`` and the optimum, in somebody else's environment
-    random actions and ``environment.baselines``. The optimum gets half of ``evaluation_time_limit`` at most,
-    heuristics what is left, in their order; who does not get done is left out. Commands that follow from it
-    name the folder of the ``run``.
+    On the allocation problem, the baselines are the ``heuristics`` and the optimum. In a third-party
+    environment, they are random actions and ``environment.baselines``. The optimum gets at most half of
+    ``evaluation_time_limit`` and the heuristics get the rest, in order; any that time out are omitted.
+    ``run`` is the run directory to show in suggested commands.
 
-    Agents that can learn online also play while they learn, within the same time limit and before the rivals.
-    ``learning`` plays that row in their place. ``rivals`` from `play_rivals` replace the ``heuristics``.
+    Agents that can learn online are also evaluated while learning, before the baselines and within the same
+    time limit. ``learning`` replaces the policy for that row. ``rivals``, precomputed by `play_rivals`,
+    replaces the ``heuristics``.
 
     Raises:
-        ConfigurationError: so many episodes need more memory or time than there is.
+        ConfigurationError: the episodes need more memory or time than is available.
     """
     refuse_excess(config, to_judge)
     held_out = config.held_out()
@@ -181,7 +178,7 @@ def judge(
     episodes = training.evaluation_episodes
     seed = training.evaluation_seed
     if problem.factory is not None:
-        assert isinstance(policy, JointPolicy)  # simple rules know the allocation problem only
+        assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
         return judge_foreign(policy, problem, episodes, seed)
     results = [evaluate(policy, held_out, episodes, seed)]
     left_out = {}
@@ -207,27 +204,31 @@ def judge(
 
 
 def heuristics_for(config: Config, names: str | None = None) -> list[str]:
-    """Return the heuristics of these names, separated by commas, or ``none``; without names, as for ``all``,
-    those that can decide on the held-out problem. In somebody else's environment there are none. On a price
-    trace, only ``all`` includes the general ones, which ignore the price.
+    """Resolve the ``--heuristics`` option to a list of heuristic names.
+
+    ``names`` is a comma-separated list, ``none`` or ``all``. ``all`` and the default select every heuristic
+    that supports the held-out problem; a third-party environment has none. On a price trace, the default
+    omits the general heuristics, which ignore the price.
 
     Raises:
-        ConfigurationError: one of them cannot.
+        ConfigurationError: a named heuristic is unknown or does not support the problem.
     """
-    known = {} if config.environment.factory else heuristics_of(config.environment.held_out())
-    if names is None and known and config.environment.dynamics.has_price_trace:
+    supported = {} if config.environment.factory else heuristics_of(config.environment.held_out())
+    if names is None and supported and config.environment.dynamics.has_price_trace:
         return usual_rivals(config.environment.held_out())
     if names is None or names in ("all", "none"):
-        return [] if names == "none" else list(known)
+        return [] if names == "none" else list(supported)
     chosen = list(dict.fromkeys(name.strip() for name in names.split(",")))
     for name in chosen:
-        if name not in known:
-            can = ", ".join(known) or "none: environment.baselines are compared with"
-            kind = HEURISTICS.get(name) or PRICE_HEURISTICS.get(name)
-            lack = None if kind is None else kind().lacks(config.environment.held_out())
+        if name not in supported:
+            choices = ", ".join(supported) or "none; use environment.baselines instead"
+            heuristic_class = HEURISTICS.get(name) or PRICE_HEURISTICS.get(name)
+            reason = (
+                None if heuristic_class is None else heuristic_class().lacks(config.environment.held_out())
+            )
             raise ConfigurationError(
-                f"--heuristics: must be all, none, or some of those that can decide on this problem ({can}), "
-                f"got {name!r}{f', which {lack}' if lack else ''}.{did_you_mean(name, known)}"
+                f"--heuristics: must be all, none, or heuristics that support this problem ({choices}), "
+                f"got {name!r}{f', which {reason}' if reason else ''}.{did_you_mean(name, supported)}"
             )
     return chosen
 
@@ -245,20 +246,20 @@ def evaluate_and_score(
 
 
 def held_out_measures(config: Config, policy: RequestPolicy) -> dict[str, Any]:
-    """Return ``avg_reward`` and ``std_reward`` over episodes, ``score``, and means of all measures.
+    """Return the validation metrics: ``avg_reward``, ``std_reward``, ``score`` and the mean of each metric.
 
-    The best policy is chosen by the score, so neither seed nor data are those of the comparison at the end:
-    the highest of many scores on one set of episodes is too high for them. The days or traces are the
-    training's own; the comparison has those that were kept apart.
+    The score selects the best checkpoint, and the maximum of many scores on one set of episodes is biased
+    upward. Validation therefore uses its own seed and the training days or traces, and leaves the held-out
+    data to the final comparison.
     """
     metrics, score = evaluate_and_score(policy, config, validation_episodes(config), selection_seed(config))
     return {**metrics, "score": score}
 
 
 def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
-    """Return the `held_out_measures` of the better ``action_mode``, its name, and each mode's score.
+    """Return the `held_out_measures` of the better ``action_mode``, that mode's name, and each mode's score.
 
-    Agents that must break a symmetry, such as equal senders on one channel, earn nothing with their most
+    Agents that must break a symmetry, such as identical senders on one channel, earn nothing with their most
     likely actions; most others earn less with sampled ones. A tie goes to the most likely actions.
     """
     by_mode = {
@@ -271,25 +272,25 @@ def validate(config: Config, policy: JointPolicy) -> dict[str, Any]:
 
 
 def validation_episodes(config: Config) -> int:
-    """Return the number of training-length episodes that have as many steps as the final comparison."""
-    longer = config.environment.held_out().max_episode_length / config.environment.max_episode_length
-    return round(config.training.evaluation_episodes * max(longer, 1.0))
+    """Return the number of training-length episodes needed to match the final comparison's step count."""
+    length_ratio = config.environment.held_out().max_episode_length / config.environment.max_episode_length
+    return round(config.training.evaluation_episodes * max(length_ratio, 1.0))
 
 
 def selection_seed(config: Config) -> int:
-    """Return the seed of the episodes on which the best policy is chosen."""
+    """Return the seed of the validation episodes, which select the best checkpoint."""
     return (config.training.evaluation_seed + 1) % 2**32
 
 
 def objective(config: Config) -> str:
-    """Return the measure that training is to raise: the efficiency, or the reward where that is another."""
+    """Return the metric that training maximises: efficiency, or reward under any other reward function."""
     environment = config.environment
-    plain = environment.reward_function == "efficiency" and environment.reward_fn is None
-    return "efficiency" if plain else "reward"
+    rewards_efficiency = environment.reward_function == "efficiency" and environment.reward_fn is None
+    return "efficiency" if rewards_efficiency else "reward"
 
 
 def rivals_of(config: Config, heuristics: Sequence[str]) -> str:
-    """Say what a policy is compared with."""
+    """Return a phrase that lists the baselines of the final comparison."""
     if config.environment.factory is None:
         seconds = config.training.evaluation_time_limit
         return f"{len(heuristics)} heuristics and the optimum, within {duration(seconds)},"
@@ -299,44 +300,47 @@ def rivals_of(config: Config, heuristics: Sequence[str]) -> str:
 # Tables
 
 
-def _row(row: Row) -> list[str]:
+def _format_row(row: Row) -> list[str]:
     measures = row.measures
-    earned = f"{measures['efficiency']:.4g}"
+    result = f"{measures['efficiency']:.4g}"
     if row.share_of_oracle is not None:
-        earned = f"{100 * row.share_of_oracle:.1f} %"
+        result = f"{100 * row.share_of_oracle:.1f} %"
         if row.interval is not None:
-            earned += f" [{100 * row.interval.low:.0f}, {100 * row.interval.high:.0f}]"
+            result += f" [{100 * row.interval.low:.0f}, {100 * row.interval.high:.0f}]"
     label = row.name if row.runs == 1 else f"{row.name} ({row.runs} runs)"
-    first = [label, _SHORT.get(row.decides, row.decides), earned]
+    first = [label, _DECISION_LABELS.get(row.decides, row.decides), result]
     if row.figures:
         return first + [f"{measures[name]:.4g}" for name in row.figures]
-    return [*first, *_shares(measures), f"{measures['waited']:.1f}", f"{measures['jain']:.2f}"]
+    return [*first, *_format_shares(measures), f"{measures['waited']:.1f}", f"{measures['jain']:.2f}"]
 
 
-def _shares(measures: Mapping[str, float]) -> list[str]:
-    """Return in per cent what was served, lost and left waiting, rounded so that they add up to 100."""
+def _format_shares(measures: Mapping[str, float]) -> list[str]:
+    """Return the served, lost and waiting percentages, rounded so that they add up to 100."""
     lost, waiting = (round(100 * measures[name]) for name in ("lost_share", "waiting_share"))
     return [f"{share} %" for share in (100 - lost - waiting, lost, waiting)]
 
 
 def notes(comparison: Comparison) -> str:
-    """Return what has to be said about words, the optimum, and planners that are told more than others."""
-    lines = [_about_the_optimum(comparison.reference)]
-    words = [_OPTIMUM] if comparison.reference.optimum is not None else []
+    """Return the table's footnotes: column definitions, the optimum, and the `remarks`."""
+    lines = [_describe_optimum(comparison.reference)]
+    definitions = [_OPTIMUM_NOTE] if comparison.reference.optimum is not None else []
     if any(row.interval is not None for row in comparison.rows.values()):
-        words.append(_INTERVAL)
+        definitions.append(_INTERVAL_NOTE)
     if not next(iter(comparison.rows.values())).figures:
-        words.append(WORDS)
-    lines = [" ".join(words), *lines] if words else lines
+        definitions.append(WORDS)
+    lines = [" ".join(definitions), *lines] if definitions else lines
     return "\n".join([*lines, *remarks(comparison)])
 
 
 def remarks(comparison: Comparison) -> list[str]:
     """Return notes on the action mode, on rules with extra information, and on omitted rules."""
-    told = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
+    extra_information = {row.name: row.told for row in comparison.rows.values() if row.told is not None}
     return [
         *mode_notes(comparison.action_mode),
-        *(f"{name} is told {what}; the agents are not." for name, what in told.items()),
+        *(
+            f"{name} is told {information}; the agents are not."
+            for name, information in extra_information.items()
+        ),
         *(
             f"{name} is left out: {reason} (training.evaluation_time_limit)."
             for name, reason in comparison.left_out.items()
@@ -344,31 +348,31 @@ def remarks(comparison: Comparison) -> list[str]:
     ]
 
 
-def _about_the_optimum(reference: Reference) -> str:
+def _describe_optimum(reference: Reference) -> str:
     if reference.optimum is None:
         return f"No optimum: {reference.unknown_because}"
     optimum = f"The optimum is {reference.optimum.mean():.4g} per episode"
-    if reference.gap > _LARGEST_SILENT_GAP:
+    if reference.gap > _MAX_UNREPORTED_GAP:
         return f"{optimum}, an upper bound at most {100 * reference.gap:.1f} % too high."
     return f"{optimum}."
 
 
 def _conclusion(comparison: Comparison) -> list[str]:
     row = next(iter(comparison.rows.values()))
-    rival = best_rule(comparison)
-    if not is_trained(row) or rival is row:
+    baseline = best_rule(comparison)
+    if not is_trained(row) or baseline is row:
         return []
-    # Lines that a terminal would break would be two commands when they are copied.
+    # Break the line explicitly: if the terminal wrapped it, it would be pasted as two commands.
     command = "python -m camac_dra.run deploy"
-    broken = f"\n  {command}" + shell.line_break("    ") + "--"
-    follows = [line.replace(f" {command} --", broken) for line in advice(row, rival, comparison.run)]
-    return [answer(row, rival), *follows, ""]
+    wrapped = f"\n  {command}" + shell.line_break("    ") + "--"
+    suggestions = [line.replace(f" {command} --", wrapped) for line in advice(row, baseline, comparison.run)]
+    return [answer(row, baseline), *suggestions, ""]
 
 
 def best_rule(comparison: Comparison) -> Row:
-    """Return the row of the best rule that needs neither training nor one planner for all.
+    """Return the row of the best simple rule: one that needs no central planner or extra information.
 
-    Without any, the best of the others stands for it, and without others the first row.
+    Fall back to the best of the other rules, or to the first row if there are none.
     """
     first, *others = comparison.rows.values()
     rules = [row for row in others if row.name != LEARNING]
@@ -376,69 +380,75 @@ def best_rule(comparison: Comparison) -> Row:
     return max(simple, key=lambda row: row.measures["efficiency"])
 
 
-def answer(row: Row, rival: Row) -> str:
-    """Return in a sentence how trained agents, or one rule, compare with the best simple rule."""
-    who = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
+def answer(row: Row, baseline: Row) -> str:
+    """Return one sentence that compares the evaluated policy with the best simple rule."""
+    subject = "The trained agents reach" if is_trained(row) else f"{row.name} reaches"
     kind = "simple" if is_trained(row) else "other"
-    rule = f"the best {kind} rule ({rival.name}: {rival.description})"
-    if row.share_of_oracle is None or rival.share_of_oracle is None:
-        mine, theirs = (f"{one.measures['efficiency']:.4g}" for one in (row, rival))
-        return f"{who} {mine} per episode{'' if row is rival else f', {rule} {theirs}'}."
-    reach = f"{who} {100 * row.share_of_oracle:.0f} % of the best possible result"
-    ahead = 100 * (row.share_of_oracle - rival.share_of_oracle)
-    if row is rival:
+    rule = f"the best {kind} rule ({baseline.name}: {baseline.description})"
+    if row.share_of_oracle is None or baseline.share_of_oracle is None:
+        value, baseline_value = (f"{method.measures['efficiency']:.4g}" for method in (row, baseline))
+        versus = "" if row is baseline else f", against {baseline_value} for {rule}"
+        return f"{subject} {value} per episode{versus}."
+    reach = f"{subject} {100 * row.share_of_oracle:.0f} % of the best possible result"
+    ahead = 100 * (row.share_of_oracle - baseline.share_of_oracle)
+    if row is baseline:
         return f"{reach}."
-    if as_good(row, rival):
+    if as_good(row, baseline):
         return f"{reach}, as much as {rule}."
     return f"{reach}, {abs(ahead):.1f} percentage points {'more' if ahead > 0 else 'less'} than {rule}."
 
 
-def advice(row: Row, rival: Row, run: str) -> list[str]:
-    """Return what follows where a simple rule is as good as the trained agents of a run, or better."""
-    equal = as_good(row, rival)
-    if not is_trained(row) or row is rival:
+def advice(row: Row, baseline: Row, run: str) -> list[str]:
+    """Return suggested next steps if a simple rule matches or beats the trained agents."""
+    tied = as_good(row, baseline)
+    if not is_trained(row) or row is baseline:
         return []
-    if not equal and row.measures["efficiency"] > rival.measures["efficiency"]:
+    if not tied and row.measures["efficiency"] > baseline.measures["efficiency"]:
         return []
-    command = shell.join(["deploy", "--checkpoint", run, "--policy", rival.name])
-    run_it = f"To run it: python -m camac_dra.run {command}"
-    if rival.share_of_oracle is not None and rival.share_of_oracle > 1.0 - _AS_GOOD:
-        why = (
-            "Perhaps nothing was short in the held-out time: was that a weekend?"
-            if rival.measures.get("success_rate", 1.0) >= _SERVED
-            else "So little was there in the held-out time that nobody can share it better."
+    command = shell.join(["deploy", "--checkpoint", run, "--policy", baseline.name])
+    how_to_run = f"To run it: python -m camac_dra.run {command}"
+    if baseline.share_of_oracle is not None and baseline.share_of_oracle > 1.0 - _TIE_TOLERANCE:
+        explanation = (
+            "Perhaps capacity was never scarce in the held-out period: was it a weekend?"
+            if baseline.measures.get("success_rate", 1.0) >= _MIN_SUCCESS_RATE
+            else "Capacity was so scarce in the held-out period that no policy can do better."
         )
-        why += (
+        explanation += (
             " If capacities were guessed, put the real ones into environment.resource_limits and train again."
         )
-        waited = rival.measures.get("waited", 0.0)
-        if waited >= _WAITED and rival.name in {rule.name for rule in PATIENCE_HEURISTICS}:
-            why = "Its order is all that matters here. Learning can pay if a price varies: see init --price."
-        elif waited >= _WAITED:
-            why = (
-                f"A unit waited {waited:.1f} steps on average, but it did not matter whose it was: where all "
-                "count the same and can wait for ever, any rule that leaves nothing unused is best. If some "
-                "count more, or cannot wait, say so in environment.weights and environment.backlog_limit."
+        waited = baseline.measures.get("waited", 0.0)
+        if waited >= _MIN_WAIT and baseline.name in {rule.name for rule in PATIENCE_HEURISTICS}:
+            explanation = (
+                "Only the order of service matters here. Learning can pay off if the price varies: "
+                "see init --price."
+            )
+        elif waited >= _MIN_WAIT:
+            explanation = (
+                f"Work waited {waited:.1f} steps on average, but the order of service did not matter: if all "
+                "agents have equal weight and can wait indefinitely, any rule that leaves no capacity idle "
+                "is optimal. If some matter more or cannot wait, set environment.weights and "
+                "environment.backlog_limit."
             )
         return [
-            f"There is nothing to learn here: {rival.name} does as well as perfect foresight. {run_it}",
-            why,
+            f"There is nothing to learn here: {baseline.name} does as well as perfect foresight. "
+            f"{how_to_run}",
+            explanation,
         ]
-    together = "" if row.decides == "together" else " let agents agree (coordination.protocol),"
+    agreement_tip = "" if row.decides == "together" else " let agents agree (coordination.protocol),"
     return [
-        f"The simple rule is {'as good' if equal else 'better'} here. {run_it}",
-        f"To learn more than it knows: train longer (training.num_episodes),{together} try another "
-        "model.type, or show agents more (environment.observation_type).",
+        f"The simple rule is {'as good' if tied else 'better'} here. {how_to_run}",
+        f"To beat it, train longer (training.num_episodes),{agreement_tip} try another "
+        "model.type, or give agents more information (environment.observation_type).",
     ]
 
 
 def is_trained(row: Row) -> bool:
-    """Return whether it is about trained agents, and not a rule."""
+    """Return whether the row belongs to trained agents rather than a rule."""
     return row.name == JointPolicy.name
 
 
-def as_good(row: Row, rival: Row) -> bool:
-    """Return whether the two are so near to each other that the difference says nothing."""
-    mine = row.share_of_oracle
-    theirs = rival.share_of_oracle
-    return mine is not None and theirs is not None and abs(mine - theirs) < _AS_GOOD
+def as_good(row: Row, baseline: Row) -> bool:
+    """Return whether the two rows' shares of the optimum are close enough to count as a tie."""
+    share = row.share_of_oracle
+    baseline_share = baseline.share_of_oracle
+    return share is not None and baseline_share is not None and abs(share - baseline_share) < _TIE_TOLERANCE

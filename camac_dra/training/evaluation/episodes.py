@@ -1,4 +1,4 @@
-"""How good policies are: the same held-out episodes for all, beside the optimum and the fair share.
+"""Evaluation of policies on a fixed set of episodes, relative to the clairvoyant optimum.
 
 Axes, always in this order: M runs of one method, E episodes.
 """
@@ -35,34 +35,35 @@ from camac_dra.utils.time_limit import Pace, refuse_late
 _log = logging.getLogger(__name__)
 _BOOTSTRAP_SEED = 0
 
-_LEAST = 0.1  # of the mean optimum: a share of less says nothing, and would drown all others
-_NUMBER = 8  # bytes
-_PACED_PARTS = 100  # of an episode, each with its part of a time limit: one slow step must not end a long one
+_MIN_OPTIMUM = 0.1  # relative to the mean optimum; a share of a smaller optimum would be an outlier
+_BYTES_PER_NUMBER = 8
+# The pace is measured over this many chunks of an episode, so one slow step cannot abort a long episode.
+_PACED_PARTS = 100
 
 Decides = Literal["alone", "together", "centrally"]
-Watch = Callable[[EnvironmentState, StepResult, EnvironmentState], None]
-"""Is told of a step: what was known before, what came of it, and what is known after it."""
+StepCallback = Callable[[EnvironmentState, StepResult, EnvironmentState], None]
+"""Called after each step with the previous state, the step result and the new state."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Method:
-    """How a policy decides, and what that takes."""
+    """A policy's name, decision mode and communication cost."""
 
     name: str
-    decides: Decides  # each agent alone, all together by an agreement, or one planner for all
+    decides: Decides  # independently, through an agreement protocol, or by a central planner
     rounds: int = 0  # exchanges per decision
     messages: int = 0  # per decision and episode
-    bytes: int = 0  # of the numbers in the messages, per decision and episode
-    told: str | None = None  # what it is told beyond everybody's queues, which agents are not
-    figures: tuple[str, ...] = ()  # measures of the field itself, see `Dynamics.figures`
-    description: str = ""  # of a rule: what it does
+    bytes: int = 0  # numeric payload of the messages, per decision and episode
+    told: str | None = None  # extra information, beyond all queues, that the agents do not get
+    figures: tuple[str, ...] = ()  # names of the scenario's own metrics, see `Dynamics.figures`
+    description: str = ""  # one-line summary, for a heuristic
 
 
 @dataclass(frozen=True, kw_only=True)
 class EvaluationResult(Method):
-    """What became of one policy in E episodes."""
+    """The metrics of one policy over E episodes."""
 
-    episodes: dict[str, np.ndarray]  # (E,) each: the measures of `episode_measures`
+    episodes: dict[str, np.ndarray]  # (E,) each: the metrics from `episode_measures`
     ledger: Ledger | None = None  # on a price trace: the accounts of every step
 
     @property
@@ -71,7 +72,7 @@ class EvaluationResult(Method):
         return self.episodes["efficiency"]
 
     def means(self) -> dict[str, float]:
-        """Return ``avg_reward`` and ``std_reward`` over the episodes, and the mean of every measure."""
+        """Return ``avg_reward`` and ``std_reward`` over the episodes, and the mean of every metric."""
         reward = self.episodes["reward"]
         means = {name: float(values.mean()) for name, values in self.episodes.items()}
         return {"avg_reward": means["reward"], "std_reward": float(reward.std()), **means}
@@ -79,17 +80,17 @@ class EvaluationResult(Method):
 
 @dataclass(frozen=True)
 class Reference:
-    """What results are measured against, on the same E episodes."""
+    """The optimum that results are measured against, on the same E episodes."""
 
-    optimum: np.ndarray | None  # (E,) clairvoyant efficiency; None: not known
-    gap: float = 0.0  # share by which the optimum that can be attained may lie below ``optimum``
+    optimum: np.ndarray | None  # (E,) clairvoyant efficiency; None if unknown
+    gap: float = 0.0  # relative amount by which the attainable optimum may be below ``optimum``
     unknown_because: str | None = None
-    ledger: Ledger | None = None  # on a price trace: the accounts of the plan that saves most
+    ledger: Ledger | None = None  # on a price trace: the accounts of the optimal plan
 
 
 @dataclass(frozen=True, kw_only=True)
 class Row(Method):
-    """One method of a comparison; all measures, and the seconds, are means over its runs and episodes."""
+    """One method's row in a comparison; metrics are means over its runs and episodes."""
 
     runs: int
     measures: dict[str, float]
@@ -109,30 +110,32 @@ def evaluate(
     num_episodes: int,
     seed: int,
     preference: Mapping[str, float] | Sequence[float] | None = None,
-    watch: Watch = lambda before, result, after: None,
+    watch: StepCallback = lambda before, result, after: None,
 ) -> EvaluationResult:
-    """Play ``num_episodes`` at once, the first episodes after ``reset(seed)``, and return their measures.
+    """Run the first ``num_episodes`` episodes after ``reset(seed)`` as one batch, and return their metrics.
 
-    The reward is that before credit is assigned: the sum over agents of what each earned.
+    The reported reward is the sum of the agents' rewards before credit assignment.
 
     Args:
-        policy: what decides. It keeps an agreement of its own.
-        config: the ``environment`` section, or a whole configuration: then agents agree as its
-            ``coordination`` says, unless one planner decides for all.
-        num_episodes: E.
-        seed: of the episodes, and of sampled actions.
-        preference: weights of the objectives in all episodes, where agents are shown them (see
-            `VectorEnvironment.set_preference`); None: as the problem draws them. The episodes are the same.
+        policy: the policy to evaluate. Its own agreement, if any, overrides the configured one.
+        config: the ``environment`` section, or a full configuration, whose ``coordination`` then applies
+            unless the policy is a central planner.
+        num_episodes: the number of episodes, E.
+        seed: random seed of the episodes and of sampled actions.
+        preference: objective weights for all episodes, if agents observe them (see
+            `VectorEnvironment.set_preference`); None lets the environment sample them. The episodes are the
+            same either way.
         watch: called after every step.
 
     Raises:
-        ConfigurationError: a setting is wrong, ``num_episodes`` is below 1, or agents see no preference.
-        OutOfTimeError: it takes longer than the time limit in force.
+        ConfigurationError: a setting is invalid, ``num_episodes`` is below 1, or a ``preference`` is given
+            that agents do not observe.
+        OutOfTimeError: the active time limit is exceeded.
     """
     # Credit only redistributes, at up to N times the cost of a step.
     section = environment_section(config).model_copy(update={"credit": "individual"})
-    agreement = _agreement(policy, config, section)
-    section = section.with_value("agreement", None)  # where one planner decides, nobody has to agree
+    agreement = _select_agreement(policy, config, section)
+    section = section.with_value("agreement", None)  # a central planner needs no agreement
     env = VectorEnvironment(section, num_episodes, agreement=agreement, autoreset=False)
     if preference is not None:
         env.set_preference(preference)
@@ -141,7 +144,7 @@ def evaluate(
         policy.seed(seed)
     policy.begin(env)
     episodes: list[dict[str, float]] = []
-    books = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
+    bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
     stride = math.ceil(env.episode_length / _PACED_PARTS)
     pace = Pace(math.ceil(env.episode_length / stride))
     while not episodes:
@@ -150,8 +153,8 @@ def evaluate(
                 before = env.state
                 result = env.step_requests(policy.requests(env))
                 watch(before, result, env.state)
-                if books is not None:
-                    books.add(before.price, result.info)
+                if bookkeeper is not None:
+                    bookkeeper.add(before.price, result.info)
                 refuse_late()
         episodes = result.episodes
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
@@ -160,28 +163,28 @@ def evaluate(
     return EvaluationResult(
         name=policy.name,
         episodes=measures,
-        ledger=None if books is None else books.ledger(),
+        ledger=None if bookkeeper is None else bookkeeper.ledger(),
         told=told,
         figures=tuple(env.dynamics.figures(env.state.world)),
         description=getattr(policy, "description", ""),
-        **_exchanges(policy, env),
+        **_communication_stats(policy, env),
     )
 
 
 def reference_points(
     config: EnvironmentConfig | Config | Mapping[str, Any], num_episodes: int, seed: int
 ) -> Reference:
-    """Return the clairvoyant optimum of the episodes that `evaluate` plays.
+    """Return the clairvoyant optimum of the episodes that `evaluate` runs.
 
-    Where the optimum cannot be computed, or not within the time limit in force, the reference says why
-    instead. This takes a quarter of a second per default episode, so that it pays to keep the result.
+    If the optimum cannot be computed, or not within the active time limit, the reference holds the reason
+    instead. Solving takes about 0.25 s per default episode, so the result is worth caching.
     """
     section = environment_section(config)
     cells = num_episodes * section.max_episode_length * section.num_agents * section.num_resources
     try:
-        # Queues make one large programme of all steps, other fields a small one of each.
-        each = 2.0 * SECONDS if issubclass(dynamics_class(section), Queues) else 0.1 * SECONDS
-        refuse_late(cells * each)  # before gigabytes are recorded
+        # Queues need one large linear programme over all steps; other scenarios solve a small one per step.
+        seconds_per_cell = 2.0 * SECONDS if issubclass(dynamics_class(section), Queues) else 0.1 * SECONDS
+        refuse_late(cells * seconds_per_cell)  # before gigabytes are recorded
         recorded = record_episodes(section, num_episodes, seed)
         solution = solve_oracle(recorded)
         ledger = optimum_ledger(recorded) if section.dynamics.has_price_trace else None
@@ -191,28 +194,28 @@ def reference_points(
 
 
 def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
-    """Return the row of one method from the results of its runs on the reference's episodes.
+    """Aggregate one method's runs on the reference's episodes into a row.
 
-    The interval is over runs, stratified by episode; where there is one run only, it is over episodes.
-    Episodes in which next to nothing can be earned have no share.
+    The interval is bootstrapped over runs, stratified by episode, or over episodes if there is only one run.
+    It excludes episodes whose optimum is close to zero or negative.
     """
     first = runs[0]
     means = [run.means() for run in runs]
-    measures = {name: float(np.mean([one[name] for one in means])) for name in means[0]}
+    measures = {name: float(np.mean([run_means[name] for run_means in means])) for name in means[0]}
     efficiency = np.stack([run.efficiency for run in runs])  # (M, E)
     optimum = reference.optimum
     share = interval = None
     if optimum is not None:
         if optimum.sum() > 0.0:
             share = float(efficiency.mean(axis=0).sum() / optimum.sum())
-        counted = optimum > _LEAST * np.abs(optimum).mean()
-        if counted.any():
-            shares = efficiency[:, counted] / optimum[counted]  # (M, E)
-            if shares.size > 1:  # of one run in one episode nobody knows how far off it is
+        included = optimum > _MIN_OPTIMUM * np.abs(optimum).mean()
+        if included.any():
+            shares = efficiency[:, included] / optimum[included]  # (M, E)
+            if shares.size > 1:  # a single sample gives no estimate of the error
                 rng = np.random.default_rng(_BOOTSTRAP_SEED)
                 interval = stratified_bootstrap_interval(shares if len(runs) > 1 else shares[0], rng)
     return Row(
-        **{each.name: getattr(first, each.name) for each in fields(Method)},
+        **{field.name: getattr(first, field.name) for field in fields(Method)},
         runs=len(runs),
         measures=measures,
         share_of_oracle=share,
@@ -220,26 +223,26 @@ def summarise(runs: Sequence[EvaluationResult], reference: Reference) -> Row:
     )
 
 
-def _agreement(
+def _select_agreement(
     policy: RequestPolicy, config: EnvironmentConfig | Config | Mapping[str, Any], section: EnvironmentConfig
 ) -> Agreement | None:
-    """Return by what a policy's agents agree."""
+    """Return the agreement that applies to a policy's agents, or None."""
     if policy.agreement is not None:
         return policy.agreement
     if getattr(policy, "central", False):
         return None
     if isinstance(config, Config) or (isinstance(config, Mapping) and "environment" in config):
-        found = make_agreement(config)  # which knows what the protocol takes
+        found = make_agreement(config)  # includes the protocol's communication cost
         if found is not None:
             return found
     return None if section.agreement is None else AGREEMENTS[section.agreement]
 
 
-def _exchanges(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
-    """Return who decides, and the rounds, messages and bytes per decision that it takes."""
+def _communication_stats(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
+    """Return the decision mode and the rounds, messages and bytes per decision."""
     agreement = env.agreement
     listener = Listener.of(policy)
-    # What agents tell each other, where they learned to, takes one exchange before any agreement.
+    # Learned communication takes one extra round before the agreement.
     learned, learned_size = (0, 0) if listener is None else listener.per_decision(env)
     if agreement is not None or learned:
         return {
@@ -248,8 +251,8 @@ def _exchanges(policy: RequestPolicy, env: VectorEnvironment) -> dict[str, Any]:
             "messages": getattr(agreement, "messages", 0) + learned,
             "bytes": getattr(agreement, "bytes", 0) + learned_size,
         }
-    if getattr(policy, "central", False):  # everybody's demand there, everybody's grant back
+    if getattr(policy, "central", False):  # each agent sends its demand and receives its grant
         messages = 2 * env.num_agents
-        size = messages * env.num_resources * _NUMBER
+        size = messages * env.num_resources * _BYTES_PER_NUMBER
         return {"decides": "centrally", "rounds": 2, "messages": messages, "bytes": size}
     return {"decides": "alone"}

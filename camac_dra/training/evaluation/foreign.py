@@ -1,4 +1,4 @@
-"""How good policies are in somebody else's environment, beside random actions and the user's baselines.
+"""Evaluation in third-party environments, against random actions and user-supplied baselines.
 
 Axes: E episodes, N agents.
 """
@@ -27,23 +27,23 @@ from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.model import MOST_LIKELY
 
-# Takes the environment as its author made it and what each agent observes, and also their infos if it has an
-# argument ``infos``; returns what each agent does.
+# Maps the unwrapped environment and the observations by agent to actions by agent. It also receives the infos
+# if it has a parameter named ``infos``.
 Baseline = Callable[..., Mapping[Hashable, Any]]
 
 
 @dataclass(frozen=True)
-class Played:
-    """What became of one policy in E episodes."""
+class EpisodeReturns:
+    """The per-agent returns and episode lengths of one policy over E episodes."""
 
     name: str
     agent_ids: list[str]  # N
-    returns: np.ndarray  # (E, N) undiscounted, NaN where the agent took no part
+    returns: np.ndarray  # (E, N) undiscounted, NaN if the agent was never active
     steps: np.ndarray  # (E,)
 
     @property
     def per_agent(self) -> np.ndarray:
-        """(E,) mean return of the agents that took part."""
+        """(E,) mean return over the active agents."""
         return np.nanmean(self.returns, axis=1)
 
     @property
@@ -52,7 +52,7 @@ class Played:
         return np.nansum(self.returns, axis=1)
 
     def by_kind(self) -> dict[str, float]:
-        """Return the mean return by agent name without its number, such as adversary or agent."""
+        """Return the mean return of each agent group (the name without its number), such as ``adversary``."""
         import pandas as pd  # slow to load, and training does not need it
 
         returns = pd.DataFrame(self.returns, columns=[group_of(agent_id) for agent_id in self.agent_ids])
@@ -60,9 +60,7 @@ class Played:
         return {str(kind): float(mean) for kind, mean in means.items()}
 
     def means(self) -> dict[str, float]:
-        """Return ``avg_reward`` and ``std_reward`` of the sum over agents, and the mean ``return_per_agent``
-        and ``steps``.
-        """
+        """Return the team's ``avg_reward`` and ``std_reward``, ``return_per_agent`` and ``steps``."""
         return {
             "avg_reward": float(self.reward.mean()),
             "std_reward": float(self.reward.std()),
@@ -71,44 +69,46 @@ class Played:
         }
 
 
-def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> Played:
-    """Play E episodes with a trained policy, in its ``action_mode``; ``seed`` also fixes sampled actions.
+def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> EpisodeReturns:
+    """Run E episodes with a trained policy in its ``action_mode``; ``seed`` also fixes sampled actions.
 
-    Episode i starts from the i-th seed that a generator seeded with ``seed`` draws, as in `play_baseline`.
+    Episode i uses the i-th seed drawn from a generator seeded with ``seed``, as in `play_baseline`.
 
     Raises:
-        ConfigurationError: the environment cannot be made, or ``num_episodes`` is below 1.
+        ConfigurationError: the environment cannot be created, or ``num_episodes`` is below 1.
     """
     check_whole("num_episodes", num_episodes, 1, ConfigurationError)
-    rounds = math.ceil(num_episodes / MAX_EVALUATION_ENVS)
-    copies = math.ceil(num_episodes / rounds)
-    env = factory(copies, seed, autoreset=False)
+    num_batches = math.ceil(num_episodes / MAX_EVALUATION_ENVS)
+    num_envs = math.ceil(num_episodes / num_batches)
+    env = factory(num_envs, seed, autoreset=False)
     if isinstance(policy, JointPolicy):
         policy.seed(seed)
-    return _play(policy.name, env, num_episodes, lambda: env.step(policy.actions_in(env)), policy.begin)
+    return _run_episodes(
+        policy.name, env, num_episodes, lambda: env.step(policy.actions_in(env)), policy.begin
+    )
 
 
 def play_baseline(
     name: str, baseline: Baseline, factory: ForeignFactory, num_episodes: int, seed: int
-) -> Played:
-    """Play the episodes that `play_policy` plays with a function of environment and observations.
+) -> EpisodeReturns:
+    """Run a baseline function on the same episodes as `play_policy`.
 
-    The episodes are played one after the other, so that the function may keep state.
+    The episodes run sequentially, so the function may keep state.
 
     Raises:
         ConfigurationError: the environment or the function fails, or ``num_episodes`` is below 1.
-        ActionError: the function returns actions that do not fit.
+        ActionError: the function returns invalid actions.
     """
     check_whole("num_episodes", num_episodes, 1, ConfigurationError)
     env = factory(1, seed, autoreset=False)
-    (copy,) = env.copies
+    (instance,) = env.copies
     wants_infos = "infos" in inspect.signature(baseline).parameters
 
     def step() -> StepResult:
-        more = {"infos": copy.infos} if wants_infos else {}
+        kwargs = {"infos": instance.infos} if wants_infos else {}
         try:
-            actions = baseline(copy.env, copy.observations, **more)
-        except Exception as error:  # whatever somebody else's code raises
+            actions = baseline(instance.env, instance.observations, **kwargs)
+        except Exception as error:  # user code can raise anything
             raise ConfigurationError(
                 f"baseline {name!r} must take (env, observations) and return actions by agent, but raised "
                 f"{type(error).__name__}: {error}"
@@ -118,19 +118,19 @@ def play_baseline(
         except (ActionError, ConfigurationError) as error:
             raise type(error)(f"baseline {name!r}: {error}") from error
 
-    return _play(name, env, num_episodes, step)
+    return _run_episodes(name, env, num_episodes, step)
 
 
-def _play(
+def _run_episodes(
     name: str,
     env: ForeignVectorEnvironment,
     num_episodes: int,
     step: Callable[[], StepResult],
     begin: Callable[[ForeignVectorEnvironment], None] | None = None,
-) -> Played:
-    """Play E episodes, B at a time, and close the environment: the one loop behind every row.
+) -> EpisodeReturns:
+    """Run E episodes in batches of B, then close the environment. Policies and baselines share this loop.
 
-    ``step`` decides and advances all copies, and ``begin`` is called when episodes start.
+    ``step`` selects actions and advances all environments; ``begin`` is called at the start of each batch.
     """
     returns = []
     steps = []
@@ -139,17 +139,17 @@ def _play(
             env.reset()
             if begin is not None:
                 begin(env)
-            earned = np.zeros(env.present.shape)  # (B, N)
-            took_part = np.zeros(env.present.shape, bool)  # (B, N)
+            batch_returns = np.zeros(env.present.shape)  # (B, N)
+            was_active = np.zeros(env.present.shape, bool)  # (B, N)
             lengths = np.zeros(env.num_envs, int)  # (B,)
             while env.present.any():
                 result = step()
-                earned += result.rewards
-                took_part |= result.active
+                batch_returns += result.rewards
+                was_active |= result.active
                 lengths += result.active.any(axis=1)
-            returns.append(np.where(took_part, earned, np.nan))
+            returns.append(np.where(was_active, batch_returns, np.nan))
             steps.append(lengths)
-    return Played(
+    return EpisodeReturns(
         name,
         list(env.agent_ids),
         np.concatenate(returns)[:num_episodes],
@@ -158,7 +158,7 @@ def _play(
 
 
 class RandomActions:
-    """Every agent draws from its own action space: a `Baseline`."""
+    """A `Baseline` in which every agent samples from its own action space."""
 
     def __init__(self, seed: int) -> None:
         self._seeds = np.random.default_rng(seed)
@@ -167,7 +167,7 @@ class RandomActions:
     def __call__(
         self, env: Any, observations: Mapping[Hashable, Any], infos: Mapping[Hashable, Any] | None = None
     ) -> dict[Hashable, Any]:
-        """Return an action for each agent that is there, a possible one where there is a mask."""
+        """Return a random action for each live agent, respecting its action mask if it has one."""
         for agent in env.agents:
             if agent not in self._spaces:
                 self._spaces[agent] = env.action_space(agent)
@@ -177,9 +177,11 @@ class RandomActions:
             for agent in env.agents
         }
 
-    def _draw(self, agent: Hashable, seen: Any, info: Any) -> Any:
+    def _draw(self, agent: Hashable, observation: Any, info: Any) -> Any:
         space = self._spaces[agent]
-        possible = None if isinstance(space, spaces.Box) else possible_actions(agent, space, seen, info)
+        possible = (
+            None if isinstance(space, spaces.Box) else possible_actions(agent, space, observation, info)
+        )
         if possible is None:
             return _sample(space)
         drawn = [space.np_random.choice(np.flatnonzero(part)) for part in possible]
@@ -187,7 +189,7 @@ class RandomActions:
 
 
 def _sample(space: Any) -> Any:
-    """Return a random action, also of a Box whose range overflows Gymnasium's own sampling."""
+    """Return a random action, even from a Box whose range overflows Gymnasium's sampling."""
     try:
         with np.errstate(over="raise", invalid="raise"):
             return space.sample()
@@ -197,26 +199,26 @@ def _sample(space: Any) -> Any:
 
 
 RANDOM = "random"
-NOTES = "Returns are undiscounted and of the agents that took part; team is their sum."
+NOTES = "Returns are undiscounted and cover the agents that took part; team is their sum."
 _BOOTSTRAP_SEED = 0
 
 
 @dataclass(frozen=True)
 class ForeignVerdict(ComparisonResult):
-    """How a trained policy fares beside others on the same episodes; the trained one comes first."""
+    """Results in a third-party environment: the trained policy first, then the baselines."""
 
-    rows: list[Played]
+    rows: list[EpisodeReturns]
     num_episodes: int
     seed: int
     action_mode: str = MOST_LIKELY  # of the trained policy
 
     def evaluation(self) -> dict[str, Any]:
-        """Return the ``evaluation`` part of ``metrics.json``."""
+        """Return the ``evaluation`` section of ``metrics.json``."""
         trained = self.rows[0]
         return {**trained.means(), "success_rate": None, "episodes": self.num_episodes, "seed": self.seed}
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the comparison as plain values, for JSON."""
+        """Return the comparison as JSON-serialisable values."""
         import pandas as pd
 
         return {
@@ -240,18 +242,18 @@ class ForeignVerdict(ComparisonResult):
         return "\n".join([NOTES, *mode_notes(self.action_mode)])
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
-        """Return the headings of the table, and its rows."""
+        """Return the column headings and one row of cells per policy."""
         kinds = [row.by_kind() for row in self.rows]
         shown = list(kinds[0]) if len(kinds[0]) > 1 else []
         rows = [
             [
                 row.name,
                 str(mean_interval(row)),
-                *("–" if np.isnan(own[kind]) else f"{own[kind]:.2f}" for kind in shown),
+                *("–" if np.isnan(means[kind]) else f"{means[kind]:.2f}" for kind in shown),
                 f"{row.reward.mean():.2f}",
                 f"{row.steps.mean():.1f}",
             ]
-            for row, own in zip(self.rows, kinds, strict=True)
+            for row, means in zip(self.rows, kinds, strict=True)
         ]
         return ["policy", "return per agent [95 %]", *shown, "team", "steps"], rows
 
@@ -259,7 +261,7 @@ class ForeignVerdict(ComparisonResult):
 def judge_foreign(
     policy: JointPolicy, problem: EnvironmentConfig, episodes: int, seed: int
 ) -> ForeignVerdict:
-    """Play the same episodes with the policy, with random actions and with the baselines of ``problem``.
+    """Evaluate the policy, random actions and the baselines of ``problem`` on the same episodes.
 
     Raises:
         ConfigurationError: a baseline cannot be imported.
@@ -269,8 +271,8 @@ def judge_foreign(
     return ForeignVerdict([trained, *others], episodes, seed, policy.action_mode)
 
 
-def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[Played]:
-    """Play the episodes of `play_policy` with random actions and with the baselines of ``problem``.
+def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[EpisodeReturns]:
+    """Run random actions and the baselines of ``problem`` on the same episodes as `play_policy`.
 
     Raises:
         ConfigurationError: a baseline cannot be imported.
@@ -283,9 +285,10 @@ def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list
     return [play_baseline(name, rule, factory, episodes, seed) for name, rule in baselines.items()]
 
 
-def mean_interval(*runs: Played) -> Interval:
-    """Return the mean return per agent and its bootstrap interval: over runs, stratified by episode, or over
-    the episodes of one run.
+def mean_interval(*runs: EpisodeReturns) -> Interval:
+    """Return the mean return per agent with its bootstrap interval.
+
+    The bootstrap is over runs, stratified by episode, or over episodes if there is only one run.
     """
     scores = np.stack([run.per_agent for run in runs])  # (M, E)
     rng = np.random.default_rng(_BOOTSTRAP_SEED)

@@ -1,7 +1,7 @@
 """Step-by-step accounts of episodes on a price trace.
 
 Work that joins the backlog is booked as if it ran at the episode's mean price, and refunded when it leaves.
-So no policy, and no week, looks good by postponing work.
+Postponing work therefore cannot make a policy or a week look better.
 
 Axes: T steps, E episodes, N agents, R resources.
 """
@@ -32,7 +32,7 @@ class Ledger:
     unit: CostUnit
     steps_per_day: float | None
     assumptions: tuple[str, ...]
-    late_cost: float  # the lowest of any agent, in the unit of the prices
+    late_cost: float  # the minimum over agents, in the unit of the prices
 
     @property
     def on_time(self) -> float:
@@ -42,30 +42,30 @@ class Ledger:
 
 
 class Bookkeeper:
-    """Collects a `Ledger` while episodes are played."""
+    """Builds a `Ledger` step by step during an evaluation."""
 
     def __init__(self, dynamics: Dynamics, weights: np.ndarray) -> None:
-        """Open the accounts of agents with these ``weights`` (E, N)."""
-        assert isinstance(dynamics, Queues)  # as all with a price trace
+        """Start empty accounts for agents with these ``weights`` (E, N)."""
+        assert isinstance(dynamics, Queues)  # only queues have a price trace
         self._dynamics = dynamics
-        self._worth = Objective.of(weights, dynamics.constraints, dynamics.problem).served  # (E, N, R)
+        self._unit_value = Objective.of(weights, dynamics.constraints, dynamics.problem).served  # (E, N, R)
         self._late_cost = float(weights.min()) * (1.0 + dynamics.problem.loss_cost)
         self._steps: list[tuple[np.ndarray, ...]] = []
 
     def add(self, price: np.ndarray, step: Mapping[str, np.ndarray]) -> None:
-        """Book a step at ``price`` (E or 1, 1, R), from arrays as in `StepResult.info`."""
+        """Record one step at ``price`` (E or 1, 1, R); ``step`` has the arrays of `StepResult.info`."""
         amounts = (step[name].sum(axis=1) for name in ("grants", "served", "lost", "backlog"))
-        backlog_worth = (self._worth * step["backlog"]).sum(axis=(1, 2))
-        self._steps.append((price[:, 0], step["values"].sum(axis=1), backlog_worth, *amounts))
+        backlog_value = (self._unit_value * step["backlog"]).sum(axis=(1, 2))
+        self._steps.append((price[:, 0], step["values"].sum(axis=1), backlog_value, *amounts))
 
     def ledger(self) -> Ledger:
         """Return the accounts of the steps so far."""
         columns = map(np.stack, zip(*self._steps, strict=True))
-        price, values, backlog_worth, grants, served, lost, backlog = columns
+        price, values, backlog_value, grants, served, lost, backlog = columns
         dynamics = self._dynamics
         mean_price = price.mean(axis=0)
         per_unit = 1.0 / dynamics.constraints.unit  # (R,)
-        booked = backlog_worth - (mean_price * backlog) @ per_unit / len(per_unit)  # (T, E)
+        booked = backlog_value - (mean_price * backlog) @ per_unit / len(per_unit)  # (T, E)
         unserved = lost + np.diff(backlog, axis=0, prepend=0.0)
         return Ledger(
             objective=values + np.diff(booked, axis=0, prepend=0.0),
@@ -82,24 +82,26 @@ class Bookkeeper:
 
 
 def optimum_ledger(episodes: Episodes) -> Ledger:
-    """Return the accounts of the clairvoyant plan that is best with the backlog booked.
+    """Return the accounts of the optimal clairvoyant plan, with the backlog booked at the mean price.
 
     Raises:
-        OutOfTimeError: it takes longer than the time limit in force.
-        OracleError: it cannot be computed.
+        OutOfTimeError: the active time limit is exceeded.
+        OracleError: the plan cannot be computed.
     """
     dynamics = episodes.dynamics
     weights = episodes.weights
     world = episodes.world
-    assert isinstance(dynamics, Queues)  # as all with a price trace
+    assert isinstance(dynamics, Queues)  # only queues have a price trace
     mean_price = np.mean([draw.price for draw in episodes.draws], axis=0)  # (E, R)
     plan = dynamics.plan(weights, episodes.draws, mean_price)
     objective = Objective.of(weights, dynamics.constraints, dynamics.problem)
-    books = Bookkeeper(dynamics, weights)
+    bookkeeper = Bookkeeper(dynamics, weights)
     for draw, planned in zip(episodes.draws, plan.grants, strict=True):
         price = draw.price[:, None]
         grants = np.minimum(planned, dynamics.offer(world, draw).most)
         world, outcome = dynamics.settle(world, draw, grants)
         amounts = {"served": outcome.served, "lost": outcome.lost, "backlog": outcome.waiting}
-        books.add(price, {"grants": grants, "values": objective.values(price, grants, outcome), **amounts})
-    return books.ledger()
+        bookkeeper.add(
+            price, {"grants": grants, "values": objective.values(price, grants, outcome), **amounts}
+        )
+    return bookkeeper.ledger()

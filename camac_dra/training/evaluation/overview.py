@@ -1,6 +1,6 @@
-"""The first cards in TensorBoard: a few curves on the validation episodes, with the best rule as reference.
+"""The overview cards in TensorBoard: key validation curves, with the best rule as a reference line.
 
-The rule is written as a run of its own under the same tags, since TensorBoard draws runs into one card.
+The rule is logged as a separate run under the same tags, so TensorBoard draws both in the same card.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from camac_dra.utils.time_limit import refuse_late, time_limit
 GROUP = "0_overview"  # sorts before all other tags
 TRAINING_REWARD = f"{GROUP}/4_training_reward"
 _TAGS = {"score": f"{GROUP}/1_score", "cost": f"{GROUP}/2_cost", "lost_share": f"{GROUP}/3_lost_share"}
-_MIN_POINTS = 10  # of a curve; with fewer scheduled evaluations, previews are added
+_MIN_POINTS = 10  # per curve; previews are added if fewer evaluations are scheduled
 _PREVIEWS = 12
-_DECIMALS = 9  # a share that is zero but for rounding would be drawn as a wild curve
-_MAX_SHARE = 0.3  # episodes of all previews over those of training, which cost several times as much each
+_DECIMALS = 9  # rounding noise around zero would be drawn as an erratic curve
+_MAX_SHARE = 0.3  # ratio of preview episodes to training episodes, which each cost several times more
 
 
 def overview_scalars(measures: Mapping[str, Any]) -> dict[str, float]:
-    """Return the leading measures of an evaluation by tag."""
+    """Return an evaluation's key metrics by TensorBoard tag."""
     return {tag: round(measures[name], _DECIMALS) for name, tag in _TAGS.items() if name in measures}
 
 
 def preview_due(config: Config, iteration: int, before: int, after: int, total: int) -> bool:
-    """Return whether the curves need a point that no scheduled evaluation provides.
+    """Return whether the curves need an extra point between scheduled evaluations.
 
-    The iteration went from ``before`` to ``after`` of the ``total`` environment steps. The answer does not
-    depend on the clock, so a resumed run has the same points.
+    The iteration advanced from ``before`` to ``after`` out of ``total`` environment steps. The result does
+    not depend on wall-clock time, so a resumed run has the same points.
     """
     training = config.training
     interval = config.training.evaluation_interval
@@ -53,14 +53,14 @@ def preview_due(config: Config, iteration: int, before: int, after: int, total: 
 
 
 def preview(config: Config, policy: RequestPolicy) -> dict[str, float]:
-    """Return a policy's points on the curves; none if the time limit in force ends first."""
+    """Return a policy's overview scalars, or an empty dict if the active time limit expires first."""
     with suppress(OutOfTimeError):
         return overview_scalars(held_out_measures(config, policy))
     return {}
 
 
 def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) -> None:
-    """Write a rule's results on the validation episodes as level lines, into a folder in ``run``.
+    """Log a rule's validation results as horizontal lines, in a subdirectory of ``run``.
 
     Raises:
         OutputError: the disk is full or the folder cannot be written.

@@ -1,4 +1,4 @@
-"""The heuristics and the optimum on the held-out episodes; they need no trained policy."""
+"""Baselines on the held-out episodes: the heuristics and the optimum, which need no trained policy."""
 
 from __future__ import annotations
 
@@ -16,19 +16,19 @@ from camac_dra.utils.time_limit import refuse_late, time_limit
 
 @dataclass(frozen=True)
 class Rivals:
-    """The results that a policy is compared with; they can be pickled."""
+    """The baseline results that a policy is compared with. Picklable."""
 
     results: list[EvaluationResult]
     reference: Reference
-    left_out: dict[str, str]  # heuristics that there was no time for, and the reason
-    at_once: EvaluationResult | None = None  # on a price trace: the baseline of savings
+    left_out: dict[str, str]  # the reason for each heuristic that timed out
+    at_once: EvaluationResult | None = None  # on a price trace: the reference for savings
 
 
 def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
-    """Tune the named heuristics on the training time, play the held-out episodes, and solve the optimum.
+    """Tune the named heuristics on training data, run them on the held-out episodes, and solve the optimum.
 
-    ``config`` is the whole configuration. The optimum gets at most half of ``evaluation_time_limit``, and the
-    heuristics the rest, in their order. On a price trace, running at once is played first, named or not.
+    ``config`` is the full configuration. The optimum gets at most half of ``evaluation_time_limit``, and the
+    heuristics get the rest, in order. On a price trace, `at_once_rule` always runs first, even if not named.
     """
     held_out = config.held_out()
     training = config.training
@@ -60,7 +60,7 @@ def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
 
 
 def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
-    """Return the rule that runs all work as early as it fits."""
+    """Return the rule that runs all work as soon as capacity allows."""
     return GreedyAgreed if problem.patience is None else LeastSlack
 
 
@@ -69,5 +69,5 @@ def usual_rivals(problem: EnvironmentConfig) -> list[str]:
     names = [at_once_rule(problem).name, FixedQuotas.name, QuotasLent.name]
     if len(set(problem.weights or ())) > 1:
         names.append(WorthFirst.name)
-    known = heuristics_of(problem)
-    return [name for name in (*names, *PRICE_HEURISTICS) if name in known]
+    supported = heuristics_of(problem)
+    return [name for name in (*names, *PRICE_HEURISTICS) if name in supported]

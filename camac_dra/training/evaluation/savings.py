@@ -1,10 +1,11 @@
-"""Savings over running all work at once, in total and week by week.
+"""Savings relative to running all work immediately, in total and per period.
 
 Axes: T steps, E episodes, W periods (weeks, days or steps).
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -19,9 +20,9 @@ TRAINED = JointPolicy.name
 LEARNING = "learning"
 OPTIMUM = "optimum"
 _MIN_WEEKS = 3  # for a breakdown by week
-_MIN_DAYS = 2  # for one by day
-_PARTS = 12  # of a shorter time, or of one without a clock
-_NOTHING = 1e-6  # of the cost of running at once: a smaller saving is rounding
+_MIN_DAYS = 2  # for a breakdown by day
+_DEFAULT_PERIODS = 12  # for shorter episodes, and for data without timestamps
+_TOLERANCE = 1e-6  # relative to the baseline; a smaller saving is rounding error
 _LABELS = {
     TRAINED: "agents, frozen",
     LEARNING: "agents that keep learning",
@@ -37,7 +38,7 @@ _LABELS = {
 
 @dataclass(frozen=True)
 class Saving:
-    """One policy against running at once, per episode; a ratio is NaN if its denominator is not positive."""
+    """One policy's saving per episode; a ratio is NaN unless its denominator is positive."""
 
     name: str
     label: str  # in plain words
@@ -46,31 +47,31 @@ class Saving:
     gain: float  # in the objective
     share: float  # of the optimum's gain
     cost: float  # in the ledger's unit
-    less: float  # share of the cost of running at once that is saved
+    less: float  # cost reduction, as a fraction of the baseline's cost
     share_by_period: np.ndarray  # (W,)
     cost_by_period: np.ndarray  # (W,)
     less_by_period: np.ndarray  # (W,)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the figures as plain values, with None for NaN."""
+        """Return the metrics as plain values, with None for NaN."""
         periods = {"share": self.share_by_period, "cost": self.cost_by_period, "less": self.less_by_period}
         return {
             "name": self.name,
             "label": self.label,
             "gain": self.gain,
-            "share": _plain(self.share),
+            "share": _nan_to_none(self.share),
             "cost": self.cost,
-            "less": _plain(self.less),
+            "less": _nan_to_none(self.less),
             "on_time": self.ledger.on_time,
-            "by_period": {name: [*map(_plain, values)] for name, values in periods.items()},
+            "by_period": {name: [*map(_nan_to_none, values)] for name, values in periods.items()},
         }
 
 
 @dataclass(frozen=True)
 class Savings:
-    """All policies of a comparison on a price trace."""
+    """The savings of every policy in a comparison on a price trace."""
 
-    rows: dict[str, Saving]  # at once, frozen agents, rules and planners, learning agents, the optimum
+    rows: dict[str, Saving]  # in order: baseline, frozen agents, rules, learning agents, optimum
     subject: Saving  # the agents that keep learning, or else the evaluated policy
     period: str  # "week", "day" or "period"
     period_steps: int  # the last period may be shorter
@@ -86,12 +87,12 @@ class Savings:
         assert baseline is not None  # on a price trace
         period, steps = _period(baseline)
         starts = np.arange(0, len(baseline.cost), steps)
-        tolerance = _NOTHING * float(np.abs(baseline.objective).mean(axis=1).sum())
+        tolerance = _TOLERANCE * float(np.abs(baseline.objective).mean(axis=1).sum())
 
         def by_period(values: np.ndarray) -> np.ndarray:
             return np.add.reduceat(values.mean(axis=1), starts)
 
-        usual_cost = by_period(baseline.cost)
+        baseline_cost = by_period(baseline.cost)
         possible = by_period((optimum or baseline).objective - baseline.objective)
 
         def saving(name: str, description: str, ledger: Ledger) -> Saving:
@@ -105,10 +106,10 @@ class Savings:
                 gain=float(gain.sum()),
                 share=float(_ratio(gain.sum(), possible.sum(), tolerance)),
                 cost=float(cost.sum()),
-                less=float(_ratio((usual_cost - cost).sum(), usual_cost.sum())),
+                less=float(_ratio((baseline_cost - cost).sum(), baseline_cost.sum())),
                 share_by_period=_ratio(gain, possible, tolerance),
                 cost_by_period=cost,
-                less_by_period=_ratio(usual_cost - cost, usual_cost),
+                less_by_period=_ratio(baseline_cost - cost, baseline_cost),
             )
 
         ordered = [at_once, *sorted(results, key=lambda result: result.name == LEARNING)]
@@ -119,16 +120,16 @@ class Savings:
 
     @property
     def at_once(self) -> Saving:
-        """The baseline."""
+        """The baseline, which runs all work immediately."""
         return next(iter(self.rows.values()))
 
     @property
     def best_rival(self) -> Saving | None:
-        """The best of all rules and planners besides the subject, by the objective; the first of equals."""
-        others = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
-        rivals = [row for row in self.rows.values() if row.name not in others]
-        best = max((row.gain for row in rivals), default=0.0)
-        return next((row for row in rivals if row.gain >= best - self.tolerance), None)
+        """The rule or planner with the highest gain, excluding the subject; ties go to the first."""
+        excluded = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
+        candidates = [row for row in self.rows.values() if row.name not in excluded]
+        best = max((row.gain for row in candidates), default=0.0)
+        return next((row for row in candidates if row.gain >= best - self.tolerance), None)
 
     @property
     def nothing_to_save(self) -> bool:
@@ -136,14 +137,14 @@ class Savings:
         return OPTIMUM in self.rows and self.rows[OPTIMUM].gain <= self.tolerance
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the ``savings`` part of ``comparison.json``."""
+        """Return the ``savings`` section of ``comparison.json``."""
         unit = self.at_once.ledger.unit
-        rival = self.best_rival
+        best = self.best_rival
         return {
             "unit": unit.name,
             "quantity": unit.subject,
             "baseline": self.at_once.name,
-            "best_rival": None if rival is None else rival.name,
+            "best_rival": None if best is None else best.name,
             "period": self.period,
             "period_steps": self.period_steps,
             "rows": [row.to_dict() for row in self.rows.values()],
@@ -151,20 +152,20 @@ class Savings:
 
 
 def _period(ledger: Ledger) -> tuple[str, int]:
-    """Return the name and the steps of the periods into which an episode is divided."""
+    """Return the name and length in steps of the periods into which an episode is divided."""
     steps = len(ledger.cost)
     day = ledger.steps_per_day
     if day is not None and steps >= _MIN_WEEKS * 7 * day and 7 * day >= 1.0:
         return "week", round(7 * day)
     if day is not None and steps >= _MIN_DAYS * day and day >= 1.0:
         return "day", round(day)
-    return "period", -(-steps // _PARTS)
+    return "period", math.ceil(steps / _DEFAULT_PERIODS)
 
 
-def _ratio(part: np.ndarray, whole: np.ndarray, least: float = 0.0) -> np.ndarray:
-    """Return ``part / whole``, and NaN if the whole is not above ``least``."""
-    return np.divide(part, whole, out=np.full(np.shape(part), np.nan), where=whole > least)
+def _ratio(part: np.ndarray, whole: np.ndarray, minimum: float = 0.0) -> np.ndarray:
+    """Return ``part / whole``, or NaN where ``whole`` does not exceed ``minimum``."""
+    return np.divide(part, whole, out=np.full(np.shape(part), np.nan), where=whole > minimum)
 
 
-def _plain(value: float) -> float | None:
+def _nan_to_none(value: float) -> float | None:
     return None if np.isnan(value) else float(value)

@@ -1,4 +1,4 @@
-"""The report of a comparison on a price trace, from the ledgers that the comparison kept."""
+"""Report sections for a comparison on a price trace, built from its ledgers."""
 
 from __future__ import annotations
 
@@ -27,59 +27,59 @@ from camac_dra.utils.reporting.reports import as_cell
 from camac_dra.utils.schema import EnvironmentConfig
 
 _DAYS_SHOWN = 4
-_STEPS_SHOWN = 96  # if there is no clock
+_STEPS_SHOWN = 96  # for data without timestamps
 _MAX_MARKS = 6  # on the x-axis
-_SAME_PRICE = 0.005  # relative difference of mean prices that is not worth a heading
+_SAME_PRICE = 0.005  # mean prices within this relative difference count as equal
 
 
 def headline(savings: Savings) -> list[str]:
     """Return the subject's result and that of the best rule or planner, the better one first."""
     row = savings.subject
-    rival = savings.best_rival
+    best_rule = savings.best_rival
     if savings.nothing_to_save:
         return ["There is nothing to save here.", "Running everything at once is optimal."]
     subject = {LEARNING: "Learning agents", TRAINED: "Trained agents"}.get(row.name, row.name)
     result = f"{subject}: {cost_change(row)}."
-    if rival is None:
+    if best_rule is None:
         return [result]
     rank = standing(savings, row)
     if rank > 0:
         complete = PRICE_HEURISTICS.keys() <= savings.rows.keys()
         return [result, f"No {'rule or planner' if complete else 'rule tried here'} does as well."]
-    other = "Running at once" if rival is savings.at_once else f"The rule {rival.name}"
-    other = "A central planner" if rival.name == TracePlanner.name else other
+    other = "Running at once" if best_rule is savings.at_once else f"The rule {best_rule.name}"
+    other = "A central planner" if best_rule.name == TracePlanner.name else other
     return [result, f"{other} does as well."] if rank == 0 else [f"{other} does better.", result]
 
 
 def lead(savings: Savings) -> str:
-    """Return the conclusion with the baseline of its figures."""
+    """Return the conclusion, followed by a statement of the baseline."""
     return f"{conclusion(savings)} The baseline is to run everything at once."
 
 
 def facts(savings: Savings) -> Iterator[tuple[str, str]]:
-    """Yield the subject's main figures and their meaning."""
+    """Yield the subject's key metrics as (value, description) pairs."""
     row = savings.subject
     unit = savings.subject.ledger.unit
     if not math.isnan(row.share):
         yield percent(row.share), "of the saving that perfect foresight achieves"
-    usual = f"{brief(savings.at_once.cost)} {unit.name}".strip()
-    yield f"{brief(row.cost)} {unit.name}".strip(), f"in total, against {usual} when run at once"
+    baseline = f"{brief(savings.at_once.cost)} {unit.name}".strip()
+    yield f"{brief(row.cost)} {unit.name}".strip(), f"in total, against {baseline} when run at once"
     yield percent(row.ledger.on_time, 2), "of the work is on time"
 
 
 def sections(savings: Savings, problem: EnvironmentConfig, remarks: Sequence[str]) -> list[Section]:
-    """Return price and use over a few days, the saving period by period, and the table."""
+    """Return the report sections: price and usage over a few days, savings per period, and the ranking."""
     return [_price_and_use(savings, problem), *_by_period(savings), _ranking(savings, remarks)]
 
 
 def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
-    """Return the figures behind the pictures as CSV, by file name."""
+    """Return the data behind the charts as CSV text, by file name."""
     periods = {}
     steps = {}
     resources = [*map(as_cell, problem.resource_ids)]
     for name, row in savings.rows.items():
-        figures = {"share": row.share_by_period, "cost": row.cost_by_period, "less": row.less_by_period}
-        periods[name] = pd.DataFrame(figures, np.arange(len(row.cost_by_period)) + 1)
+        metrics = {"share": row.share_by_period, "cost": row.cost_by_period, "less": row.less_by_period}
+        periods[name] = pd.DataFrame(metrics, np.arange(len(row.cost_by_period)) + 1)
     for row in (savings.at_once, savings.subject):
         index = pd.MultiIndex.from_product([range(len(row.ledger.use)), resources])
         columns = {"price": row.ledger.price.ravel(), "use": row.ledger.use.ravel()}
@@ -91,70 +91,72 @@ def tables(savings: Savings, problem: EnvironmentConfig) -> dict[str, str]:
 
 
 def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
-    """Return the use of the most costly resource on the middle days of the first episode."""
+    """Return a section that plots the costliest resource's usage in the middle of the first episode."""
     row = savings.subject
-    usual = savings.at_once
-    resource = int((usual.ledger.price * usual.ledger.use).sum(axis=0).argmax())
-    price = usual.ledger.price[:, resource]
-    day = usual.ledger.steps_per_day
+    baseline = savings.at_once
+    resource = int((baseline.ledger.price * baseline.ledger.use).sum(axis=0).argmax())
+    price = baseline.ledger.price[:, resource]
+    day = baseline.ledger.steps_per_day
     daily = day is not None and 2.0 <= day <= len(price)
     unit, label = (round(day or 1), "day") if daily else (1, "step")
     length = min(_DAYS_SHOWN * unit if daily else _STEPS_SHOWN, len(price))
     first = (len(price) - length) // 2 // unit * unit
     steps = np.arange(first, first + length)
-    uses = [one.ledger.use[:, resource] for one in (row, usual)]
-    paid, usually_paid = (float(price @ use / max(use.sum(), 1e-12)) for use in uses)
-    quantity = usual.ledger.unit.subject
+    uses = [policy.ledger.use[:, resource] for policy in (row, baseline)]
+    paid, baseline_paid = (float(price @ use / max(use.sum(), 1e-12)) for use in uses)
+    quantity = baseline.ledger.unit.subject
     signal = "price" if quantity == "cost" else f"{quantity} intensity"
-    measured_in = f" {usual.ledger.unit.price_unit}".rstrip()
+    measured_in = f" {baseline.ledger.unit.price_unit}".rstrip()
     heading = f"Work runs at the same mean {signal}"
-    if abs(paid - usually_paid) > _SAME_PRICE * abs(usually_paid):
-        heading = f"Work moves to times of {'low' if paid < usually_paid else 'high'} {signal}"
-    words = (
-        f"With {noun(row)}, work runs at a mean {signal} of {brief(paid, 3)}{measured_in}; run at once, at "
-        f"{brief(usually_paid, 3)}. The picture shows the middle of the held-out time."
+    if abs(paid - baseline_paid) > _SAME_PRICE * abs(baseline_paid):
+        heading = f"Work moves to times of {'low' if paid < baseline_paid else 'high'} {signal}"
+    text = (
+        f"With {noun(row)}, work runs at a mean {signal} of {brief(paid, 3)}{measured_in}, against "
+        f"{brief(baseline_paid, 3)} when run at once. The chart shows the middle of the held-out period."
     )
     curves = Curves(
         "price_and_use",
         f"Use of {problem.resource_ids[resource]} (left axis) and {signal} (right axis).",
-        [Line(one.label, use[steps], steps) for one, use in zip((row, usual), uses, strict=True)],
+        [Line(policy.label, use[steps], steps) for policy, use in zip((row, baseline), uses, strict=True)],
         marks=[(step, f"{label} {step // unit + daily}", "") for step in _spaced(steps[::unit], 4)],
         backdrop=Line(f"{signal}, in{measured_in}" if measured_in else signal, price[steps], steps),
     )
-    return Section(heading, [words], curves)
+    return Section(heading, [text], curves)
 
 
 def _by_period(savings: Savings) -> Iterator[Section]:
-    """Yield the saving in each period of the subject, the best rival and the frozen agents."""
+    """Yield a section that plots per-period savings of the subject, best rule and frozen agents."""
     row = savings.subject
-    rival = savings.best_rival
+    best_rule = savings.best_rival
     period = savings.period
     count = len(row.cost_by_period)
     if count < 2 or savings.nothing_to_save:
         return
-    shown = [row, *([rival] if rival else [])]
+    shown = [row, *([best_rule] if best_rule else [])]
     if row.name == LEARNING and TRAINED in savings.rows:
         shown.append(savings.rows[TRAINED])
-    said = f"Share of the optimum's saving over running at once, {period} by {period}."
-    values = [one.share_by_period for one in shown]
+    caption = f"Share of the optimum's saving over running at once, {period} by {period}."
+    values = [policy.share_by_period for policy in shown]
     if np.isnan(values).any():
-        said = f"Reduction in {row.ledger.unit.subject} against running at once, {period} by {period}."
-        values = [one.less_by_period for one in shown]
+        caption = f"Reduction in {row.ledger.unit.subject} against running at once, {period} by {period}."
+        values = [policy.less_by_period for policy in shown]
     heading = f"The saving, {period} by {period}"
-    words = [f"Work that waits into the next {period} is booked at the mean price, so one can exceed 100 %."]
-    if rival is not None:
+    text = [f"Work carried into the next {period} is booked at the mean price, so a value can exceed 100 %."]
+    if best_rule is not None:
         ahead = int((values[0] > values[1] + 1e-6).sum())
         subject = "The agents are" if is_agents(row) else f"{row.name} is"
         heading = f"{subject} ahead in {ahead} of {count} {period}s"
-        words.insert(0, f"The comparison is with {rival.name}, the best rule or planner over the whole time.")
+        text.insert(0, f"The comparison is with {best_rule.name}, the best rule or planner overall.")
     numbers = np.arange(count) + 1
-    lines = [Line(_legend(one, rival), 100 * y, numbers) for one, y in zip(shown, values, strict=True)]
+    lines = [
+        Line(_legend(policy, best_rule), 100 * y, numbers) for policy, y in zip(shown, values, strict=True)
+    ]
     marks = [(n, f"{period} {n}" if n == 1 else str(n), "") for n in _spaced(numbers, _MAX_MARKS)]
-    yield Section(heading, words, Curves("savings", said, lines, down="{:,.6g} %", marks=marks))
+    yield Section(heading, text, Curves("savings", caption, lines, down="{:,.6g} %", marks=marks))
 
 
 def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
-    """Return the table of all policies."""
+    """Return the section with the table of all policies."""
     headings, rows = cells(savings)
     subject = savings.subject
     policies = savings.rows.values()
@@ -165,7 +167,7 @@ def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
         beaten = OPTIMUM in savings.rows and savings.rows[OPTIMUM].gain > subject.gain + savings.tolerance
         heading = "Only perfect foresight does better" if beaten else "No alternative does better"
     table = Table(
-        "Results on the same held-out time",
+        "Results on the same held-out period",
         headings,
         rows,
         full_name(subject),
@@ -175,10 +177,10 @@ def _ranking(savings: Savings, remarks: Sequence[str]) -> Section:
     return Section(heading, [*footnotes(savings), *remarks], table=table)
 
 
-def _legend(row: Saving, rival: Saving | None) -> str:
-    return f"best rule or planner: {row.label}" if row is rival else row.label
+def _legend(row: Saving, best_rule: Saving | None) -> str:
+    return f"best rule or planner: {row.label}" if row is best_rule else row.label
 
 
-def _spaced(values: np.ndarray, most: int) -> list[int]:
-    """Return at most so many evenly spaced values, from the first one on."""
-    return values[:: math.ceil(len(values) / most)].tolist()
+def _spaced(values: np.ndarray, limit: int) -> list[int]:
+    """Return at most ``limit`` evenly spaced values, starting with the first."""
+    return values[:: math.ceil(len(values) / limit)].tolist()

@@ -1,4 +1,4 @@
-"""Savings in words: the table for a terminal of 80 columns, and the conclusion that the report shares."""
+"""Text about savings: the 80-column terminal table, and the conclusion that the HTML report also uses."""
 
 from __future__ import annotations
 
@@ -11,13 +11,13 @@ from camac_dra.training.evaluation.savings import LEARNING, OPTIMUM, TRAINED, Sa
 from camac_dra.utils import shell
 from camac_dra.utils.reporting.progress import table_of
 
-AS_GOOD = 0.005  # of the optimum's saving: a smaller difference is a tie
-_BOOKING = (
-    "Of optimum: share of the optimum's saving over running everything at once, with lateness charged. Work "
-    "that is late, or still waits at the end, is booked at the mean price."
+_TIE_TOLERANCE = 0.005  # share of the optimum's saving within which two policies tie
+_BOOKING_NOTE = (
+    "Of optimum: share of the optimum's saving over running everything at once, including late penalties. "
+    "Work that is late, or still waiting at the end, is booked at the mean price."
 )
 _DEPLOY = "python -m camac_dra.run deploy"
-_MORE_LATE = 0.001  # of all work, from which on extra lateness is pointed out
+_MIN_EXTRA_LATENESS = 0.001  # share of all work; less extra lateness is not reported
 
 
 def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str]) -> Table:
@@ -38,7 +38,7 @@ def savings_table(savings: Savings, run: str, seed: int, remarks: Sequence[str])
 def footnotes(savings: Savings) -> list[str]:
     """Return the definitions of the table's columns."""
     ledger = savings.at_once.ledger
-    notes = [_BOOKING]
+    notes = [_BOOKING_NOTE]
     if not ledger.unit.name:
         notes.append("Cost: the sum of price times unit-hours (unit-steps if the data have no dates).")
     if ledger.price.shape[-1] > 1:
@@ -49,7 +49,7 @@ def footnotes(savings: Savings) -> list[str]:
 
 
 def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
-    """Return the headings, and a row of cells for each policy."""
+    """Return the column headings and one row of cells per policy."""
     unit = savings.at_once.ledger.unit
     largest = max(abs(row.cost) for row in savings.rows.values())
     decimals = max(0, 3 - math.floor(math.log10(largest))) if largest > 0.0 else 0
@@ -63,7 +63,7 @@ def cells(savings: Savings) -> tuple[list[str], list[list[str]]]:
         ]
         for row in savings.rows.values()
     ]
-    return ["who decides", "of optimum", unit.name or unit.subject, "saved", "on time"], rows
+    return ["policy", "of optimum", unit.name or unit.subject, "saved", "on time"], rows
 
 
 def full_name(row: Saving) -> str:
@@ -72,12 +72,12 @@ def full_name(row: Saving) -> str:
 
 
 def percent(share: float, decimals: int = 1) -> str:
-    """Return a share in per cent, without a negative zero; a dash for NaN."""
+    """Format a share as a percentage, avoiding negative zero; NaN becomes a dash."""
     return "–" if math.isnan(share) else f"{round(100 * share, decimals) + 0.0:.{decimals}f} %"
 
 
 def span(savings: Savings) -> str:
-    """Return the length of the held-out time, such as ``12 held-out weeks``."""
+    """Return the length of the held-out period, such as ``12 held-out weeks``."""
     ledger = savings.at_once.ledger
     steps, episodes = ledger.cost.shape
     count = steps
@@ -95,7 +95,7 @@ def span(savings: Savings) -> str:
 
 
 def noun(row: Saving) -> str:
-    """Return a policy as the subject of a sentence, in lower case."""
+    """Return a lower-case noun phrase for a policy, for use in sentences."""
     agents = {TRAINED: "the frozen agents", LEARNING: "the agents that keep learning"}
     if row.name in agents:
         return agents[row.name]
@@ -103,16 +103,16 @@ def noun(row: Saving) -> str:
 
 
 def is_agents(row: Saving) -> bool:
-    """Return whether the row is that of trained agents."""
+    """Return whether the row belongs to trained agents."""
     return row.name in (TRAINED, LEARNING)
 
 
 def standing(savings: Savings, row: Saving) -> int:
     """Return 1 if a policy beats the best rule or planner, 0 if they tie, and -1 if it loses."""
-    rival = savings.best_rival or row
-    scale = savings.rows.get(OPTIMUM, rival).gain
-    lead = row.gain - rival.gain
-    return 0 if abs(lead) <= max(AS_GOOD * abs(scale), savings.tolerance) else 1 if lead > 0.0 else -1
+    best_rule = savings.best_rival or row
+    scale = savings.rows.get(OPTIMUM, best_rule).gain
+    lead = row.gain - best_rule.gain
+    return 0 if abs(lead) <= max(_TIE_TOLERANCE * abs(scale), savings.tolerance) else 1 if lead > 0.0 else -1
 
 
 def cost_change(row: Saving) -> str:
@@ -124,56 +124,58 @@ def cost_change(row: Saving) -> str:
 
 
 def conclusion(savings: Savings) -> str:
-    """Return how the subject compares with the best of all rules and planners."""
+    """Return the sentences that compare the subject with the best rule or planner."""
     row = savings.subject
-    rival = savings.best_rival
+    best_rule = savings.best_rival
     subject = noun(row).replace("the ", "The ", 1)
     ending = "" if is_agents(row) else "s"
     on_time = f"{percent(row.ledger.on_time, 2)} of the work on time"
     result = f"{subject} achieve{ending} {cost_change(row)}, with {on_time}."
     if savings.nothing_to_save:
         return f"There is nothing to save: perfect foresight does no better than running at once. {result}"
-    if rival is None:
+    if best_rule is None:
         return result
-    best = f"the best {'' if is_agents(row) else 'other '}rule or planner, {rival.name}"
+    best = f"the best {'' if is_agents(row) else 'other '}rule or planner, {best_rule.name}"
     rank = standing(savings, row)
     if math.isnan(row.share):
-        verdict = ("as good as", "better than", "worse than")[rank]
-        return f"{result} With lateness charged, that is {verdict} {best} ({cost_change(rival)})."
-    points = f"{100 * abs(row.share - rival.share):.1f} points"
-    verdict = ("as much as", f"{points} more than", f"{points} less than")[rank]
-    reached = f"That is {percent(row.share)} of the optimum's saving, {verdict} {best}"
+        relation = ("as good as", "better than", "worse than")[rank]
+        return f"{result} Including late penalties, that is {relation} {best} ({cost_change(best_rule)})."
+    points = f"{100 * abs(row.share - best_rule.share):.1f} points"
+    relation = ("as much as", f"{points} more than", f"{points} less than")[rank]
+    reached = f"That is {percent(row.share)} of the optimum's saving, {relation} {best}"
     frozen = ""
     if row.name == LEARNING and TRAINED in savings.rows:
         frozen = f" Frozen, they reach {percent(savings.rows[TRAINED].share)}."
         if abs(savings.rows[TRAINED].gain - row.gain) <= 10.0 * savings.tolerance:
-            frozen = " Learning made no difference in this time: frozen agents do the same."
-    return f"{result} {reached} ({percent(rival.share)}).{frozen}"
+            frozen = " Learning made no difference in this period: frozen agents do equally well."
+    return f"{result} {reached} ({percent(best_rule.share)}).{frozen}"
 
 
 def cautions(savings: Savings, run: str) -> list[str]:
-    """Return the findings that speak against the agents, with the command for a rule that is as good."""
+    """Return caveats about the agents' result, with the deploy command for any rule that does as well."""
     row = savings.subject
-    rival = savings.best_rival
-    found = []
-    if savings.at_once.ledger.on_time - row.ledger.on_time >= _MORE_LATE:
-        usual = percent(savings.at_once.ledger.on_time, 2)
-        found.append(f"More work is late than when everything runs at once, which has {usual} on time.")
+    best_rule = savings.best_rival
+    messages = []
+    if savings.at_once.ledger.on_time - row.ledger.on_time >= _MIN_EXTRA_LATENESS:
+        baseline_on_time = percent(savings.at_once.ledger.on_time, 2)
+        messages.append(
+            f"More work is late than when everything runs at once, which has {baseline_on_time} on time."
+        )
         if (highest := row.ledger.price.max()) > row.ledger.late_cost:
-            found.append(
+            messages.append(
                 f"Prices reach {highest:.4g}, but late work costs only {row.ledger.late_cost:.4g}, so "
                 "dropping work counts as a saving: raise environment.loss_cost, and train again."
             )
     if savings.nothing_to_save:
-        found.append("Waiting pays only if the price varies and work can wait (environment.patience).")
-    if not is_agents(row) or rival is None:
-        return found
+        messages.append("Waiting pays only if the price varies and work can wait (environment.patience).")
+    if not is_agents(row) or best_rule is None:
+        return messages
     frozen = savings.rows.get(TRAINED, row)
     if frozen.gain > row.gain + savings.tolerance:
-        found.append("The frozen agents do better than those that keep learning.")
+        messages.append("The frozen agents do better than those that keep learning.")
     rank = max(standing(savings, row), standing(savings, frozen))
     if rank <= 0:
-        command = shell.join(["--checkpoint", run, "--policy", rival.name])
-        verdict = "better" if rank else "as good"
-        found.append(f"{rival.name} is {verdict} here. To run it: {_DEPLOY} {command}")
-    return found
+        command = shell.join(["--checkpoint", run, "--policy", best_rule.name])
+        relation = "better" if rank else "as good"
+        messages.append(f"{best_rule.name} is {relation} here. To run it: {_DEPLOY} {command}")
+    return messages

@@ -1,7 +1,7 @@
-"""A run that works in a local folder and is kept in a `Store`, so that it outlives its machine.
+"""Mirroring of a local run directory to a `Store`, so that the run survives the loss of its machine.
 
-The store has the layout of a run's folder. A checkpoint counts once its manifest is there, which is written
-last. Object stores have no locks, so the writer holds a lease: a file that it keeps changing.
+The store has the same layout as the run directory. A checkpoint is complete once its manifest, which is
+written last, exists. Object stores have no locks, so the writer holds a lease: a file that it keeps updating.
 """
 
 from __future__ import annotations
@@ -31,113 +31,119 @@ from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
 Result = TypeVar("Result")
 
 LEASE = ".lease"
-RENEW_SECONDS = 2.0  # between changes of the lease
-STALE_SECONDS = 10.0  # after which an unchanged lease is that of a dead process; no clocks are compared
-PUSH_SECONDS = 5.0  # between uploads of what has changed
-ANSWER_SECONDS = 8.0  # for a store's first answer; its client would retry for minutes
-TRANSFER_SECONDS = 600.0  # for a download, and for the last upload
-RELEASE_SECONDS = 2.0  # for giving up the lease, which otherwise just goes stale
-RESULT = "result.json"  # of a benchmark's run
+RENEW_SECONDS = 2.0  # interval between lease renewals
+STALE_SECONDS = 10.0  # a lease unchanged for this long has a dead owner; clocks are never compared
+PUSH_SECONDS = 5.0  # interval between uploads of changed files
+ANSWER_SECONDS = 8.0  # timeout for the store's first response; its client would retry for minutes
+TRANSFER_SECONDS = 600.0  # timeout for a download and for the final upload
+RELEASE_SECONDS = 2.0  # timeout for releasing the lease, which otherwise simply expires
+RESULT = "result.json"  # written by benchmark runs
 
 logger = logging.getLogger(__name__)
 
 
 @contextmanager
-def mirrored(open_store: Callable[[], Store], folder: Path, shown: str) -> Iterator[None]:
-    """Fetch a run into ``folder``, and copy changes back while the block runs and when it ends.
+def mirrored(open_store: Callable[[], Store], folder: Path, label: str) -> Iterator[None]:
+    """Download a run into ``folder``, and upload changes while the block runs and when it exits.
 
-    A store that fails meanwhile costs a warning, and is tried again. ``shown`` names it in messages.
+    A store failure during the block is logged as a warning and retried. ``label`` names the store in
+    messages.
 
     Raises:
-        OutputError: the store cannot be reached or written, at the start or at the end.
-        CheckpointError: another process works on the run, or has taken it over.
+        OutputError: the store cannot be reached or written on entry or exit.
+        CheckpointError: another process is using the run, or has taken it over.
     """
-    with _errors(f"{shown}: cannot be opened"):
-        store = _within(ANSWER_SECONDS, open_store)
-    with closing(store), _leased(store, shown) as lease:
-        with _errors(f"{shown}: cannot be read"):
-            mirror = _within(TRANSFER_SECONDS, lambda: _Mirror(store, folder, lease))
+    with _as_output_error(f"{label}: cannot be opened"):
+        store = _with_timeout(ANSWER_SECONDS, open_store)
+    with closing(store), _leased(store, label) as lease:
+        with _as_output_error(f"{label}: cannot be read"):
+            mirror = _with_timeout(TRANSFER_SECONDS, lambda: _Mirror(store, folder, lease))
         try:
-            with _repeated(PUSH_SECONDS, mirror.push, shown):
+            with _run_periodically(PUSH_SECONDS, mirror.push, label):
                 yield
         finally:
-            _push_last(mirror, folder, shown)
+            _push_last(mirror, folder, label)
 
 
 def fetch(url: str, folder: Path) -> None:
     """Copy a run or a checkpoint from a URL into ``folder``; raise `OutputError` if that fails."""
-    with _errors(f"{url}: cannot be read"), closing(_within(ANSWER_SECONDS, lambda: Store(url))) as store:
-        if _within(ANSWER_SECONDS, lambda: store.read(CONFIG)) is None:
+    with (
+        _as_output_error(f"{url}: cannot be read"),
+        closing(_with_timeout(ANSWER_SECONDS, lambda: Store(url))) as store,
+    ):
+        if _with_timeout(ANSWER_SECONDS, lambda: store.read(CONFIG)) is None:
             raise CheckpointError(f"{url}: no such run or checkpoint")
-        fetched = _within(TRANSFER_SECONDS, lambda: _download(store, folder, _whole(store.names())))
+        fetched = _with_timeout(
+            TRANSFER_SECONDS, lambda: _download(store, folder, _complete_files(store.names()))
+        )
         for stale in _checkpoints(folder) - set(map(_checkpoint_of, fetched)):
             shutil.rmtree(folder / stale)
 
 
-def _push_last(mirror: _Mirror, folder: Path, shown: str) -> None:
-    """Upload the remaining changes. A slow store is waited for, since the folder may not outlive the job."""
-    where = f"the run is in {folder.absolute()}"
+def _push_last(mirror: _Mirror, folder: Path, label: str) -> None:
+    """Upload the remaining changes. Wait even for a slow store, since the folder may not outlive the job."""
+    local_note = f"the run is in {folder.absolute()}"
     pushed = _in_thread(lambda: mirror.push(last=True))
     if not wait([pushed], ANSWER_SECONDS).done:
-        logger.warning("%s: waiting for the last upload; Ctrl-C gives it up, and %s", shown, where)
-    with _errors(f"{shown}: cannot be written; {where}"):
+        logger.warning("%s: waiting for the last upload; press Ctrl-C to abandon it; %s", label, local_note)
+    with _as_output_error(f"{label}: cannot be written; {local_note}"):
         _result(pushed, TRANSFER_SECONDS)
 
 
 @contextmanager
-def _leased(store: Store, shown: str) -> Iterator[_Lease]:
+def _leased(store: Store, label: str) -> Iterator[_Lease]:
     """Hold the run's lease while the block runs."""
-    with _errors(f"{shown}: cannot be opened"):
-        lease = _Lease(store, shown)
+    with _as_output_error(f"{label}: cannot be opened"):
+        lease = _Lease(store, label)
     try:
-        with _repeated(RENEW_SECONDS, lease.renew, shown):
+        with _run_periodically(RENEW_SECONDS, lease.renew, label):
             yield lease
     finally:
         with suppress(OSError, CheckpointError):
-            _within(RELEASE_SECONDS, lease.release)
+            _with_timeout(RELEASE_SECONDS, lease.release)
 
 
 class _Lease:
-    """The right to write a run."""
+    """The exclusive right to write to a stored run."""
 
-    def __init__(self, store: Store, shown: str) -> None:
+    def __init__(self, store: Store, label: str) -> None:
         self._store = store
-        self._shown = shown
+        self._label = label
         self._owner = f"process {os.getpid()} on {socket.gethostname()}\n{secrets.token_hex(8)}\n".encode()
-        self._changing = threading.Lock()
+        self._write_lock = threading.Lock()
         self._released = False
-        found = _within(ANSWER_SECONDS, lambda: store.read(LEASE))
+        initial = _with_timeout(ANSWER_SECONDS, lambda: store.read(LEASE))
         stale = time.monotonic() + STALE_SECONDS
-        while found is not None and time.monotonic() < stale:
+        while initial is not None and time.monotonic() < stale:
             time.sleep(RENEW_SECONDS / 4)
-            if (now := _within(ANSWER_SECONDS, lambda: store.read(LEASE))) is None:
+            if (current := _with_timeout(ANSWER_SECONDS, lambda: store.read(LEASE))) is None:
                 break
-            if now != found:
+            if current != initial:
                 raise CheckpointError(
-                    f"{shown}: {_holder(now)} is working on this run: wait for it, or stop it"
+                    f"{label}: {_holder(current)} is working on this run: wait for it, or stop it"
                 )
-        _within(ANSWER_SECONDS, self._write)
+        _with_timeout(ANSWER_SECONDS, self._write)
 
     def _write(self) -> None:
         self._store.write(LEASE, self._owner + str(time.time()).encode())
 
     def check(self) -> None:
-        """Raise `CheckpointError` if another process has taken over, as it may after a long outage."""
-        found = self._store.read(LEASE)
-        if found is not None and not found.startswith(self._owner):
+        """Raise `CheckpointError` if another process has taken over, which can happen after an outage."""
+        lease = self._store.read(LEASE)
+        if lease is not None and not lease.startswith(self._owner):
             raise CheckpointError(
-                f"{self._shown}: {_holder(found)} has taken this run over; nothing more is stored"
+                f"{self._label}: {_holder(lease)} has taken over this run; uploads have stopped"
             )
 
     def renew(self) -> None:
-        with self._changing:
+        with self._write_lock:
             if not self._released:
                 self.check()
                 self._write()
 
     def release(self) -> None:
         self._released = True
-        with self._changing:  # a renewal under way would bring the lease back
+        with self._write_lock:  # a concurrent renewal would recreate the lease
             self.check()
             self._store.delete(LEASE)
 
@@ -147,116 +153,123 @@ def _holder(lease: bytes) -> str:
 
 
 class _Mirror:
-    """Keeps a store up to date with a folder, once the folder has what the store had."""
+    """Downloads a stored run into a folder, then keeps the store in sync with that folder."""
 
     def __init__(self, store: Store, folder: Path, lease: _Lease) -> None:
         self._store = store
         self._folder = folder
         self._lease = lease
-        self._pushing = threading.Lock()
+        self._push_lock = threading.Lock()
         self._finished = False
-        names = list(filter(_counts, store.names()))
-        whole = _whole(names)
-        if PROVENANCE in whole and barely_begun(whole):
-            whole = []  # its first upload was cut short
-        if whole and not self._continues_store():
+        names = list(filter(_is_run_file, store.names()))
+        complete = _complete_files(names)
+        if PROVENANCE in complete and barely_begun(complete):
+            complete = []  # the first upload was interrupted
+        if complete and not self._continues_store():
             aside = folder.rename(
                 folder.with_name(f"{folder.name}.replaced_{datetime.now():%Y%m%d_%H%M%S_%f}")
             )
-            logger.warning("The stored run is not the one that was here, which is now in %s", aside)
-        here = _checkpoints(folder)
-        ahead = max(here, default="") > max(map(_checkpoint_of, whole), default="")
-        kept = [name for name in whole if ahead and _checkpoint_of(name) in here]
-        wanted = [name for name in whole if not ahead or _checkpoint_of(name) not in {*here, ""}]
-        known = [*kept, *_download(store, folder, wanted)]
-        self._sent = {name: self._stamp(name) for name in known if (folder / name).exists()}
-        if PROVENANCE in names:  # never a folder of the user's
-            for partial in set(map(_checkpoint_of, names)) - set(map(_checkpoint_of, whole)) - {""}:
+            logger.warning("The local copy differs from the stored run and was moved to %s", aside)
+        local = _checkpoints(folder)
+        ahead = max(local, default="") > max(map(_checkpoint_of, complete), default="")
+        kept = [name for name in complete if ahead and _checkpoint_of(name) in local]
+        wanted = [name for name in complete if not ahead or _checkpoint_of(name) not in {*local, ""}]
+        synced = [*kept, *_download(store, folder, wanted)]
+        self._sent = {name: self._stamp(name) for name in synced if (folder / name).exists()}
+        if PROVENANCE in names:  # never delete from a folder that is not a run
+            for partial in set(map(_checkpoint_of, names)) - set(map(_checkpoint_of, complete)) - {""}:
                 store.delete(partial)
 
     def _continues_store(self) -> bool:
-        """Return whether the folder is empty, or knows every session that has worked on the stored run."""
+        """Return whether the folder is new, or its history includes every session of the stored run."""
         if not (self._folder / PROVENANCE).exists():
             return True
-        there = sessions_in(self._store.read(PROVENANCE) or b"")
-        return sessions_in((self._folder / PROVENANCE).read_bytes())[: len(there)] == there
+        stored = sessions_in(self._store.read(PROVENANCE) or b"")
+        return sessions_in((self._folder / PROVENANCE).read_bytes())[: len(stored)] == stored
 
     def _stamp(self, name: str) -> tuple[int, int]:
-        found = (self._folder / name).stat()
-        return found.st_size, found.st_mtime_ns
+        info = (self._folder / name).stat()
+        return info.st_size, info.st_mtime_ns
 
     def push(self, *, last: bool = False) -> None:
-        """Upload what has changed, the newest checkpoint first; then delete those that were pruned."""
+        """Upload changed files, newest checkpoint first, then delete pruned checkpoints from the store."""
         # A file that vanishes while the folder is listed ends this round, and the next one starts afresh.
-        with self._pushing, suppress(FileNotFoundError):
+        with self._push_lock, suppress(FileNotFoundError):
             if self._finished:
-                return  # a round that was overtaken by the last one: the folder may be half deleted by now
+                return  # the final upload already ran, and the folder may be partly deleted
             self._finished = last
             files = (path.relative_to(self._folder) for path in self._folder.rglob("*") if path.is_file())
-            now = {name: self._stamp(name) for name in (file.as_posix() for file in files) if _counts(name)}
+            now = {
+                name: self._stamp(name) for name in (file.as_posix() for file in files) if _is_run_file(name)
+            }
             if not any(name.endswith((MANIFEST, RESULT)) for name in now):
-                return  # the run may still be refused, or its folder was deleted
+                return  # the run may still fail validation, or its folder was deleted
             changed = [name for name in now if self._sent.get(name) != now[name]]
             pruned = set(map(_checkpoint_of, self._sent)) - set(map(_checkpoint_of, now)) - {""}
             if changed or pruned:
                 self._lease.check()
             loose = [name for name in changed if not _checkpoint_of(name) and name != RESULT]
-            for name in sorted(loose, key=lambda name: name != PROVENANCE):  # which marks the folder as a run
+            for name in sorted(loose, key=lambda name: name != PROVENANCE):  # the run's marker goes first
                 self._upload({name: now[name]})
             checkpoints = sorted(set(map(_checkpoint_of, changed)) - {""}, reverse=True)
-            sent = [self._upload({n: now[n] for n in now if _checkpoint_of(n) == one}) for one in checkpoints]
+            sent = [
+                self._upload({n: now[n] for n in now if _checkpoint_of(n) == folder})
+                for folder in checkpoints
+            ]
             for checkpoint in pruned if any(sent) or not sent else ():
-                self._forget(checkpoint)
-            if RESULT in changed:  # last: it vouches for the rest
+                self._delete_checkpoint(checkpoint)
+            if RESULT in changed:  # last, because it marks the run as complete
                 self._upload({RESULT: now[RESULT]})
 
     def _upload(self, stamps: dict[str, tuple[int, int]]) -> bool:
-        """Upload a file or a checkpoint, its manifest last; return False if it is gone."""
-        try:  # all at once: on a slow link, training prunes a checkpoint before it has arrived
+        """Upload a file or a checkpoint, its manifest last; return False if it no longer exists."""
+        try:  # read everything first: on a slow link, training may prune a checkpoint during its upload
             contents = {name: (self._folder / name).read_bytes() for name in stamps}
         except FileNotFoundError:
             return False
         for checkpoint in {_checkpoint_of(name) for name in stamps if name in self._sent} - {""}:
-            self._forget(checkpoint)  # it was written again, with its score
+            self._delete_checkpoint(checkpoint)  # it was rewritten to add its score
         for name in sorted(stamps, key=lambda name: name.endswith(MANIFEST)):
             self._store.write(name, contents[name])
             self._sent[name] = stamps[name]
         return True
 
-    def _forget(self, checkpoint: str) -> None:
+    def _delete_checkpoint(self, checkpoint: str) -> None:
         self._store.delete(f"{checkpoint}/{MANIFEST}")
         self._store.delete(checkpoint)
         self._sent = {name: stamp for name, stamp in self._sent.items() if _checkpoint_of(name) != checkpoint}
 
 
-def _whole(names: list[str]) -> list[str]:
-    """Return the files of a run, without those of checkpoints that lack their manifest."""
-    whole = {_checkpoint_of(name) for name in names if name.endswith(f"/{MANIFEST}")} | {""}
-    return [name for name in names if _counts(name) and _checkpoint_of(name) in whole]
+def _complete_files(names: list[str]) -> list[str]:
+    """Return the files of a run, excluding checkpoints that have no manifest."""
+    complete = {_checkpoint_of(name) for name in names if name.endswith(f"/{MANIFEST}")} | {""}
+    return [name for name in names if _is_run_file(name) and _checkpoint_of(name) in complete]
 
 
 def _download(store: Store, folder: Path, names: list[str]) -> list[str]:
-    """Download files, each checkpoint whole or not at all; return those that were still there."""
+    """Download files, each checkpoint atomically, and return the names of those that were downloaded."""
     fetched: list[str] = []
     for checkpoint in sorted(set(map(_checkpoint_of, names))):
-        own = [name for name in names if _checkpoint_of(name) == checkpoint]
-        found = {name: data for name in own if (data := store.read(name)) is not None}
-        if checkpoint and len(found) < len(own):
-            continue  # pruned meanwhile
-        if checkpoint and not _intact(checkpoint, found):
+        expected = [name for name in names if _checkpoint_of(name) == checkpoint]
+        contents = {name: data for name in expected if (data := store.read(name)) is not None}
+        if checkpoint and len(contents) < len(expected):
+            continue  # pruned in the meantime
+        if checkpoint and not _is_intact(checkpoint, contents):
             logger.warning("The stored %s is damaged, and is ignored", checkpoint)
             continue
         with (
-            atomic_directory(folder / checkpoint, replace=True) if checkpoint else nullcontext(folder) as into
+            atomic_directory(folder / checkpoint, replace=True)
+            if checkpoint
+            else nullcontext(folder) as target
         ):
-            for name, data in found.items():
-                atomic_write_bytes(into / PurePosixPath(name).relative_to(checkpoint), data)
-        fetched += found
+            for name, data in contents.items():
+                atomic_write_bytes(target / PurePosixPath(name).relative_to(checkpoint), data)
+        fetched += contents
     return fetched
 
 
-def _intact(checkpoint: str, files: dict[str, bytes]) -> bool:
-    """Return whether a checkpoint's files are those that its manifest lists."""
+def _is_intact(checkpoint: str, files: dict[str, bytes]) -> bool:
+    """Return whether a checkpoint's files match the hashes in its manifest."""
     try:
         listed = json.loads(files[f"{checkpoint}/{MANIFEST}"])["files"]
         return all(
@@ -270,34 +283,34 @@ def _checkpoints(folder: Path) -> set[str]:
     return {path.relative_to(folder).as_posix() for path in folder.glob(f"{FOLDER}/iteration_*")}
 
 
-def _counts(name: str) -> bool:
-    """Return whether a file belongs to a run: locks and what is half-written begin with a dot."""
+def _is_run_file(name: str) -> bool:
+    """Return whether a file belongs to the run; locks and partial files start with a dot and do not."""
     return not any(part.startswith(".") for part in PurePosixPath(name).parts)
 
 
 def _checkpoint_of(name: str) -> str:
-    """Return the checkpoint's folder that a file is in, or an empty string."""
+    """Return the checkpoint folder that contains a file, or an empty string."""
     parts = PurePosixPath(name).parts
     return "/".join(parts[:2]) if len(parts) > 2 and parts[0] == FOLDER else ""
 
 
 @contextmanager
-def _repeated(seconds: float, work: Callable[[], None], shown: str) -> Iterator[None]:
-    """Do work in a thread every so many seconds while the block runs; warn when it begins to fail.
+def _run_periodically(seconds: float, work: Callable[[], None], label: str) -> Iterator[None]:
+    """Call ``work`` in a thread every ``seconds`` while the block runs; warn once per series of failures.
 
-    Work that is under way when the block ends is not waited for.
+    Exiting the block does not wait for a call in progress.
     """
-    over = threading.Event()
+    stopped = threading.Event()
 
     def repeat() -> None:
         failing = False
-        while not over.wait(seconds):
+        while not stopped.wait(seconds):
             try:
                 work()
                 failing = False
             except (OSError, CheckpointError) as error:
-                if not failing and not over.is_set():
-                    retry = f"{shown}: {_first_line(error)}; trying again"
+                if not failing and not stopped.is_set():
+                    retry = f"{label}: {_first_line(error)}; trying again"
                     logger.warning("%s", error if isinstance(error, CheckpointError) else retry)
                 failing = True
 
@@ -305,16 +318,16 @@ def _repeated(seconds: float, work: Callable[[], None], shown: str) -> Iterator[
     try:
         yield
     finally:
-        over.set()
+        stopped.set()
 
 
-def _within(seconds: float, work: Callable[[], Result]) -> Result:
-    """Return the result of work that cannot be interrupted; raise `TimeoutError` if it takes too long."""
+def _with_timeout(seconds: float, work: Callable[[], Result]) -> Result:
+    """Run uninterruptible work in a thread; return its result, or raise `TimeoutError` after ``seconds``."""
     return _result(_in_thread(work), seconds)
 
 
 def _in_thread(work: Callable[[], Result]) -> Future[Result]:
-    """Start work in a thread that the process does not wait for at exit."""
+    """Start ``work`` in a daemon thread and return its future."""
     future: Future[Result] = Future()
 
     def run() -> None:
@@ -335,13 +348,13 @@ def _result(future: Future[Result], seconds: float) -> Result:
 
 
 @contextmanager
-def _errors(what: str) -> Iterator[None]:
+def _as_output_error(prefix: str) -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError, NotImplementedError) as error:
         if isinstance(error, CamacError) and not isinstance(error, OutputError):
             raise
-        raise OutputError(f"{what}: {_first_line(error)}") from error
+        raise OutputError(f"{prefix}: {_first_line(error)}") from error
 
 
 def _first_line(error: Exception) -> str:

@@ -1,4 +1,4 @@
-"""The folder of a run: configuration, metrics, and its checkpoints, the latest and the best."""
+"""The run directory: configuration, metrics, and the latest and best checkpoints."""
 
 from __future__ import annotations
 
@@ -39,20 +39,20 @@ from camac_dra.utils.schema import Config
 
 
 class CheckpointStore:
-    """A folder of checkpoints, of which the ``keep`` latest and the best are kept."""
+    """A folder of checkpoints that retains the best one and the ``keep`` most recent."""
 
     def __init__(self, folder: StrPath, keep: int) -> None:
         self.folder = Path(folder)
         self.keep = keep
 
     def save(self, checkpoint: Checkpoint) -> Path:
-        """Write a checkpoint, remove those no longer needed, and return its folder.
+        """Write a checkpoint, prune old ones, and return its folder.
 
-        One of the same iteration is replaced only where it was not evaluated yet and this one was: they hold
-        the same state.
+        An existing checkpoint of the same iteration holds the same state, so it is replaced only to add a
+        score.
 
         Raises:
-            OutputError: it cannot be written; those that were there are.
+            OutputError: the checkpoint cannot be written; existing checkpoints are preserved.
         """
         path = self.folder / f"{NAME}{checkpoint.iteration:06d}"
         exists = path.exists()
@@ -62,20 +62,20 @@ class CheckpointStore:
         return path
 
     def latest(self) -> Path | None:
-        """Return the folder of the latest checkpoint, None where there is none."""
+        """Return the folder of the latest checkpoint, or None if there are no checkpoints."""
         return next(reversed(checkpoints_in(self.folder)), None)
 
     def best(self) -> Manifest | None:
-        """Return the checkpoint of the highest score, None where none was evaluated."""
+        """Return the manifest of the highest-scoring checkpoint, or None if none was evaluated."""
         return best_in(self.folder)
 
     def recover(self) -> None:
-        """Bring back a checkpoint that a crash left renamed aside while it was being replaced."""
+        """Restore any checkpoint whose replacement was interrupted by a crash."""
         for aside in self.folder.glob(f".*{REPLACED}"):
             recover_directory(self.folder / aside.name.removeprefix(".").removesuffix(REPLACED))
 
     def prune(self) -> None:
-        """Remove all but the latest ``keep`` and the best, and what crashes left half-written."""
+        """Remove partial checkpoints, and all complete ones except the best and the ``keep`` most recent."""
         paths = checkpoints_in(self.folder)
         best = self.best()
         kept = {*paths[-self.keep :], *([] if best is None else [best.path])}
@@ -87,7 +87,7 @@ class CheckpointStore:
                 raise OutputError(f"{path}: an old checkpoint cannot be removed: {error.strerror}") from error
 
     def set_aside_after(self, iteration: int) -> list[Path]:
-        """Move checkpoints later than ``iteration`` into a folder of their own; return where they are now."""
+        """Move checkpoints later than ``iteration`` into a separate folder, and return their new paths."""
         later = [path for path in checkpoints_in(self.folder) if int(path.name[len(NAME) :]) > iteration]
         if not later:
             return []
@@ -108,25 +108,25 @@ LOCK = ".lock"
 COMPARISON = "comparison.json"
 COMPARISON_TEXT = "comparison.txt"
 REPORT = "report.html"
-MOST_NAMES = 1000
+MAX_NAME_ATTEMPTS = 1000
 
 
 class RunDirectory:
     """A run's folder, locked until ``close``."""
 
-    def __init__(self, path: Path, keep_checkpoints: int = 1, made: Sequence[Path] = ()) -> None:
-        """``made`` are the folders around it that were made for it, the innermost first."""
+    def __init__(self, path: Path, keep_checkpoints: int = 1, created: Sequence[Path] = ()) -> None:
+        """Lock the folder. ``created`` lists the parent folders created for it, innermost first."""
         self.path = path
-        self._made = made
+        self._created = created
         self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
         self._lock: IO[str] | None = hold(path)
 
     @classmethod
     def create(cls, config: Config) -> RunDirectory:
-        """Make the folder of a new run under ``training.output_dir``.
+        """Create the folder of a new run under ``training.output_dir``.
 
         Raises:
-            ConfigurationError: ``training.name`` is no folder's name, or there is a run of that name.
+            ConfigurationError: ``training.name`` is not a valid folder name, or is already taken.
             OutputError: the folder cannot be written, or the disk is full.
         """
         training = config.training
@@ -136,21 +136,22 @@ class RunDirectory:
                 f"training.output_dir: must be the path of a folder, got {training.output_dir!r}"
             )
         name = check_name(training.name or f"{datetime.now():%Y%m%d_%H%M%S}_seed{training.seed}")
-        made = [folder for folder in (parent, *parent.parents) if not folder.exists()]
+        created = [folder for folder in (parent, *parent.parents) if not folder.exists()]
         try:
             path = _make_folder(parent, name, exact=training.name is not None)
             writable_directory(path)
         except BaseException:
-            _remove_empty(made)
+            _remove_empty(created)
             raise
-        return cls(path, training.keep_checkpoints, made)
+        return cls(path, training.keep_checkpoints, created)
 
     @classmethod
     def open(cls, path: Path) -> RunDirectory:
-        """Take up the folder of a run that was begun before.
+        """Open and lock the folder of an existing run.
 
         Raises:
-            OutputError: it cannot be written, or another process is at it.
+            OutputError: the folder cannot be written.
+            CheckpointError: another process is using it.
         """
         writable_directory(path)
         run = cls(path)
@@ -166,26 +167,26 @@ class RunDirectory:
         FileHandler.save(metrics, self.path / METRICS)
 
     def add_provenance(self, record: dict[str, Any]) -> None:
-        """Add a record to ``provenance.json``: one for every session that worked on this run."""
+        """Append a session's record to ``provenance.json``."""
         path = self.path / PROVENANCE
         sessions = sessions_in(path.read_bytes() if path.exists() else b"")
         FileHandler.save({"sessions": [*sessions, record]}, path)
 
     def discard(self) -> None:
-        """Remove the folder, and those that were made for it."""
+        """Remove the folder, and any parent folders that were created for it."""
         self.close()
         shutil.rmtree(self.path, ignore_errors=True)
-        _remove_empty(self._made)
+        _remove_empty(self._created)
 
     def close(self) -> None:
-        """Let other processes have the folder."""
+        """Release the lock on the folder."""
         if self._lock is not None:
             self._lock.close()
             self._lock = None
 
 
 def sessions_in(provenance: bytes) -> list[dict[str, Any]]:
-    """Return the records in the content of a ``provenance.json``; none if it is damaged."""
+    """Parse the session records of a ``provenance.json``; return an empty list if it is damaged."""
     try:
         return [*json.loads(provenance)["sessions"]]
     except (ValueError, KeyError, TypeError):
@@ -193,38 +194,40 @@ def sessions_in(provenance: bytes) -> list[dict[str, Any]]:
 
 
 def barely_begun(names: Iterable[str]) -> bool:
-    """Return whether files, by relative name, are only what a run writes before its first checkpoint."""
+    """Return whether all relative file ``names`` are files that a run writes before its first checkpoint."""
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 
 
 def check_name(name: str) -> str:
-    """Return the name of a run; raise `ConfigurationError` if it is not that of a folder."""
+    """Return the run name unchanged; raise `ConfigurationError` if it is not a valid folder name."""
     if not re.fullmatch(r"[\w][\w.+=@ -]*", name):
         raise ConfigurationError(
-            f"training.name: must be the name of a folder (letters, digits, and . + = @ - inside), "
-            f"got {name!r}"
+            f"training.name: must be the name of a folder (letters and digits, and . + = @ - after the "
+            f"first character), got {name!r}"
         )
     return name
 
 
 def _remove_empty(folders: Sequence[Path]) -> None:
-    """Remove folders, the innermost first, unless somebody has put something into them."""
+    """Remove folders, innermost first, stopping at the first that is not empty."""
     with suppress(OSError):
         for folder in folders:
             folder.rmdir()
 
 
 def run_of(path: StrPath) -> Path | None:
-    """Return the folder of the run that is there, or whose checkpoint this is; None where there is none."""
-    given = Path(path)
+    """Return the run directory for the path of a run or of one of its checkpoints, or None."""
+    candidate = Path(path)
     store = Path(path).resolve().parent
-    folders = [given, store.parent] if store.name == FOLDER else [given]
-    return next((one for one in folders if (one / CONFIG).is_file() and (one / FOLDER).is_dir()), None)
+    folders = [candidate, store.parent] if store.name == FOLDER else [candidate]
+    return next(
+        (folder for folder in folders if (folder / CONFIG).is_file() and (folder / FOLDER).is_dir()), None
+    )
 
 
 def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
-    """Make a new folder of that name; where it is ours to choose, add a number to one that is taken."""
-    for number in range(1, MOST_NAMES):
+    """Create a folder called ``name``; if it exists and ``exact`` is false, append a number."""
+    for number in range(1, MAX_NAME_ATTEMPTS):
         path = parent / (name if number == 1 else f"{name}_{number}")
         try:
             path.mkdir(parents=True)
@@ -232,26 +235,26 @@ def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
             if path.is_dir() and not exact:
                 continue
             if not path.exists() or not path.is_dir():
-                raise OutputError(f"{path}: cannot be made, since a file is in its way") from None
+                raise OutputError(f"{path}: cannot be created, because a file has that name") from None
             raise ConfigurationError(
-                f"training.name: there is a run {name!r} in {parent} already: choose another name, "
-                f"or continue it: resume {path}"
+                f"training.name: a run named {name!r} already exists in {parent}. Choose another name, "
+                f"or continue it with: resume {path}"
             ) from None
         except OSError as error:
             raise OutputError(
-                f"{path}: the run's folder cannot be made: {error.strerror}; "
-                "choose another place with --training.output_dir or --storage"
+                f"{path}: the run's folder cannot be created: {error.strerror}; "
+                "choose another location with --training.output_dir or --storage"
             ) from error
         return path
-    raise OutputError(f"{parent}: has {MOST_NAMES} runs named {name} already")
+    raise OutputError(f"{parent}: already has {MAX_NAME_ATTEMPTS} runs named {name}")
 
 
 def hold(path: Path) -> IO[str]:
-    """Hold a folder until the file is closed, or until this process ends, however it ends.
+    """Lock a folder until the returned file is closed or this process exits, even by a crash.
 
     Raises:
         OutputError: the folder cannot be written.
-        CheckpointError: another process holds it.
+        CheckpointError: another process holds the lock.
     """
     try:
         file = (path / LOCK).open("a", encoding="utf-8")
@@ -269,7 +272,7 @@ def hold(path: Path) -> IO[str]:
 
 
 def kept_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str, Any]]:
-    """Return the configuration by section, as JSON gives it back, without these settings of ``training``."""
+    """Return the JSON form of the configuration by section, without the ``left_out`` training settings."""
     data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
     for name in left_out:
         del data["training"][name]
@@ -277,7 +280,10 @@ def kept_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str
 
 
 def refuse_other_settings(folder: Path, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:
-    """Refuse to go on in a folder with other settings than it was begun with, both by section and name."""
+    """Raise `ConfigurationError` if the settings differ from those that the folder was started with.
+
+    Both mappings are keyed by section, then by setting name.
+    """
     differing = [
         f"{section}.{name}"
         for section, values in now.items()
@@ -286,6 +292,6 @@ def refuse_other_settings(folder: Path, before: Mapping[str, Any], now: Mapping[
     ]
     if differing:
         raise ConfigurationError(
-            f"{folder}: was begun with other settings, which differ in {', '.join(differing)}: give "
-            "those, or choose another folder"
+            f"{folder}: was started with other settings, which differ in {', '.join(differing)}. Use the "
+            "original values, or choose another folder"
         )

@@ -1,8 +1,8 @@
-"""Calls to a remote store run in child processes, so that they can be given up.
+"""Child processes that make the calls to a remote store, so that those calls can be aborted.
 
 PyArrow cannot cancel a call, and a process cannot exit during one: PyArrow's exit handler waits for the lock
 that S3 calls hold (``S3ClientFinalizer::Finalize`` in Arrow's ``s3fs.cc``), and its thread pool waits for
-uploads and listings. A silent store keeps a call going for minutes.
+uploads and listings. A call to an unresponsive store blocks for minutes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from camac_dra.training.runs import store_worker
 class StoreProcesses:
     """Runs the methods of an `ArrowFolder` at a URL, with one process for each concurrent call.
 
-    Processes are reused, and a lost one is replaced. They end with `close`, or with this process.
+    Processes are reused, and replaced if they die. They exit on `close`, or when this process does.
     """
 
     def __init__(self, url: str) -> None:
@@ -37,10 +37,10 @@ class StoreProcesses:
             raise
 
     def call(self, method: str, *arguments: object) -> Any:
-        """Return the method's result, or raise its error; raise `OSError` if its process is lost."""
-        worker = self._take()
+        """Return the method's result, or raise its error; raise `OSError` if the worker process dies."""
+        worker = self._acquire()
         try:
-            reply = worker.ask((self._url, method, arguments))
+            reply = worker.send((self._url, method, arguments))
         except BaseException:
             worker.close()  # its reply must not reach the next caller
             raise
@@ -51,13 +51,13 @@ class StoreProcesses:
         return reply
 
     def close(self) -> None:
-        """End the processes at once; calls under way, and later ones, raise `OSError`."""
+        """Kill the processes; pending and later calls raise `OSError`."""
         with self._lock:
             self._closed = True
         for worker in self._workers:
             worker.close()
 
-    def _take(self) -> _Worker:
+    def _acquire(self) -> _Worker:
         with self._lock:
             if self._closed:
                 raise OSError("the store is closed")
@@ -76,7 +76,7 @@ class _Worker:
 
     def __init__(self) -> None:
         self._process = subprocess.Popen(
-            [sys.executable, "-P", store_worker.__file__],  # -P: its neighbours must not shadow other modules
+            [sys.executable, "-P", store_worker.__file__],  # -P: its folder must not shadow other modules
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             start_new_session=True,  # out of reach of the terminal's Ctrl-C and hangup
@@ -88,7 +88,7 @@ class _Worker:
     def alive(self) -> bool:
         return self._process.poll() is None
 
-    def ask(self, request: object) -> Any:
+    def send(self, request: object) -> Any:
         try:
             pickle.dump(request, self._requests)
             self._requests.flush()

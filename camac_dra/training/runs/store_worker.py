@@ -1,6 +1,6 @@
-"""PyArrow's calls on a store, and the program that makes them for `StoreProcesses`.
+"""PyArrow file operations on a store, and the worker script that runs them for `StoreProcesses`.
 
-It runs as a script and imports nothing of the package, which would triple its start-up time.
+The script does not import this package, which would triple its start-up time.
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ from typing import Any, BinaryIO
 
 
 class ArrowFolder:
-    """The files below a URL or an absolute path, reached from this process; see `Store`."""
+    """The files below a URL or an absolute path, accessed in this process; see `Store`."""
 
-    def __init__(self, place: str, *, is_url: bool) -> None:
-        from pyarrow import fs  # which every command would otherwise wait for
+    def __init__(self, location: str, *, is_url: bool) -> None:
+        from pyarrow import fs  # imported late, to keep command start-up fast
 
-        self._fs, root = fs.FileSystem.from_uri(place) if is_url else (fs.LocalFileSystem(), place)
+        self._fs, root = fs.FileSystem.from_uri(location) if is_url else (fs.LocalFileSystem(), location)
         self.root = root.rstrip("/")
-        self._everything = fs.FileSelector(self.root, allow_not_found=True, recursive=True)
+        self._selector = fs.FileSelector(self.root, allow_not_found=True, recursive=True)
 
     def names(self) -> list[str]:
-        """Return the names of all files, except names that would lead out of a folder."""
-        found = self._fs.get_file_info(self._everything)
-        names = [info.path[len(self.root) + 1 :] for info in found if info.is_file]
+        """Return the names of all files, except those that would escape the target folder."""
+        entries = self._fs.get_file_info(self._selector)
+        names = [info.path[len(self.root) + 1 :] for info in entries if info.is_file]
         return [name for name in names if not PurePath(name).anchor and ".." not in PurePath(name).parts]
 
     def read(self, name: str) -> bytes | None:
@@ -46,7 +46,7 @@ class ArrowFolder:
             file.write(data)
 
     def delete(self, name: str) -> None:
-        """Delete a file or a folder, if it is there."""
+        """Delete a file or a folder, if it exists."""
         path = f"{self.root}/{name}"
         with suppress(FileNotFoundError):
             (self._fs.delete_file if self._fs.get_file_info(path).is_file else self._fs.delete_dir)(path)
@@ -67,7 +67,7 @@ def _serve(requests: queue.SimpleQueue[Any], replies: BinaryIO) -> None:
 
 
 def _receive(source: BinaryIO, requests: queue.SimpleQueue[Any]) -> None:
-    """Queue the parent's requests, and end the process with the parent, even during a call."""
+    """Queue the parent's requests, and exit when the parent does, even during a call."""
     try:
         while True:
             requests.put(pickle.load(source))

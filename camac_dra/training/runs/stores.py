@@ -1,4 +1,4 @@
-"""Remote folders: S3, Google Cloud Storage, and whatever else PyArrow opens."""
+"""Remote folders on S3, Google Cloud Storage, or any other file system that PyArrow supports."""
 
 from __future__ import annotations
 
@@ -16,51 +16,51 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes
 
 
-def is_url(place: str) -> bool:
-    """Return whether a place is a URL rather than a path."""
-    return re.match(r"[A-Za-z][A-Za-z0-9+.-]+://", place) is not None
+def is_url(location: str) -> bool:
+    """Return whether a location is a URL rather than a path."""
+    return re.match(r"[A-Za-z][A-Za-z0-9+.-]+://", location) is not None
 
 
 def url_below(url: str, name: str) -> str:
-    """Return the URL of an entry of a folder, with the folder's options."""
+    """Append ``name`` to the path of a folder's URL, keeping the query string."""
     base, mark, options = url.partition("?")
     return f"{base.rstrip('/')}/{name}{mark}{options}"
 
 
 def refuse_password(url: str, option: str) -> None:
-    """Raise `ConfigurationError` if a URL has a password, which a run would record with its command."""
+    """Raise `ConfigurationError` if a URL contains credentials, which a run would record with its command."""
     if re.match(r"[^/]*//[^/?]*:[^?]*@", url) or re.search(
         r"(?i)[?&][\w-]*(sig|token|secret|key|password)", url
     ):
         raise ConfigurationError(
             f"{option}: must not contain keys, since runs record their command; set AWS_ACCESS_KEY_ID and "
-            "AWS_SECRET_ACCESS_KEY, or the like for your storage"
+            "AWS_SECRET_ACCESS_KEY, or your storage provider's equivalent"
         )
 
 
 def working_copy(url: str, folder: str) -> Path:
-    """Return the place under ``folder`` for a local copy of what a URL names: ``runs/s3/bucket/prefix``."""
+    """Return the path under ``folder`` for the local copy of a URL, such as ``runs/s3/bucket/prefix``."""
     parts = urlsplit(url)
     names = [parts.scheme, parts.netloc, *parts.path.split("/")]
-    if sys.platform == "win32":  # HOST:PORT is no folder's name there, and C: would restart the path
+    if sys.platform == "win32":  # HOST:PORT is not a valid folder name, and C: would restart the path
         names = [re.sub(r'[<>:"|?*\\]', "_", name) for name in names]
     return Path(folder).joinpath(*(name for name in names if name not in ("", ".", "..")))
 
 
 class Store:
-    """The files below a URL or an absolute path, by their relative names. Methods raise `OSError`.
+    """The files below a URL or an absolute path, addressed by relative name. Methods raise `OSError`.
 
-    A file is written whole or not at all. A call that is under way never delays the exit of the process.
+    Writes are atomic. A call in progress never delays process exit.
     """
 
-    def __init__(self, place: str) -> None:
-        """Open it; raise `ValueError` for a URL that PyArrow does not know."""
-        remote = is_url(place) and not place.startswith("file:")
-        self._backend = StoreProcesses(place) if remote else _LocalFolder(place)
+    def __init__(self, location: str) -> None:
+        """Open the store; raise `ValueError` for a URL that PyArrow does not support."""
+        remote = is_url(location) and not location.startswith("file:")
+        self._backend = StoreProcesses(location) if remote else _LocalFolder(location)
         weakref.finalize(self, self._backend.close)  # at exit, at the latest
 
     def names(self) -> list[str]:
-        """Return the names of all files, at any depth, except names that would lead out of a folder."""
+        """Return the names of all files, at any depth, except those that would escape the target folder."""
         return self._call("names")
 
     def read(self, name: str) -> bytes | None:
@@ -72,11 +72,11 @@ class Store:
         self._call("write", name, data)
 
     def delete(self, name: str) -> None:
-        """Delete a file, or a folder with all that is in it, if it is there."""
+        """Delete a file, or a folder and its contents, if it exists."""
         self._call("delete", name)
 
     def close(self) -> None:
-        """Give up the calls to a remote store that are under way, and refuse later ones."""
+        """Abort pending calls to a remote store, and reject later ones."""
         self._backend.close()
 
     def _call(self, method: str, *arguments: object) -> Any:
@@ -84,10 +84,10 @@ class Store:
 
 
 class _LocalFolder(ArrowFolder):
-    """A folder of this machine, which needs no other process."""
+    """A local folder, accessed without a worker process."""
 
-    def __init__(self, place: str) -> None:
-        super().__init__(place, is_url=is_url(place))
+    def __init__(self, location: str) -> None:
+        super().__init__(location, is_url=is_url(location))
 
     def write(self, name: str, data: bytes) -> None:
         atomic_write_bytes(os.path.join(self.root, name), data)
@@ -96,12 +96,12 @@ class _LocalFolder(ArrowFolder):
         return getattr(self, method)(*arguments)
 
     def close(self) -> None:
-        """Do nothing: no call is left to give up."""
+        """Do nothing: there are no pending calls to abort."""
 
 
 class StoreHost:
-    """Works on stores for processes on other machines, as a Ray actor. It is here so as not to load torch."""
+    """A Ray actor that accesses stores for other machines. Defined here to avoid importing torch."""
 
-    def call(self, place: str, method: str, *arguments: object) -> object:
-        """Return what a method of the `Store` at ``place`` returns."""
-        return getattr(Store(place), method)(*arguments)
+    def call(self, location: str, method: str, *arguments: object) -> object:
+        """Call a method of the `Store` at ``location`` and return its result."""
+        return getattr(Store(location), method)(*arguments)

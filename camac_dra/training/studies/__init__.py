@@ -1,1 +1,1 @@
-"""Many trainings: hyperparameter search, and benchmarks over problems and seeds."""
+"""Studies over many runs: hyperparameter search, and benchmarks across scenarios and seeds."""

@@ -1,12 +1,12 @@
-"""Algorithms on several problems, over several seeds: a grid of runs side by side on Ray.
+"""Benchmarks: a grid of algorithms, scenarios and seeds, run in parallel on Ray.
 
 ::
 
-    DIR/runs/SCENARIO_ALGORITHM_seedN/   a run as any other, and in result.json what its best policy reached
-    DIR/runs/SCENARIO_rules/             the same for what needs no training: simple rules and the optimum
-    DIR/tune/                            what Ray Tune writes on the way; nothing is read from it
+    DIR/runs/SCENARIO_ALGORITHM_seedN/   an ordinary run, plus its best policy's metrics in result.json
+    DIR/runs/SCENARIO_rules/             the results of the baselines: simple rules and the optimum
+    DIR/tune/                            Ray Tune's working files, which are never read back
 
-Whatever has its result.json is not done again, and a run that was stopped goes on from its latest checkpoint.
+Runs that have a result.json are skipped, and an interrupted run resumes from its latest checkpoint.
 """
 
 from __future__ import annotations
@@ -53,28 +53,29 @@ from camac_dra.utils.shipping import data_files
 RUNS = "runs"
 TUNE = "tune"
 RESULT = "result.json"
-OWN = "own"  # the algorithm that a scenario's configuration names
-RULES = "rules"  # what needs no training
-MOST_SEEDS = 1000
-RETRIES = 2  # of a run on a cluster, whose node may be lost
-SET_HERE = {
+OWN = "own"  # the algorithm in the scenario's own configuration
+RULES = "rules"  # the baselines, which need no training
+MAX_SEEDS = 1000
+RETRIES = 2  # per run on a cluster, where a node may fail
+_RESERVED_SETTINGS = {
     "model.type": "--algorithms",
     "training.seed": "--seeds",
     "training.name": "--output",
     "training.output_dir": "--output",
 }
-KEPT = ("output_dir", "evaluation_episodes", "evaluation_seed", "evaluation_time_limit")  # of a scenario
-LOGGERS = {  # of Ray Tune, by package: the class, its argument for the project, and the variable that sets it
+# The scenario's training settings that apply to every algorithm.
+_SCENARIO_SETTINGS = ("output_dir", "evaluation_episodes", "evaluation_seed", "evaluation_time_limit")
+LOGGERS = {  # Ray Tune's loggers by package: class, project argument, and its environment variable
     "wandb": ("WandbLoggerCallback", "project", "WANDB_PROJECT"),
     "mlflow": ("MLflowLoggerCallback", "experiment_name", "MLFLOW_EXPERIMENT_NAME"),
 }
 
-Say = Callable[[str], None]
+Log = Callable[[str], None]
 
 
 @dataclass(frozen=True)
 class Run:
-    """One place of the grid: an algorithm on a scenario with a seed, or the rules, which have none."""
+    """One grid point: an algorithm, scenario and seed, or a scenario's baselines, which have no seed."""
 
     scenario: str
     algorithm: str
@@ -83,17 +84,17 @@ class Run:
 
     @property
     def name(self) -> str:
-        """Return the name of its folder."""
+        """The name of the run's folder."""
         seed = "" if self.seed is None else f"_seed{self.seed}"
         return f"{self.scenario}_{self.algorithm}{seed}"
 
     @property
     def path(self) -> Path:
-        """Return its folder."""
+        """The run's folder."""
         return Path(self.config.training.output_dir) / self.name
 
     def result(self) -> dict[str, Any] | None:
-        """Return what came of it, None where it is not over."""
+        """Return the run's result, or None if it has not finished."""
         path = self.path / RESULT
         return FileHandler.load(path) if path.exists() else None
 
@@ -105,143 +106,144 @@ def grid(
     folder: Path,
     overrides: Mapping[str, Any],
     size: str | None = None,
-    say: Say = lambda text: None,
+    log: Log = lambda text: None,
     *,
     on_cluster: bool = False,
 ) -> list[Run]:
-    """Return all runs, of each scenario the rules first. What cannot play a scenario is said and left out.
+    """Return all runs, each scenario's baselines first. Incompatible algorithms are logged and skipped.
 
     Args:
-        scenarios: names of our configurations, or files.
+        scenarios: names of built-in configurations, or paths of configuration files.
         algorithms: values of ``model.type``, or ``own``.
-        seeds: how many of each, from 0.
-        folder: of the benchmark.
-        overrides: settings by dotted path, the same for all.
-        size: of all scenarios, see `build_config`.
-        say: is told what is left out, and why.
-        on_cluster: whether the runs will be on a cluster, so that this machine needs no GPU.
+        seeds: number of seeds per algorithm and scenario, counted from 0.
+        folder: the benchmark's output folder.
+        overrides: settings by dotted path, applied to all runs.
+        size: size preset for all scenarios, see `build_config`.
+        log: called with a message for each skipped combination.
+        on_cluster: whether the runs execute on a cluster, in which case this machine needs no GPU.
 
     Raises:
-        ConfigurationError: a scenario, an algorithm or a setting is wrong, or none fits the other.
+        ConfigurationError: a scenario, algorithm or setting is invalid, or no algorithm fits any scenario.
     """
-    if not 1 <= seeds <= MOST_SEEDS:
-        raise ConfigurationError(f"--seeds: must be from 1 to {MOST_SEEDS}, got {seeds}")
-    for name in SET_HERE.keys() & overrides.keys():
-        raise ConfigurationError(f"--{name}: is set by the benchmark itself, see {SET_HERE[name]}")
+    if not 1 <= seeds <= MAX_SEEDS:
+        raise ConfigurationError(f"--seeds: must be from 1 to {MAX_SEEDS}, got {seeds}")
+    for name in _RESERVED_SETTINGS.keys() & overrides.keys():
+        raise ConfigurationError(f"--{name}: is set by the benchmark itself, see {_RESERVED_SETTINGS[name]}")
     for algorithm in algorithms:
-        build_config({"model": {} if algorithm == OWN else {"type": algorithm}})  # is there such a one?
-    _refuse_names([Path(scenario).stem for scenario in scenarios])
+        build_config({"model": {} if algorithm == OWN else {"type": algorithm}})  # validates the name
+    _check_scenario_names([Path(scenario).stem for scenario in scenarios])
     runs = []
-    unfit = []
+    incompatible = []
     for scenario in scenarios:
         place = {"training.output_dir": str((folder / RUNS).resolve())}
-        own = build_config(scenario, {**overrides, **place}, size)
+        base = build_config(scenario, {**overrides, **place}, size)
         name = Path(scenario).stem
-        prove(own, gpu_elsewhere=on_cluster)
-        fitting = []
+        prove(base, gpu_elsewhere=on_cluster)
+        compatible = []
         for algorithm in algorithms:
             try:
-                config = _with_algorithm(own, algorithm, scenario, {**overrides, **place}, size)
+                config = _with_algorithm(base, algorithm, scenario, {**overrides, **place}, size)
                 prove(config, gpu_elsewhere=on_cluster)
             except CamacError as error:
-                unfit.append(f"{algorithm} does not fit {name}: {error}")
+                incompatible.append(f"{algorithm} does not fit {name}: {error}")
                 continue
-            fitting += [
+            compatible += [
                 Run(name, algorithm, seed, config.with_value("training.seed", seed)) for seed in range(seeds)
             ]
-        runs += [Run(name, RULES, None, own), *fitting] if fitting else []
+        runs += [Run(name, RULES, None, base), *compatible] if compatible else []
     if not runs:
         raise ConfigurationError(
-            "\n  ".join(["--algorithms: must fit a scenario:", *(unfit or ["got none"])])
+            "\n  ".join(["--algorithms: must fit a scenario:", *(incompatible or ["got none"])])
         )
-    for line in unfit:
-        say(f"Left out: {line}")
+    for line in incompatible:
+        log(f"Left out: {line}")
     return runs
 
 
-def _refuse_names(names: Sequence[str]) -> None:
-    """Raise `ConfigurationError` where there are none, or runs would share a folder or could have none."""
+def _check_scenario_names(names: Sequence[str]) -> None:
+    """Raise `ConfigurationError` unless there is at least one name and all are distinct folder names."""
     if not names:
         raise ConfigurationError("--scenarios: must name at least one, got none")
     if wrong := [name for name in names if names.count(name) > 1 or not re.fullmatch(r"\w[\w.+=@-]*", name)]:
         raise ConfigurationError(
-            "--scenarios: files must have names of their own, of letters, digits, and . + = @ - inside, got "
-            f"{wrong[0]!r}"
+            "--scenarios: file names must be distinct and consist of letters, digits and . + = @ -, "
+            f"starting with a letter or digit, got {wrong[0]!r}"
         )
 
 
 def _with_algorithm(
-    own: Config, algorithm: str, scenario: str, overrides: Mapping[str, Any], size: str | None
+    base: Config, algorithm: str, scenario: str, overrides: Mapping[str, Any], size: str | None
 ) -> Config:
-    """Return a scenario's configuration, ``own``, with another algorithm and the settings that suit that one.
+    """Return the scenario's ``base`` configuration, switched to another algorithm.
 
-    They are those of our file of its name, or defaults; episodes are judged as before.
+    The algorithm's settings come from the built-in configuration of the same name, or else the defaults.
+    The evaluation episodes stay the same.
     """
-    if algorithm in (OWN, own.model.type):
-        return own
-    known = read_config_file(SHIPPED[algorithm])[0] if algorithm in SHIPPED else {}
-    kept = {name: getattr(own.training, name) for name in KEPT}
+    if algorithm in (OWN, base.model.type):
+        return base
+    defaults = read_config_file(SHIPPED[algorithm])[0] if algorithm in SHIPPED else {}
+    kept = {name: getattr(base.training, name) for name in _SCENARIO_SETTINGS}
     others = {
-        "model": {**known.get("model", {}), "type": algorithm},
-        "training": {**known.get("training", {}), **kept},
+        "model": {**defaults.get("model", {}), "type": algorithm},
+        "training": {**defaults.get("training", {}), **kept},
     }
     return build_config(scenario, {**others, **overrides}, size)
 
 
 def carry_out(
-    runs: Sequence[Run], folder: Path, loggers: Sequence[Callback], say: Say, address: str | None = None
+    runs: Sequence[Run], folder: Path, loggers: Sequence[Callback], log: Log, address: str | None = None
 ) -> dict[str, str]:
-    """Carry out what is left of the runs, side by side, as far as Ray has cores; return why some failed.
+    """Execute the unfinished runs in parallel on Ray, and return an error message for each failed run.
 
-    Ray is that at ``address``, or one started here.
+    Connects to the cluster at ``address``, or starts Ray locally.
 
     Raises:
-        ConfigurationError: a run of that name was begun with other settings.
-        CheckpointError: another process is working in the folder.
-        KeyboardInterrupt: it was stopped; called again, it goes on.
+        ConfigurationError: an existing run of the same name was started with other settings.
+        CheckpointError: another process is using the folder.
+        KeyboardInterrupt: the benchmark was interrupted; calling this again resumes it.
     """
     for run in runs:
         if (run.path / CONFIG).exists():
             both = build_config(run.path / CONFIG), run.config
-            refuse_other_settings(run.path, *(kept_settings(one, ("name", "output_dir")) for one in both))
-    left = {run.name: run for run in runs if run.result() is None}
-    if len(left) < len(runs):
-        say(f"{len(runs) - len(left)} of {len(runs)} runs are done already")
-    if not left:
+            refuse_other_settings(run.path, *(kept_settings(item, ("name", "output_dir")) for item in both))
+    pending = {run.name: run for run in runs if run.result() is None}
+    if len(pending) < len(runs):
+        log(f"{len(runs) - len(pending)} of {len(runs)} runs are done already")
+    if not pending:
         return {}
-    os.environ.setdefault("TUNE_DISABLE_AUTO_CALLBACK_LOGGERS", "1")  # each run has files of its own
+    os.environ.setdefault("TUNE_DISABLE_AUTO_CALLBACK_LOGGERS", "1")  # runs write their own logs
     grid_points = [
         {"name": name, "scenario": run.scenario, "algorithm": run.algorithm, "seed": run.seed}
-        for name, run in left.items()
+        for name, run in pending.items()
     ]
-    most = max(run.config.training.num_workers for run in left.values())
-    files = [file for run in left.values() for file in data_files(run.config)]
+    max_workers = max(run.config.training.num_workers for run in pending.values())
+    files = [file for run in pending.values() for file in data_files(run.config)]
     with ExitStack() as stack:
-        stack.enter_context(ray_session(max(available_cores() - 1, most), address, files))
+        stack.enter_context(ray_session(max(available_cores() - 1, max_workers), address, files))
         shared = None
         if address is not None:
-            largest = max(left.values(), key=lambda run: run.config.training.num_workers).config
+            largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config
             wait_for_room(resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers")
             shared = stack.enter_context(closing(SharedFolder()))
         stack.enter_context(hold(writable_directory(folder)))
-        configs = {name: as_yaml(run.config) for name, run in left.items()}
+        configs = {name: as_yaml(run.config) for name, run in pending.items()}
         work = partial(carry_out_one, configs=configs, shared=shared)
-        work.__name__ = "run"  # type: ignore[attr-defined]  # Tune names it so
+        work.__name__ = "run"  # type: ignore[attr-defined]  # Tune reads this name
         tuner = Tuner(
-            tune.with_resources(work, lambda settings: resources_of(left[settings["run"]["name"]].config)),
+            tune.with_resources(work, lambda settings: resources_of(pending[settings["run"]["name"]].config)),
             param_space={"run": tune.grid_search(grid_points)},
             tune_config=TuneConfig(trial_name_creator=lambda trial: trial.config["run"]["name"]),
             run_config=RunConfig(
                 name=TUNE,
                 storage_path=str(folder.resolve()),
-                callbacks=[Progress(len(left), say), *loggers],
+                callbacks=[ProgressCallback(len(pending), log), *loggers],
                 failure_config=FailureConfig(max_failures=0 if address is None else RETRIES),
                 verbose=0,
             ),
         )
         results = run_tuner(tuner)
-    failed = {one.config["run"]["name"]: in_short(one.error) for one in results if one.error}
-    if any(run.result() is None for name, run in left.items() if name not in failed):
+    failed = {item.config["run"]["name"]: in_short(item.error) for item in results if item.error}
+    if any(run.result() is None for name, run in pending.items() if name not in failed):
         raise KeyboardInterrupt
     return failed
 
@@ -249,24 +251,26 @@ def carry_out(
 def carry_out_one(
     settings: Mapping[str, Any], *, configs: Mapping[str, str], shared: SharedFolder | None = None
 ) -> None:
-    """Carry out one run in this process, and write its result; on a cluster, through ``shared``."""
+    """Execute one run in this process and write its result, through ``shared`` if on a cluster."""
     quiet_ray()
     name = settings["run"]["name"]
-    given = build_config(parse_yaml(configs[name], CONFIG), {"training.name": name})
-    with nullcontext(given) if shared is None else shared.working_copy(given) as config:
-        home = Path(config.training.output_dir) / name
-        result = _judge_rules(config, home) if settings["run"]["algorithm"] == RULES else _train(config)
-        atomic_write_bytes(home / RESULT, json_bytes(result))
+    original = build_config(parse_yaml(configs[name], CONFIG), {"training.name": name})
+    with nullcontext(original) if shared is None else shared.working_copy(original) as config:
+        run_dir = Path(config.training.output_dir) / name
+        result = (
+            _evaluate_baselines(config, run_dir) if settings["run"]["algorithm"] == RULES else _train(config)
+        )
+        atomic_write_bytes(run_dir / RESULT, json_bytes(result))
 
 
-def _judge_rules(config: Config, home: Path) -> dict[str, Any]:
-    """Play the held-out episodes with all rules, and find their optimum."""
-    home.mkdir(parents=True, exist_ok=True)
-    atomic_write_text(home / CONFIG, as_yaml(config))
+def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
+    """Evaluate all baselines on the held-out episodes, and solve the optimum if there is one."""
+    run_dir.mkdir(parents=True, exist_ok=True)
+    atomic_write_text(run_dir / CONFIG, as_yaml(config))
     if config.environment.factory is None:
         random = heuristics_of(config.environment.held_out())["random"]()
         others = [name for name in heuristics_for(config) if name != random.name]
-        found = judge(random, config, others).to_dict()
+        summary = judge(random, config, others).to_dict()
     else:
         episodes = config.training.evaluation_episodes
         seed = config.training.evaluation_seed
@@ -274,13 +278,13 @@ def _judge_rules(config: Config, home: Path) -> dict[str, Any]:
             {"name": rule.name, "measures": rule.means()}
             for rule in play_baselines(config.environment, episodes, seed)
         ]
-        found = {"optimum": None, "rows": rows}
-    tune.report({row["name"]: earned(row["measures"]) for row in found["rows"]})
-    return found
+        summary = {"optimum": None, "rows": rows}
+    tune.report({row["name"]: earned(row["measures"]) for row in summary["rows"]})
+    return summary
 
 
 def _train(config: Config) -> dict[str, Any]:
-    """Train, or train on, and play the held-out episodes with the best policy."""
+    """Start or resume training, then evaluate the best policy on the held-out episodes."""
     with Experiment.begin_or_resume(config) as experiment:
         experiment.loop.on_evaluation = lambda evaluation: tune.report(dict(evaluation))
         status = experiment.train()
@@ -301,43 +305,44 @@ def _train(config: Config) -> dict[str, Any]:
 
 
 def earned(measures: Mapping[str, float]) -> float:
-    """Return what agents earned: the efficiency, or in somebody else's environment each one's return."""
+    """Return the main metric: efficiency, or the return per agent in a third-party environment."""
     return measures["efficiency"] if "efficiency" in measures else measures["return_per_agent"]
 
 
-class Progress(Callback):
-    """Says what is done."""
+class ProgressCallback(Callback):
+    """Logs each finished or failed run."""
 
-    def __init__(self, total: int, say: Say) -> None:
-        """``say`` is told of each of ``total`` runs."""
+    def __init__(self, total: int, log: Log) -> None:
+        """Report the progress of ``total`` runs through ``log``."""
         self._total = total
-        self._say = say
-        self._over = 0
+        self._log = log
+        self._finished = 0
 
     def __getstate__(self) -> dict[str, Any]:
-        """Return nothing: Tune keeps a copy to restore from, which is not done here."""
+        """Return an empty state: Tune pickles callbacks for restoring, which benchmarks never use."""
         return {}
 
     def on_trial_complete(self, iteration: int, trials: list[Any], trial: Any, **info: Any) -> None:
-        """Say that a run is over."""
-        self._tell(trial, "done")
+        """Log a finished run."""
+        self._report(trial, "done")
 
     def on_trial_error(self, iteration: int, trials: list[Any], trial: Any, **info: Any) -> None:
-        """Say that a run failed."""
-        self._tell(trial, "failed")
+        """Log a failed run."""
+        self._report(trial, "failed")
 
-    def _tell(self, trial: Any, what: str) -> None:
-        self._over += 1
-        self._say(f"{self._over} of {self._total}: {trial.config['run']['name']} {what}")
+    def _report(self, trial: Any, outcome: str) -> None:
+        self._finished += 1
+        self._log(f"{self._finished} of {self._total}: {trial.config['run']['name']} {outcome}")
 
 
 def loggers_of(names: Sequence[str]) -> list[Callback]:
-    """Return Ray Tune's loggers of these names; they take their own settings from the environment.
+    """Create the named Ray Tune loggers, which read their settings from environment variables.
 
     Raises:
-        ConfigurationError: there is none of that name, its package is not installed, or it lacks a key say.
+        ConfigurationError: a name is unknown, its package is not installed, or its set-up fails, for example
+            for lack of an API key.
     """
-    made = []
+    loggers = []
     for name in names:
         check_one_of("--loggers: each", name, LOGGERS, ConfigurationError)
         if find_spec(name) is None:
@@ -345,8 +350,8 @@ def loggers_of(names: Sequence[str]) -> list[Callback]:
         kind, argument, variable = LOGGERS[name]
         options = {argument: os.environ.get(variable) or "camac-dra"}
         try:
-            made.append(getattr(import_module(f"ray.air.integrations.{name}"), kind)(**options))
-            made[-1].setup()
-        except Exception as error:  # each package has its own
-            raise ConfigurationError(f"--loggers: {name} does not work here: {in_short(error)}") from error
-    return made
+            loggers.append(getattr(import_module(f"ray.air.integrations.{name}"), kind)(**options))
+            loggers[-1].setup()
+        except Exception as error:  # each package raises its own error types
+            raise ConfigurationError(f"--loggers: {name} cannot be set up: {in_short(error)}") from error
+    return loggers

@@ -1,17 +1,17 @@
-"""What came of a benchmark: tables for people and for pandas, and a page.
+"""Benchmark results as a terminal table, CSV files and an HTML report.
 
-A run's **score** is how far it got from random actions, 0, to the optimum, 1, on the held-out episodes of its
-scenario, so that scenarios can be put together; where no optimum is known, the best rule stands for it, and
-where no rule beats random actions the best run.
+A run's **score** is its held-out result, normalised so that random actions score 0 and the optimum 1, which
+makes scenarios comparable. If the optimum is unknown, the best rule scores 1; if no rule beats random
+actions, the best run does.
 
 ::
 
-    DIR/runs.csv           a row per run, rule and optimum, with all measures
-    DIR/curves.csv         a row per evaluation on the way
+    DIR/runs.csv           a row per run, rule and optimum, with all metrics
+    DIR/curves.csv         a row per evaluation during training
     DIR/scores.csv         interquartile means with 95 % intervals, by scenario and over all
     DIR/profiles.csv       share of runs that score more than a threshold
-    DIR/improvement.csv    how likely a run of one algorithm is better than one of another
-    DIR/report.html        the same for people
+    DIR/improvement.csv    probability that a run of one algorithm beats a run of another
+    DIR/report.html        the same results as a page
 """
 
 from __future__ import annotations
@@ -43,22 +43,27 @@ from camac_dra.utils.reporting.statistics import (
 
 Rows = list[dict[str, Any]]  # of a table
 
-TRAINED, RULE, OPTIMUM = "trained", "rule", "optimum"  # kinds of rows in runs.csv
-ALL = "all"  # scenarios together
-THRESHOLDS, POINTS = 41, 25  # of a profile, and of a learning curve
-LOWEST = -1.0  # score that a profile shows
-FEW_RUNS = 3  # of each algorithm: with less, chance may decide
+# The kinds of rows in runs.csv
+TRAINED = "trained"
+RULE = "rule"
+OPTIMUM = "optimum"
+
+ALL = "all"  # the aggregate over scenarios
+THRESHOLDS = 41  # per performance profile
+POINTS = 25  # per learning curve
+MIN_THRESHOLD = -1.0  # lowest score that a performance profile shows
+MIN_RUNS = 3  # per algorithm; with fewer, differences may be due to chance
 NOTES = (
-    "Scores in % of the way from random actions to the optimum, on held-out episodes: interquartile means "
-    "over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). Where no optimum is known, "
-    "100 % is the best rule, or the best run where no rule beats random actions.\n"
-    "all: the scenarios that every algorithm played."
+    "Scores on held-out episodes, from 0 % (random actions) to 100 % (the optimum): interquartile means "
+    "over runs with 95 % stratified bootstrap intervals (Agarwal et al. 2021). If no optimum is known, "
+    "100 % is the best rule, or the best run if no rule beats random actions.\n"
+    "all: the scenarios that every algorithm ran on."
 )
 
 
 @dataclass(frozen=True)
 class Findings:
-    """What all runs of a benchmark came to, as rows of tables."""
+    """The results of a benchmark, as table rows."""
 
     runs: Rows
     curves: Rows
@@ -68,28 +73,28 @@ class Findings:
 
     @classmethod
     def of(cls, runs: Sequence[Run]) -> Findings:
-        """Read what the runs that are over have written.
+        """Load and aggregate the results of the finished runs.
 
         Raises:
-            OutputError: none of them is, or not the rules of its scenario.
+            OutputError: no scenario has both a finished training run and finished baselines.
         """
-        over = [(run, result) for run in runs if (result := run.result()) is not None]
-        reached: dict[str, list[float]] = {}  # by trainings in a scenario
-        for run, result in over:
+        finished = [(run, result) for run in runs if (result := run.result()) is not None]
+        reached: dict[str, list[float]] = {}  # training results by scenario
+        for run, result in finished:
             if run.algorithm != RULES:
                 reached.setdefault(run.scenario, []).append(earned(result["measures"]))
         scales = {
             run.scenario: _scale(result, reached.get(run.scenario, ()))
-            for run, result in over
+            for run, result in finished
             if run.algorithm == RULES
         }
-        over = [(run, result) for run, result in over if run.scenario in scales]
-        table = [row for run, result in over for row in _rows(run, result, scales[run.scenario])]
+        finished = [(run, result) for run, result in finished if run.scenario in scales]
+        table = [row for run, result in finished for row in _rows(run, result, scales[run.scenario])]
         trained = [row for row in table if row["kind"] == TRAINED]
         if not trained:
-            raise OutputError("no run of the benchmark got to its end beside the rules of its scenario")
-        curves = [row for run, _ in over if run.algorithm != RULES for row in _curve(run)]
-        together = _together(trained)
+            raise OutputError("no scenario of the benchmark has both a finished run and finished baselines")
+        curves = [row for run, _ in finished if run.algorithm != RULES for row in _curve(run)]
+        together = _shared_scores(trained)
         rng = np.random.default_rng(0)
         return cls(
             table,
@@ -100,36 +105,36 @@ class Findings:
         )
 
     def write(self, folder: Path, again: str) -> None:
-        """Write all tables, and the page; ``again`` is the command that made them.
+        """Write the CSV tables and the HTML report; ``again`` is the command that reproduces them.
 
         Raises:
-            OutputError: they cannot be written there.
+            OutputError: the folder cannot be written.
         """
         for name, rows in vars(self).items():
-            if rows:  # of one algorithm alone there are no pairs
+            if rows:  # a single algorithm has no pairs
                 FileHandler.save(pd.DataFrame(rows).convert_dtypes(), folder / f"{name}.csv")
         self._page(folder.name, again).write(folder / REPORT)
 
     @property
     def algorithms(self) -> list[str]:
-        """Return all of them, as they were given."""
-        return list(_by("algorithm", self.scores))
+        """The algorithm names, in input order."""
+        return list(_group_by("algorithm", self.scores))
 
     def answer(self) -> str:
-        """Return in a sentence who is best; empty where there is one algorithm only."""
+        """Return a sentence that names the best algorithm, or an empty string if there is only one."""
         if not self.improvement:
             return ""
         best = self.improvement[0]
         return (
-            f"{best['better']} is best, {best['than']} second: a run of the one scores more than one of the "
-            f"other with probability {best['probability']:.2f} [{best['low']:.2f}, {best['high']:.2f}]."
+            f"{best['better']} is best, {best['than']} second: a run of the former beats a run of the "
+            f"latter with probability {best['probability']:.2f} [{best['low']:.2f}, {best['high']:.2f}]."
         )
 
     def cells(self) -> tuple[list[str], list[list[str]]]:
         """Return headings, and a row for each scenario."""
         rows = []
-        for scenario, own in _by("scenario", self.scores).items():
-            shown = {row["algorithm"]: _percent(row) for row in own}
+        for scenario, group in _group_by("scenario", self.scores).items():
+            shown = {row["algorithm"]: _percent(row) for row in group}
             best = self._best_rule(scenario)
             rule = "" if best is None else f"{100 * best['score']:.1f} {best['algorithm']}"
             rows.append([scenario, *(shown.get(name, "-") for name in self.algorithms), rule])
@@ -142,7 +147,7 @@ class Findings:
     # The page
 
     def _page(self, title: str, again: str) -> Page:
-        scenarios = _by("scenario", self.scores)
+        scenarios = _group_by("scenario", self.scores)
         reached = [f"{row['algorithm']} reaches {100 * row['score']:.0f} %." for row in self.scores[-1:]]
         answer = reached
         lead = ""
@@ -151,23 +156,24 @@ class Findings:
             chance, low, high = (f"{100 * best[name]:.0f}" for name in ("probability", "low", "high"))
             answer = [f"{best['better']} learns best."]
             if best["low"] <= 0.5:
-                answer = [f"{best['better']} and {best['than']}:", "nobody can say which is better."]
+                answer = [f"{best['better']} and {best['than']}:", "too close to call."]
             lead = (
-                f"A training with {best['better']} reaches more than one with {best['than']} in {chance} of "
-                f"100 cases. The true figure may be anywhere from {low} to {high}."
+                f"A run of {best['better']} beats a run of {best['than']} in {chance} of 100 cases "
+                f"(95 % confidence interval: {low} to {high})."
             )
         cautions = []
-        for scenario, own in scenarios.items():
+        for scenario, group in scenarios.items():
             rule = self._best_rule(scenario)
-            trained = max(100 * row["score"] for row in own)
+            trained = max(100 * row["score"] for row in group)
             if rule is not None and not self._has_optimum(scenario):
-                top = "rule" if rule["score"] > 0.0 else "training"
+                top = "rule" if rule["score"] > 0.0 else "training run"
                 cautions.append(f"{scenario}: no optimum is known, 100 % is the best {top}.")
             if rule is not None and 100 * rule["score"] >= trained:
                 beside = f"{rule['algorithm']}, a simple rule, reaches {100 * rule['score']:.1f} %"
                 cautions.append(f"{scenario}: {beside}, trained agents {trained:.1f} %.")
-        if (least := min(row["runs"] for row in self.scores)) < FEW_RUNS:
-            cautions.append(f"Some had {least} training{'s' * (least > 1)} only: chance may decide.")
+        if (min_runs := min(row["runs"] for row in self.scores)) < MIN_RUNS:
+            count = f"{min_runs} run{'s' * (min_runs > 1)}"
+            cautions.append(f"Some algorithms have only {count}, so differences may be due to chance.")
         sections = [self._scenario(name, rows) for name, rows in reversed(scenarios.items())]
         if self.improvement:
             pairs = [
@@ -175,12 +181,12 @@ class Findings:
                 for row in self.improvement
             ]
             dots = [dot(row["probability"], (row["low"], row["high"]), ours=True) for row in self.improvement]
-            said = "How likely a training of the first reaches more than one of the second; 50 % is chance"
-            table = Table(said, ("pair", "probability"), pairs, dots=dots)
-            sections.append(Section("How certain that is", table=table))
-        subject = f"{title}: trainings, judged on runs that they never saw"
+            caption = "Probability that a run of the first beats a run of the second; 50 % is a tie"
+            table = Table(caption, ("pair", "probability"), pairs, dots=dots)
+            sections.append(Section("How certain the ranking is", table=table))
+        subject = f"{title}: training runs, evaluated on held-out episodes"
         finding = Finding(subject, answer, lead, cautions, sections=sections)
-        return Page([finding], NOTES.splitlines(), {"Make this page again:": [again]})
+        return Page([finding], NOTES.splitlines(), {"To reproduce this page:": [again]})
 
     def _has_optimum(self, scenario: str) -> bool:
         return any(row["scenario"] == scenario and row["kind"] == OPTIMUM for row in self.runs)
@@ -190,59 +196,61 @@ class Findings:
         return max(rules, key=lambda row: float(row["score"]), default=None)
 
     def _scenario(self, scenario: str, rows: Rows) -> Section:
-        """Return the scores in a scenario, and how they were reached."""
+        """Return a scenario's section: its scores and learning curves."""
         rows = sorted(rows, key=lambda row: -row["score"])
         rule = self._best_rule(scenario)
         names = [row["algorithm"] for row in rows]
         if scenario == ALL:
             lines = _lines(self.profiles, names, "threshold", "share")
-            curves = Curves("profiles", "Share of the trainings that reach more than what is below.", lines)
+            curves = Curves("profiles", "Share of runs that exceed each score on the x-axis.", lines)
         else:
-            own = _bands([row for row in self.curves if row["scenario"] == scenario])
-            lines = _lines(own, names, "episodes", "earned")
-            curves = Curves(f"learning_{scenario}", "What the agents earned, by practice runs so far.", lines)
+            group = _bands([row for row in self.curves if row["scenario"] == scenario])
+            lines = _lines(group, names, "episodes", "earned")
+            curves = Curves(
+                f"learning_{scenario}", "Validation result by number of training episodes.", lines
+            )
         cells = [[row["algorithm"], _percent(row), str(row["runs"])] for row in rows]
         dots = [dot(row["score"], (row["low"], row["high"]), ours=row is rows[0]) for row in rows]
         if rule is not None:
             cells.append([f"{rule['algorithm']}, the best rule", f"{100 * rule['score']:.1f}", "none"])
             dots.append(dot(rule["score"], ours=False))
-        headings = ("who decides", "score [95 %]", "trainings")
-        table = Table("Reached of what is possible, in %", headings, cells, names[0], dots=dots)
-        where = "Together" if scenario == ALL else scenario
+        headings = ("policy", "score [95 %]", "runs")
+        table = Table("Normalised score, in %", headings, cells, names[0], dots=dots)
+        where = "Overall" if scenario == ALL else scenario
         return Section(
             f"{where}: {names[0]} reaches {cells[0][1].split()[0]} %", (), curves if lines else None, table
         )
 
 
 def _lines(rows: Rows, names: Sequence[str], x: str, y: str) -> list[Line]:
-    """Return a curve with its interval for each of the first algorithms that have one."""
-    known = _by("algorithm", rows)
+    """Return curves with confidence bands for the first few algorithms that have data."""
+    by_name = _group_by("algorithm", rows)
     columns = {
-        name: [[row[column] for row in known[name]] for column in (x, y, "low", "high")]
+        name: [[row[column] for row in by_name[name]] for column in (x, y, "low", "high")]
         for name in names
-        if name in known
+        if name in by_name
     }
     lines = [Line(name, b, a, (low, high)) for name, (a, b, low, high) in columns.items() if a[0] < a[-1]]
     return lines[: len(KINDS)]
 
 
 def _percent(row: Mapping[str, Any]) -> str:
-    """Return a score, of several runs with its interval."""
+    """Format a score as a percentage, with its interval if there are several runs."""
     interval = f" [{100 * row['low']:.0f}, {100 * row['high']:.0f}]" if row["runs"] > 1 else ""
     return f"{100 * row['score']:.1f}{interval}"
 
 
-def _by(name: str, rows: Rows) -> dict[Any, Rows]:
-    """Return rows by what they have in a column, in the order in which that comes up."""
-    found: dict[Any, Rows] = {}
+def _group_by(name: str, rows: Rows) -> dict[Any, Rows]:
+    """Group rows by the value in column ``name``, in order of first appearance."""
+    groups: dict[Any, Rows] = {}
     for row in rows:
-        found.setdefault(row[name], []).append(row)
-    return found
+        groups.setdefault(row[name], []).append(row)
+    return groups
 
 
 # From files to rows
 
-Scale = tuple[float, float]  # what random actions earn, and the optimum or the best rule
+Scale = tuple[float, float]  # the results that map to scores 0 and 1
 
 
 def _scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
@@ -255,7 +263,7 @@ def _scale(rules: Mapping[str, Any], reached: Sequence[float]) -> Scale:
 
 
 def _rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[dict[str, Any]]:
-    """Yield what a run adds to the table of runs."""
+    """Yield a run's rows for ``runs.csv``."""
 
     def row(algorithm: str, kind: str, measures: Mapping[str, float], **more: Any) -> dict[str, Any]:
         score = (earned(measures) - scale[0]) / ((scale[1] - scale[0]) or 1.0)
@@ -273,38 +281,45 @@ def _rows(run: Run, result: Mapping[str, Any], scale: Scale) -> Iterator[dict[st
 
 
 def _curve(run: Run) -> Iterator[dict[str, Any]]:
-    """Yield a run's evaluations while it was trained."""
+    """Yield the evaluations that a run recorded during training."""
     for evaluation in json.loads((run.path / METRICS).read_text(encoding="utf-8"))["evaluations"]:
-        del evaluation["score"]  # which means something else here
+        del evaluation["score"]  # in a benchmark, "score" is the normalised result
         yield {"scenario": run.scenario, "algorithm": run.algorithm, "seed": run.seed, **evaluation}
 
 
 # From rows to statistics
 
 
-def _together(trained: Rows) -> dict[str, np.ndarray]:
-    """Return the scores (runs, scenarios) of each algorithm, over the scenarios that all of them played.
+def _shared_scores(trained: Rows) -> dict[str, np.ndarray]:
+    """Return each algorithm's scores (runs, scenarios) on the scenarios that all algorithms ran on.
 
-    A seed that is not over in one of these is left out of all; without any left, there is nothing to return.
+    A seed that is unfinished in any of these scenarios is dropped from all of them. The result is empty if
+    that leaves an algorithm without seeds.
     """
-    played = {name: _by("scenario", own) for name, own in _by("algorithm", trained).items()}
-    shared = [one for one in _by("scenario", trained) if all(one in own for own in played.values())]
-    found = {}
-    for name, own in played.items():
-        scores = [{row["seed"]: row["score"] for row in own[scenario]} for scenario in shared]
+    by_algorithm = {
+        name: _group_by("scenario", group) for name, group in _group_by("algorithm", trained).items()
+    }
+    shared = [
+        scenario
+        for scenario in _group_by("scenario", trained)
+        if all(scenario in group for group in by_algorithm.values())
+    ]
+    matrices = {}
+    for name, group in by_algorithm.items():
+        scores = [{row["seed"]: row["score"] for row in group[scenario]} for scenario in shared]
         seeds = [seed for seed in (scores or [{}])[0] if all(seed in column for column in scores)]
-        found[name] = np.array([[column[seed] for column in scores] for seed in seeds])
-    return found if all(scores.size for scores in found.values()) else {}
+        matrices[name] = np.array([[column[seed] for column in scores] for seed in seeds])
+    return matrices if all(scores.size for scores in matrices.values()) else {}
 
 
 def _summary(trained: Rows, together: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return interquartile means, by scenario and over those that are shared."""
+    """Return the interquartile mean scores, per scenario and over the shared scenarios."""
     groups = [
         (scenario, algorithm, np.array([row["score"] for row in runs]))
-        for scenario, own in _by("scenario", trained).items()
-        for algorithm, runs in _by("algorithm", own).items()
+        for scenario, group in _group_by("scenario", trained).items()
+        for algorithm, runs in _group_by("algorithm", group).items()
     ]
-    if len(_by("scenario", trained)) > 1:
+    if len(_group_by("scenario", trained)) > 1:
         groups += [(ALL, algorithm, scores) for algorithm, scores in together.items()]
     return [
         {
@@ -318,9 +333,9 @@ def _summary(trained: Rows, together: Mapping[str, np.ndarray], rng: np.random.G
 
 
 def _profiles(together: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return for thresholds up to the optimum the share of runs that score more."""
+    """Return performance profiles: the share of runs above each score threshold up to the optimum."""
     lowest = min((float(scores.min()) for scores in together.values()), default=0.0)
-    thresholds = np.linspace(min(0.0, max(lowest, LOWEST)), 1.0, THRESHOLDS).tolist()
+    thresholds = np.linspace(min(0.0, max(lowest, MIN_THRESHOLD)), 1.0, THRESHOLDS).tolist()
     return [
         {"algorithm": name, "threshold": threshold, **_interval("share", share)}
         for name, scores in together.items()
@@ -329,7 +344,7 @@ def _profiles(together: Mapping[str, np.ndarray], rng: np.random.Generator) -> R
 
 
 def _improvement(together: Mapping[str, np.ndarray], rng: np.random.Generator) -> Rows:
-    """Return for each pair, the better one first, how likely a run of it scores more."""
+    """Return the probability of improvement for each pair of algorithms, the better one first."""
     ranked = sorted(together, key=lambda name: -float(interquartile_mean(together[name].ravel(), axis=0)))
     return [
         {
@@ -345,10 +360,10 @@ def _bands(curves: Rows) -> Rows:
     """Return interquartile means over seeds, at points that all runs of an algorithm reached."""
     rows = []
     rng = np.random.default_rng(0)
-    for algorithm, own in _by("algorithm", curves).items():
+    for algorithm, group in _group_by("algorithm", curves).items():
         runs = [
             [[row["episodes"] for row in run], [earned(row) for row in run]]
-            for run in _by("seed", own).values()
+            for run in _group_by("seed", group).values()
         ]
         points = np.linspace(max(run[0][0] for run in runs), min(run[0][-1] for run in runs), POINTS)
         reached = np.array([np.interp(points, steps, values) for steps, values in runs])  # (runs, POINTS)

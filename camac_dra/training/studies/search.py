@@ -1,10 +1,10 @@
-"""Hyperparameter search with Ray Tune: trials are runs, ASHA stops those that fall behind.
+"""Hyperparameter search with Ray Tune: each trial is a run, and ASHA stops the weak ones early.
 
 ::
 
-    DIR/trials/<trial>/   a run as any other      DIR/tune/      what Tune resumes from
+    DIR/trials/<trial>/   an ordinary run         DIR/tune/      Tune's state, for resuming
     DIR/results.csv       a row per trial         DIR/best.yaml  the best trial's configuration
-    DIR/search.json       the settings, the space and the number of samples that all of it belongs to
+    DIR/search.json       the search's settings, space and number of samples
 """
 
 from __future__ import annotations
@@ -46,26 +46,26 @@ BEST = "best.yaml"
 SEARCH = "search.json"
 SCORE = "score"
 TIME = "env_steps"
-REDUCTION = 3  # ASHA lets one of so many go on at every rung (Li et al. 2020)
-FIRST_RUNG = 8  # share of the training, one of so many, after which the first ones are stopped
+REDUCTION = 3  # ASHA promotes one in this many trials at each rung (Li et al. 2020)
+FIRST_RUNG = 8  # the first trials are stopped after 1/8 of the training steps
 
 
 @dataclass(frozen=True)
 class Trial:
-    """What one trial came to; the score is None where it was never evaluated."""
+    """The result of one trial; the score is None if the trial was never evaluated."""
 
     name: str
-    score: float | None  # the best on held-out episodes, of all its evaluations
+    score: float | None  # the best validation score over all evaluations
     env_steps: int
     status: str
     settings: dict[str, Any]
 
 
 class Search:
-    """A search in a folder of its own, which an interrupted one is resumed from."""
+    """A hyperparameter search that keeps its state in a folder and can resume from it."""
 
     def __init__(self, config: Config, space: Space, folder: Path, samples: int) -> None:
-        """Search ``space``, of `read_space`, around ``config``, with so many samples (times grid points)."""
+        """Vary ``config`` over ``space`` (see `read_space`), with ``samples`` trials per grid point."""
         self._config = config
         self._space = space
         self._folder = folder
@@ -73,54 +73,54 @@ class Search:
 
     @property
     def processes(self) -> int:
-        """Processes of one trial: one for the trial, and those that sample."""
+        """The number of processes per trial: the trial itself and its sampling workers."""
         training = self._config.training
         return 1 + training.num_workers
 
     def run(self, *, resume: bool) -> list[Trial]:
-        """Run all trials, or those that are left of a search that was interrupted; return all, best first.
+        """Run all trials, or the remaining ones if resuming, and return every trial, best first.
 
         Raises:
-            ConfigurationError: there is a search in the folder already, none to resume, or one with other
-                settings, another space or another number of samples.
+            ConfigurationError: the folder already holds a search, there is no search to resume, or it was
+                started with other settings, another space or another number of samples.
             OutputError: no trial was ever evaluated.
-            KeyboardInterrupt: it was stopped; it can be resumed.
+            KeyboardInterrupt: the search was interrupted; it can be resumed.
         """
-        begun = (self._folder / TUNE).is_dir()
-        if resume and not begun:
+        started = (self._folder / TUNE).is_dir()
+        if resume and not started:
             raise ConfigurationError(f"--resume: there is no search in {self._folder}")
-        if begun and not resume:
+        if started and not resume:
             raise ConfigurationError(
-                f"--output: there is a search in {self._folder} already: --resume it, or choose another"
+                f"--output: there is a search in {self._folder} already. Use --resume, or another folder"
             )
-        own = {**kept_settings(self._config, ("name", "output_dir")), "space": dict(self._space)}
-        own["search"] = {"samples": self._samples}
+        settings = {**kept_settings(self._config, ("name", "output_dir")), "space": dict(self._space)}
+        settings["search"] = {"samples": self._samples}
         if resume:
-            refuse_other_settings(self._folder, self._begun_with(), own)
+            refuse_other_settings(self._folder, self._load_settings(), settings)
         else:
-            atomic_write_text(self._folder / SEARCH, json.dumps(own, indent=2) + "\n")
-        found = run_tuner(self._tuner(resume=resume))
-        errors = {Path(result.path).name: result.error for result in found if result.error}
+            atomic_write_text(self._folder / SEARCH, json.dumps(settings, indent=2) + "\n")
+        results = run_tuner(self._tuner(resume=resume))
+        errors = {Path(result.path).name: result.error for result in results if result.error}
         if self._is_finished():
             return self._report(errors)
-        with suppress(OutputError):  # no trial may have come as far as an evaluation
+        with suppress(OutputError):  # possibly no trial has been evaluated yet
             self._report(errors)
         raise KeyboardInterrupt  # Tune returns as usual after Ctrl-C
 
     def _is_finished(self) -> bool:
-        """Return whether every trial has ended, by Tune's record; without one there is nothing to resume."""
+        """Return whether Tune's record shows every trial as finished; True if there is no record."""
         record = (self._folder / TUNE).resolve()
         if not record.is_dir():
             return True
         trials = tune.ExperimentAnalysis(str(record)).trials
         return sum(trial.is_finished() for trial in trials) >= self._samples * num_grid_points(self._space)
 
-    def _begun_with(self) -> dict[str, Any]:
+    def _load_settings(self) -> dict[str, Any]:
         try:
             before: dict[str, Any] = json.loads((self._folder / SEARCH).read_text(encoding="utf-8"))
         except FileNotFoundError:
             raise ConfigurationError(
-                f"--resume: {self._folder} has no {SEARCH} to say what was searched: begin another search"
+                f"--resume: {self._folder} has no {SEARCH} with the search's settings. Start a new search"
             ) from None
         return before
 
@@ -128,7 +128,7 @@ class Search:
         folder = self._folder.resolve()
         space = domains(self._space)
         work = partial(run_trial, config=as_yaml(self._config), folder=str(folder / TRIALS))
-        work.__name__ = "trial"  # type: ignore[attr-defined]  # Tune names it so
+        work.__name__ = "trial"  # type: ignore[attr-defined]  # Tune reads this name
         trainable = tune.with_resources(work, resources_of(self._config))
         if resume:
             return Tuner.restore(str(folder / TUNE), trainable, resume_errored=True, param_space=space)
@@ -153,18 +153,24 @@ class Search:
         )
 
     def _report(self, errors: Mapping[str, Exception]) -> list[Trial]:
-        """Read what the trials wrote; write the table and the best configuration.
+        """Read the trials' results, and write the results table and the best configuration.
 
-        ``errors`` are those of trials that crashed, by Tune's folders, whose names contain the trials'.
+        ``errors`` maps Tune's folder names, which contain the trial names, to the errors of crashed trials.
         """
         trials = []
-        for path in sorted((self._folder / TRIALS).glob("*")):  # none: no folder
+        for path in sorted((self._folder / TRIALS).glob("*")):  # empty if the folder is missing
             error = next((error for name, error in errors.items() if f"_{path.name}_" in name), None)
             trials.append(self._read(path, error))
         trials.sort(key=lambda trial: (trial.score is None, -(trial.score or 0.0)))
         rows = [
-            {"trial": one.name, SCORE: one.score, TIME: one.env_steps, "status": one.status, **one.settings}
-            for one in trials
+            {
+                "trial": trial.name,
+                SCORE: trial.score,
+                TIME: trial.env_steps,
+                "status": trial.status,
+                **trial.settings,
+            }
+            for trial in trials
         ]
         FileHandler.save(pd.DataFrame(rows), self._folder / RESULTS)
         if not trials or trials[0].score is None:
@@ -188,23 +194,23 @@ class Search:
         scores = [evaluation["score"] for evaluation in evaluations]
         steps = evaluations[-1][TIME] if evaluations else 0
         status = _failed(error) or metrics["status"]
-        if status == "training":  # Tune ends a trial when it hears of the last evaluation, before it is over
+        if status == "training":  # Tune ends a trial at its last report, before the final status is written
             status = "complete" if steps >= total_env_steps(self._config) else "stopped by ASHA"
         return Trial(path.name, max(scores, default=None), steps, status, settings)
 
 
 def run_trial(settings: dict[str, Any], *, config: str, folder: str) -> None:
-    """Run one trial in this process, or go on with it, and report every evaluation to Tune."""
+    """Start or resume one trial in this process, and report every evaluation to Tune."""
     quiet_ray()
     name = tune.get_context().get_trial_id()
-    own = {**settings, "training.name": name, "training.output_dir": folder}
-    with Experiment.begin_or_resume(build_config(parse_yaml(config, CONFIG), own)) as experiment:
+    overrides = {**settings, "training.name": name, "training.output_dir": folder}
+    with Experiment.begin_or_resume(build_config(parse_yaml(config, CONFIG), overrides)) as experiment:
         experiment.loop.on_evaluation = report
         experiment.train()
 
 
 def report(evaluation: Mapping[str, Any]) -> None:
-    """Tell Tune how good a trial is now; ASHA may end it here."""
+    """Report a trial's current score to Tune; ASHA may stop the trial here."""
     tune.report({SCORE: evaluation["score"], TIME: evaluation[TIME]})
 
 
@@ -212,7 +218,7 @@ def _failed(error: Exception | None) -> str | None:
     return None if error is None else f"failed: {in_short(error)}"
 
 
-# What a search may change
+# Search spaces
 
 RANGES: dict[str, Callable[[Any, Any], Any]] = {
     "uniform": tune.uniform,
@@ -222,110 +228,110 @@ RANGES: dict[str, Callable[[Any, Any], Any]] = {
 LISTS: dict[str, Callable[[list[Any]], Any]] = {"choice": tune.choice, "grid": tune.grid_search}
 KINDS = (*RANGES, *LISTS)
 Space: TypeAlias = Mapping[str, Mapping[str, list[Any]]]
-"""What a search may change, by dotted path: one of ``KINDS`` with its values."""
-OWN = ("training.name", "training.output_dir", "training.num_episodes", "training.time_limit")
-MOST_COMBINATIONS = 64  # that are tried before any trial
+"""The settings to vary, by dotted path; each maps one of ``KINDS`` to its values."""
+_RESERVED_SETTINGS = ("training.name", "training.output_dir", "training.num_episodes", "training.time_limit")
+MAX_COMBINATIONS = 64  # validated before the first trial starts
 
 
 def read_space(path: str | Path, config: Config) -> Space:
-    """Return what a file says that a search may change, by dotted path::
+    """Read a search space from a file that maps dotted setting paths to domains::
 
-        model.learning_rate: {loguniform: [1e-4, 1e-2]}   # between the two, by their logarithms
-        training.entropy_coeff: {uniform: [0.0, 0.02]}    # between the two
-        training.num_epochs: {randint: [2, 8]}            # whole numbers, both ends among them
-        training.batch_size: {choice: [1024, 2048]}       # one of these
-        model.gamma: {grid: [0.9, 0.95]}                  # all of these, each with all of the others
+        model.learning_rate: {loguniform: [1e-4, 1e-2]}   # log-uniform between the bounds
+        training.entropy_coeff: {uniform: [0.0, 0.02]}    # uniform between the bounds
+        training.num_epochs: {randint: [2, 8]}            # integers, including both bounds
+        training.batch_size: {choice: [1024, 2048]}       # one of these, at random
+        model.gamma: {grid: [0.9, 0.95]}                  # every value, crossed with the other grids
 
-    Every value that can be drawn is checked against the configuration, of ranges both ends; and so are the
-    combinations of what is in lists, with the lower ends of ranges: all, or 64 drawn ones of more.
+    Every listed value and both bounds of every range are validated against the configuration. So are the
+    combinations of listed values and lower bounds: all of them, or a sample of 64 if there are more.
 
     Raises:
-        ConfigurationError: the file is malformed, a setting is unknown or one of the search's own, a value
-            is out of its range, or values contradict each other.
+        ConfigurationError: the file is malformed, a setting is unknown or reserved by the search, a value is
+            out of range, or values contradict each other.
     """
     data, origin = read_config_file(path)
     file = origin.name or str(path)
-    for name, given in data.items():
-        _check_domain(name, given, config, file)
-    _check_combinations({name: _to_combine(given) for name, given in data.items()}, config, file)
+    for name, domain in data.items():
+        _check_domain(name, domain, config, file)
+    _check_combinations({name: _values_to_combine(domain) for name, domain in data.items()}, config, file)
     return data
 
 
 def domains(space: Space) -> dict[str, Any]:
-    """Return a space as Tune takes it."""
-    found = {}
-    for name, given in space.items():
-        ((kind, values),) = given.items()
-        found[name] = RANGES[kind](*values) if kind in RANGES else LISTS[kind](values)
-    return found
+    """Convert a search space to Ray Tune's format."""
+    result = {}
+    for name, domain in space.items():
+        ((kind, values),) = domain.items()
+        result[name] = RANGES[kind](*values) if kind in RANGES else LISTS[kind](values)
+    return result
 
 
 def num_grid_points(space: Space) -> int:
-    """Return how many trials a sample of the space has: one for each combination of what is in grids."""
-    return math.prod(len(given["grid"]) for given in space.values() if "grid" in given)
+    """Return the number of trials per sample: the product of the grid sizes."""
+    return math.prod(len(domain["grid"]) for domain in space.values() if "grid" in domain)
 
 
-def _check_domain(name: str, given: Any, config: Config, file: str) -> None:
-    """Refuse what no trial could be given."""
+def _check_domain(name: str, domain: Any, config: Config, file: str) -> None:
+    """Raise `ConfigurationError` if a setting's domain is malformed or contains an invalid value."""
     head = f"{file}: {name}"
-    if name in OWN:
+    if name in _RESERVED_SETTINGS:
         raise ConfigurationError(f"{head}: is set by the search itself; leave it out")
-    if not isinstance(given, dict) or len(given) != 1:
+    if not isinstance(domain, dict) or len(domain) != 1:
         raise ConfigurationError(
             f"{head}: must be one of {', '.join(KINDS)} with its values, such as {{uniform: [0.0, 1.0]}}, "
-            f"got {given!r}"
+            f"got {domain!r}"
         )
-    (kind, values), *_ = given.items()
+    (kind, values), *_ = domain.items()
     check_one_of(f"{head}:", kind, KINDS, ConfigurationError)
     if not isinstance(values, list) or not values:
         raise ConfigurationError(f"{head}: {kind} needs a list of values, got {values!r}")
     drawn = values
     if kind in RANGES:
         _check_range(head, kind, values)
-        if kind != "randint":  # settings that take whole numbers would take both ends
+        if kind != "randint":  # an integer setting would accept both bounds, so also try a fraction
             drawn = [*values, values[0] + (values[1] - values[0]) / math.pi]
     for value in drawn:
         build_config(config, {name: value})
 
 
 def _check_range(head: str, kind: str, values: list[Any]) -> None:
-    """Refuse what is no pair of rising numbers, whole ones or positive ones where that is needed."""
+    """Require two increasing numbers: integers for ``randint``, and positive for ``loguniform``."""
     kinds = (int,) if kind == "randint" else (int, float)
     numbers = all(isinstance(v, kinds) and not isinstance(v, bool) for v in values)
     if len(values) != 2 or not numbers or not values[0] < values[1]:
-        what = "whole numbers" if kind == "randint" else "numbers"
-        raise ConfigurationError(f"{head}: {kind} needs two rising {what}, got {values!r}")
+        noun = "whole numbers" if kind == "randint" else "numbers"
+        raise ConfigurationError(f"{head}: {kind} needs two increasing {noun}, got {values!r}")
     if kind == "loguniform" and values[0] <= 0:
         raise ConfigurationError(f"{head}: loguniform needs numbers above 0, got {values!r}")
 
 
-def _to_combine(given: Mapping[str, list[Any]]) -> list[Any]:
-    (kind, values), *_ = given.items()
+def _values_to_combine(domain: Mapping[str, list[Any]]) -> list[Any]:
+    (kind, values), *_ = domain.items()
     return values[:1] if kind in RANGES else values
 
 
 def _check_combinations(values: Mapping[str, list[Any]], config: Config, file: str) -> None:
-    """Refuse combinations that no trial could begin with."""
-    proven = set()
+    """Raise `ConfigurationError` if a combination of values is not a valid configuration."""
+    checked = set()
     for settings in _combinations(values):
         problem = repr([(name, v) for name, v in settings.items() if not name.startswith("training.")])
         try:
             combined = build_config(config, settings)
-            if problem not in proven:  # environments of others may be slow to make
+            if problem not in checked:  # third-party environments may be slow to create
                 prove(combined)
         except CamacError as error:
             drawn = ", ".join(f"{name} {shown(value)}" for name, value in settings.items())
             raise ConfigurationError(
                 f"{file}: has values that contradict each other or the configuration; with {drawn}: {error}"
             ) from error
-        proven.add(problem)
+        checked.add(problem)
 
 
 def _combinations(values: Mapping[str, list[Any]]) -> Iterator[dict[str, Any]]:
-    if math.prod(map(len, values.values())) <= MOST_COMBINATIONS:
+    if math.prod(map(len, values.values())) <= MAX_COMBINATIONS:
         for drawn in itertools.product(*values.values()):
             yield dict(zip(values, drawn, strict=True))
         return
     generator = random.Random(0)  # the same ones each time
-    for _ in range(MOST_COMBINATIONS):
-        yield {name: generator.choice(among) for name, among in values.items()}
+    for _ in range(MAX_COMBINATIONS):
+        yield {name: generator.choice(options) for name, options in values.items()}

@@ -1,4 +1,4 @@
-"""The folder of a study's runs, for trials on nodes that do not see it."""
+"""Access to a study's run folder for trials on nodes that do not share its file system."""
 
 from __future__ import annotations
 
@@ -20,40 +20,40 @@ ANSWER_SECONDS = 120.0
 
 
 class SharedFolder:
-    """Lets trials on any node work on the runs in a folder of this one. It pickles; close it here."""
+    """Gives trials on any node access to runs stored on this node. Picklable; close it on this node."""
 
     def __init__(self) -> None:
-        """Start the actor that reads and writes for them."""
+        """Start the actor that reads and writes files for the trials."""
         actor = ray.remote(max_concurrency=8, **pinned())(StoreHost)
         self._host = actor.remote()
         ray.get(self._host.__ray_ready__.remote(), timeout=ANSWER_SECONDS)
 
     @contextmanager
     def working_copy(self, config: Config) -> Iterator[Config]:
-        """Yield the configuration of a run, moved to a temporary folder that is mirrored to its own."""
+        """Yield the run's configuration, redirected to a temporary folder that is mirrored to the run's."""
         name = str(config.training.name)
-        home = str(Path(config.training.output_dir) / name)
+        run_dir = str(Path(config.training.output_dir) / name)
         with (
             tempfile.TemporaryDirectory() as folder,
-            mirrored(lambda: _HostedStore(self._host, home), Path(folder) / name, home),
+            mirrored(lambda: _HostedStore(self._host, run_dir), Path(folder) / name, run_dir),
         ):
             yield config.with_value("training.output_dir", folder)
 
     def close(self) -> None:
-        """End the actor."""
+        """Stop the actor."""
         ray.kill(self._host)
 
 
 class _HostedStore(Store):
-    """A `Store` whose work a `StoreHost` does."""
+    """A `Store` that forwards its calls to a `StoreHost` actor."""
 
-    def __init__(self, host: Any, place: str) -> None:
+    def __init__(self, host: Any, location: str) -> None:
         self._host = host
-        self._place = place
+        self._location = location
 
     def _call(self, method: str, *arguments: object) -> Any:
         try:
-            return ray.get(self._host.call.remote(self._place, method, *arguments), timeout=ANSWER_SECONDS)
+            return ray.get(self._host.call.remote(self._location, method, *arguments), timeout=ANSWER_SECONDS)
         except RayError as error:
             raise OSError(str(getattr(error, "cause", error))) from error
 
