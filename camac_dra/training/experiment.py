@@ -33,7 +33,7 @@ from camac_dra.training.runs.run_directory import (
     LOCK,
     REPORT,
     RunDirectory,
-    barely_begun,
+    has_only_startup_files,
     run_of,
 )
 from camac_dra.training.trainers import TrainingAlgorithm, make_algorithm, other_processes
@@ -193,7 +193,7 @@ class Experiment:
         if (
             run_dir.is_dir()
             and ((run_dir / LOCK).exists() or not any(run_dir.iterdir()))
-            and barely_begun(names)
+            and has_only_startup_files(names)
         ):
             RunDirectory.open(run_dir).discard()
         return cls.start(config, options)

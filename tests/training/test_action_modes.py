@@ -23,7 +23,7 @@ from camac_dra.run import main
 from camac_dra.training import Trainer
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.foreign import play_policy
+from camac_dra.training.evaluation.foreign import run_policy
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.reporting.progress import Display
@@ -145,7 +145,7 @@ def test_unseeded_policies_sample_independently(run):
 
 def test_episode_batches_sample_different_actions(run):
     policy = load_policy(run)
-    returns = play_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
+    returns = run_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
     assert returns[:32].tolist() != returns[32:].tolist()
 
 

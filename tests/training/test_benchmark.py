@@ -258,7 +258,7 @@ def test_third_party_environment_can_be_benchmarked(
     monkeypatch.setattr(benchmark.tune, "report", lambda figures: None)
     for run in runs:
         place = {"name": run.name, "algorithm": run.algorithm}
-        benchmark.carry_out_one({"run": place}, configs=configs)
+        benchmark.execute_run({"run": place}, configs=configs)
     findings = Findings.of(runs)
     assert [row["algorithm"] for row in findings.runs] == ["random", OWN, OWN]
     assert findings.runs[0]["score"] == 0.0

@@ -11,7 +11,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.run import main
-from camac_dra.training.evaluation.foreign import RandomActions, play_baseline
+from camac_dra.training.evaluation.foreign import RandomActions, run_baseline
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import ActionError, ConfigurationError
@@ -42,14 +42,14 @@ def test_non_finite_observation_ends_the_run(tmp_path: Path) -> None:
 
 
 def test_baseline_episode_ends_when_terminated_agents_stay_listed() -> None:
-    result = play_baseline("random", RandomActions(0), ForeignFactory(STRICT, max_episode_length=20), 2, 0)
+    result = run_baseline("random", RandomActions(0), ForeignFactory(STRICT, max_episode_length=20), 2, 0)
     assert result.steps.tolist() == [3, 3]
     assert result.reward.tolist() == [-6.0, -6.0]
 
 
 def test_baseline_observations_are_validated_as_in_training() -> None:
     with pytest.raises(ConfigurationError, match=r"baseline 'random': .* 'agent_1' must be finite"):
-        play_baseline("random", RandomActions(0), ForeignFactory(STRICT, {"spoiled": 2}, 20), 1, 0)
+        run_baseline("random", RandomActions(0), ForeignFactory(STRICT, {"spoiled": 2}, 20), 1, 0)
 
 
 def run_constant(space: spaces.Space, actions: Any) -> Any:
@@ -60,7 +60,7 @@ def run_constant(space: spaces.Space, actions: Any) -> Any:
         seen.append(env)
         return actions
 
-    play_baseline("constant", constant, ForeignFactory(STRICT, {"own": [space]}, 20), 1, 0)
+    run_baseline("constant", constant, ForeignFactory(STRICT, {"own": [space]}, 20), 1, 0)
     return seen[0].received["agent_0"]
 
 
@@ -101,4 +101,4 @@ def test_invalid_action_error_names_the_baseline(space: spaces.Space, actions: A
 def test_random_actions_support_a_box_spanning_its_whole_dtype(limits: Any) -> None:
     space = spaces.Box(limits.min, limits.max, (2,), limits.dtype.type)
     factory = ForeignFactory(STRICT, {"own": [space]}, 20)
-    assert play_baseline("random", RandomActions(0), factory, 1, 0).steps.tolist() == [3]
+    assert run_baseline("random", RandomActions(0), factory, 1, 0).steps.tolist() == [3]

@@ -20,7 +20,7 @@ from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.ppo import columns_of
 from camac_dra.training.algorithms.replay_learner import transitions
 from camac_dra.training.environments import prove, vector_factory
-from camac_dra.training.evaluation.foreign import RandomActions, play_baseline, play_policy
+from camac_dra.training.evaluation.foreign import RandomActions, run_baseline, run_policy
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import FileHandler
@@ -219,8 +219,8 @@ def test_action_masks_are_respected_in_training_and_inference(
     _, run = train(config)  # the environment raises on a masked action
     policy = load_policy(run)
     factory = ForeignFactory.of(config.environment)
-    trained = play_policy(policy, factory, 20, 0)
-    drawn = play_baseline("random", RandomActions(0), factory, 20, 0)
+    trained = run_policy(policy, factory, 20, 0)
+    drawn = run_baseline("random", RandomActions(0), factory, 20, 0)
     assert trained.per_agent.mean() > drawn.per_agent.mean() + 1.0
     for mask in np.eye(3, dtype=np.int8):
         given = (mask, np.array([0, 1])) if "several" in options else mask
@@ -247,7 +247,7 @@ def test_baselines_with_an_infos_parameter_receive_infos() -> None:
         return {agent: int(np.flatnonzero(mask)[-1]) for agent, mask in masks.items()}
 
     factory = ForeignFactory(f"{HERE}.Forbidding", {"in_infos": True})
-    assert play_baseline("greatest", greatest, factory, 20, 0).per_agent.mean() > 7.0
+    assert run_baseline("greatest", greatest, factory, 20, 0).per_agent.mean() > 7.0
 
 
 @pytest.mark.parametrize("algorithm", ["actor_critic", "sac"])
@@ -263,7 +263,7 @@ def test_continuous_actions_may_have_several_axes(algorithm: str, alike: bool, t
     )
     _, run = train(config)
     factory = ForeignFactory.of(config.environment)
-    assert play_policy(load_policy(run), factory, 2, 0).per_agent.min() > 7.0  # of 10
+    assert run_policy(load_policy(run), factory, 2, 0).per_agent.min() > 7.0  # of 10
 
 
 def test_recurrent_state_is_reset_for_each_episode(tmp_path: Path) -> None:
@@ -271,7 +271,7 @@ def test_recurrent_state_is_reset_for_each_episode(tmp_path: Path) -> None:
     _, run = train(config)
     policy = load_policy(run, trust=True)
     factory = ForeignFactory.of(config.environment)
-    first, again = (play_policy(policy, factory, 40, 0).returns for _ in range(2))
+    first, again = (run_policy(policy, factory, 40, 0).returns for _ in range(2))
     assert np.array_equal(first, again)
 
 
@@ -313,7 +313,7 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
     _, run = train(config)
     policy = load_policy(run)
     factory = ForeignFactory.of(config.environment)
-    assert play_policy(policy, factory, 8, 0).per_agent.min() == 20.0
+    assert run_policy(policy, factory, 8, 0).per_agent.min() == 20.0
     for agent, seen in factory.make().reset(0)[0].items():
         assert policy.act(seen, agent) == np.argwhere(seen)[0, 0]
     halfway = shutil.copytree(run / "checkpoints" / "iteration_000015", tmp_path / "halfway")
@@ -360,18 +360,18 @@ class Constant:
 @pytest.mark.parametrize("episodes", [1, 5, 33])
 def test_policies_and_baselines_run_on_the_same_episodes(episodes: int) -> None:
     factory = ForeignFactory(f"{HERE}.Signals", {"length": 9}, max_episode_length=7)
-    by_policy = play_policy(Constant(), factory, episodes, 4)
-    by_baseline = play_baseline("ones", lambda env, seen: dict.fromkeys(env.agents, 1), factory, episodes, 4)
+    by_policy = run_policy(Constant(), factory, episodes, 4)
+    by_baseline = run_baseline("ones", lambda env, seen: dict.fromkeys(env.agents, 1), factory, episodes, 4)
     assert np.array_equal(by_policy.returns, by_baseline.returns)
     assert by_policy.steps.tolist() == by_baseline.steps.tolist() == [7] * episodes
     assert by_policy.agent_ids == by_baseline.agent_ids
     if episodes > 1:
         assert len(np.unique(by_policy.returns[:, 0])) > 1
-    drawn = [play_baseline("r", RandomActions(s), factory, episodes, 4).returns for s in (0, 0, 1)]
+    drawn = [run_baseline("r", RandomActions(s), factory, episodes, 4).returns for s in (0, 0, 1)]
     assert np.array_equal(drawn[0], drawn[1])
     assert not np.array_equal(drawn[0], drawn[2])
     with pytest.raises(ConfigurationError, match="num_episodes must be a whole number of at least 1, got 0"):
-        play_policy(Constant(), factory, 0, 0)
+        run_policy(Constant(), factory, 0, 0)
 
 
 def test_absent_agents_are_excluded_from_returns() -> None:
@@ -386,9 +386,9 @@ def test_absent_agents_are_excluded_from_returns() -> None:
             return Lonely()
 
     factory = Made("unused")
-    truth = play_baseline("truth", tells_the_truth, factory, 2, 0)
+    truth = run_baseline("truth", tells_the_truth, factory, 2, 0)
     assert truth.per_agent.tolist() == truth.reward.tolist() == [5.0, 5.0]
-    by_policy = play_policy(Constant(), factory, 2, 0)
+    by_policy = run_policy(Constant(), factory, 2, 0)
     assert np.isnan(by_policy.returns[:, 1]).all()
     assert np.isfinite(by_policy.per_agent).all()
 
@@ -522,4 +522,4 @@ def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_p
 
 def test_baseline_error_names_the_expected_signature():
     with pytest.raises(ConfigurationError, match=r"'rule' must take \(env, observations\).*TypeError"):
-        play_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)
+        run_baseline("rule", lambda observations: {}, ForeignFactory(f"{HERE}.Signals"), 1, 0)

@@ -14,7 +14,7 @@ import pytest
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.training.evaluation.report import page_of, play_once
+from camac_dra.training.evaluation.report import page_of, record_episode
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import OURS, Curves, Finding, Line, Page, Section, Table
 
@@ -146,7 +146,7 @@ def test_recorded_capacity_is_the_total_over_all_groups(groups: int) -> None:
     limits = {"num_resources": 2, "resource_limits": {"cpu": 100.0, "memory": 50.0}}
     shared = {"num_agents": 4, "max_episode_length": 3, "constraints": {"num_groups": groups}}
     problem = build_config({"environment": {**limits, **shared}}).environment
-    trace = play_once(HEURISTICS["greedy"](), problem, 0)
+    trace = record_episode(HEURISTICS["greedy"](), problem, 0)
     assert trace.capacity.tolist() == [[100.0, 50.0]] * 3
 
 

@@ -24,9 +24,9 @@ from camac_dra.training.evaluation.episodes import (
     reference_points,
     summarise,
 )
-from camac_dra.training.evaluation.foreign import judge_foreign, play_policy
+from camac_dra.training.evaluation.foreign import compare_foreign, run_policy
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.rivals import Rivals, play_rivals, usual_rivals
+from camac_dra.training.evaluation.rivals import Rivals, play_rivals, default_price_heuristics
 from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.online_learning import LearningPolicy, learns_online
@@ -43,7 +43,7 @@ _MAX_UNREPORTED_GAP = 0.001  # the table does not mention a smaller optimality g
 _DECISION_LABELS = {"together": "agreed", "centrally": "central"}
 _OPTIMUM_NOTE = "Optimum: the result of a planner with perfect foresight."
 _INTERVAL_NOTE = "The share covers all episodes; its interval is for a typical one (interquartile mean)."
-WORDS = (
+COLUMN_NOTES = (
     "Served, lost (or late), and left waiting at the end: shares of the demand. Waits: mean wait of a "
     "unit, in steps. Fair: Jain's index, which is 1 if all agents got the same share."
 )
@@ -179,7 +179,7 @@ def judge(
     seed = training.evaluation_seed
     if problem.factory is not None:
         assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
-        return judge_foreign(policy, problem, episodes, seed)
+        return compare_foreign(policy, problem, episodes, seed)
     results = [evaluate(policy, held_out, episodes, seed)]
     left_out = {}
     if learning is None and isinstance(policy, JointPolicy) and learns_online(policy):
@@ -215,7 +215,7 @@ def heuristics_for(config: Config, names: str | None = None) -> list[str]:
     """
     supported = {} if config.environment.factory else heuristics_of(config.environment.held_out())
     if names is None and supported and config.environment.dynamics.has_price_trace:
-        return usual_rivals(config.environment.held_out())
+        return default_price_heuristics(config.environment.held_out())
     if names is None or names in ("all", "none"):
         return [] if names == "none" else list(supported)
     chosen = list(dict.fromkeys(name.strip() for name in names.split(",")))
@@ -241,7 +241,7 @@ def evaluate_and_score(
         metrics = evaluate(policy, config, num_episodes, seed).means()
         return metrics, metrics[objective(config)]
     assert isinstance(policy, JointPolicy)  # heuristics support only the allocation problem
-    metrics = play_policy(policy, ForeignFactory.of(config.environment), num_episodes, seed).means()
+    metrics = run_policy(policy, ForeignFactory.of(config.environment), num_episodes, seed).means()
     return metrics, metrics["return_per_agent"]
 
 
@@ -327,7 +327,7 @@ def notes(comparison: Comparison) -> str:
     if any(row.interval is not None for row in comparison.rows.values()):
         definitions.append(_INTERVAL_NOTE)
     if not next(iter(comparison.rows.values())).figures:
-        definitions.append(WORDS)
+        definitions.append(COLUMN_NOTES)
     lines = [" ".join(definitions), *lines] if definitions else lines
     return "\n".join([*lines, *remarks(comparison)])
 
@@ -393,14 +393,14 @@ def answer(row: Row, baseline: Row) -> str:
     ahead = 100 * (row.share_of_oracle - baseline.share_of_oracle)
     if row is baseline:
         return f"{reach}."
-    if as_good(row, baseline):
+    if is_tie(row, baseline):
         return f"{reach}, as much as {rule}."
     return f"{reach}, {abs(ahead):.1f} percentage points {'more' if ahead > 0 else 'less'} than {rule}."
 
 
 def advice(row: Row, baseline: Row, run: str) -> list[str]:
     """Return suggested next steps if a simple rule matches or beats the trained agents."""
-    tied = as_good(row, baseline)
+    tied = is_tie(row, baseline)
     if not is_trained(row) or row is baseline:
         return []
     if not tied and row.measures["efficiency"] > baseline.measures["efficiency"]:
@@ -447,7 +447,7 @@ def is_trained(row: Row) -> bool:
     return row.name == JointPolicy.name
 
 
-def as_good(row: Row, baseline: Row) -> bool:
+def is_tie(row: Row, baseline: Row) -> bool:
     """Return whether the two rows' shares of the optimum are close enough to count as a tie."""
     share = row.share_of_oracle
     baseline_share = baseline.share_of_oracle

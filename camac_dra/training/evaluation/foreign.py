@@ -69,10 +69,10 @@ class EpisodeReturns:
         }
 
 
-def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> EpisodeReturns:
+def run_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, seed: int) -> EpisodeReturns:
     """Run E episodes with a trained policy in its ``action_mode``; ``seed`` also fixes sampled actions.
 
-    Episode i uses the i-th seed drawn from a generator seeded with ``seed``, as in `play_baseline`.
+    Episode i uses the i-th seed drawn from a generator seeded with ``seed``, as in `run_baseline`.
 
     Raises:
         ConfigurationError: the environment cannot be created, or ``num_episodes`` is below 1.
@@ -88,10 +88,10 @@ def play_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int,
     )
 
 
-def play_baseline(
+def run_baseline(
     name: str, baseline: Baseline, factory: ForeignFactory, num_episodes: int, seed: int
 ) -> EpisodeReturns:
-    """Run a baseline function on the same episodes as `play_policy`.
+    """Run a baseline function on the same episodes as `run_policy`.
 
     The episodes run sequentially, so the function may keep state.
 
@@ -204,7 +204,7 @@ _BOOTSTRAP_SEED = 0
 
 
 @dataclass(frozen=True)
-class ForeignVerdict(ComparisonResult):
+class ForeignComparison(ComparisonResult):
     """Results in a third-party environment: the trained policy first, then the baselines."""
 
     rows: list[EpisodeReturns]
@@ -258,21 +258,21 @@ class ForeignVerdict(ComparisonResult):
         return ["policy", "return per agent [95 %]", *shown, "team", "steps"], rows
 
 
-def judge_foreign(
+def compare_foreign(
     policy: JointPolicy, problem: EnvironmentConfig, episodes: int, seed: int
-) -> ForeignVerdict:
+) -> ForeignComparison:
     """Evaluate the policy, random actions and the baselines of ``problem`` on the same episodes.
 
     Raises:
         ConfigurationError: a baseline cannot be imported.
     """
-    others = play_baselines(problem, episodes, seed)
-    trained = play_policy(policy, ForeignFactory.of(problem), episodes, seed)
-    return ForeignVerdict([trained, *others], episodes, seed, policy.action_mode)
+    others = run_foreign_baselines(problem, episodes, seed)
+    trained = run_policy(policy, ForeignFactory.of(problem), episodes, seed)
+    return ForeignComparison([trained, *others], episodes, seed, policy.action_mode)
 
 
-def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[EpisodeReturns]:
-    """Run random actions and the baselines of ``problem`` on the same episodes as `play_policy`.
+def run_foreign_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list[EpisodeReturns]:
+    """Run random actions and the baselines of ``problem`` on the same episodes as `run_policy`.
 
     Raises:
         ConfigurationError: a baseline cannot be imported.
@@ -282,7 +282,7 @@ def play_baselines(problem: EnvironmentConfig, episodes: int, seed: int) -> list
         path.rpartition(".")[2]: import_callable(path, "environment.baselines") for path in problem.baselines
     }
     factory = ForeignFactory.of(problem)
-    return [play_baseline(name, rule, factory, episodes, seed) for name, rule in baselines.items()]
+    return [run_baseline(name, rule, factory, episodes, seed) for name, rule in baselines.items()]
 
 
 def mean_interval(*runs: EpisodeReturns) -> Interval:

@@ -20,18 +20,18 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.training.evaluation import savings_report
 from camac_dra.training.evaluation.comparison import (
-    WORDS,
+    COLUMN_NOTES,
     Comparison,
     Row,
     advice,
     answer,
-    as_good,
+    is_tie,
     best_rule,
     is_trained,
     remarks,
 )
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.foreign import ForeignVerdict, mean_interval
+from camac_dra.training.evaluation.foreign import ForeignComparison, mean_interval
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.evaluation.savings_text import cautions, is_agents, span
@@ -74,7 +74,7 @@ class EpisodeTrace:
     capacity: np.ndarray  # (T, R) total over all agents
 
 
-def play_once(policy: RequestPolicy, config: EnvironmentConfig | Config, seed: int) -> EpisodeTrace:
+def record_episode(policy: RequestPolicy, config: EnvironmentConfig | Config, seed: int) -> EpisodeTrace:
     """Run the first episode of `evaluate` and return its per-step record."""
     pools = environment_section(config).constraints.num_groups  # these first groups partition the capacity
     steps: list[tuple[np.ndarray, ...]] = []
@@ -119,7 +119,7 @@ def page_of(
     """
     commands = {"To reproduce this page:": again}
     settings = as_yaml(config, changed_only=True)
-    if isinstance(comparison, ForeignVerdict):
+    if isinstance(comparison, ForeignComparison):
         return Page(
             [_foreign_finding(comparison, title, [*_learning_sections(scores)])], (), commands, settings
         )
@@ -183,7 +183,7 @@ def _episode_sections(
     if cells > MAX_CELLS or baseline.name == policy.name or not issubclass(dynamics_class(problem), Queues):
         return [], {}
     rule = make_heuristic(baseline.name, config)
-    before, after = (play_once(method, config.held_out(), comparison.seed) for method in (rule, policy))
+    before, after = (record_episode(method, config.held_out(), comparison.seed) for method in (rule, policy))
     sections = [
         _resource_section(before, after, problem, resource) for resource in _scarcest_resources(before)
     ]
@@ -220,7 +220,7 @@ def _title(row: Row, baseline: Row) -> list[str]:
     percent, baseline_percent = (f"{share:.{digits}f} %" for share in shares)
     if row is baseline:
         return [f"{subject} {reaches} {percent}."]
-    if as_good(row, baseline):
+    if is_tie(row, baseline):
         return [f"{subject} {reaches} {percent}.", f"A {rule} does as well."]
     lines = [
         f"{subject} {reaches} {percent}.",
@@ -254,7 +254,7 @@ def _ranking(comparison: Comparison, evaluated: Row) -> Section:
     text = [f"The optimum is not known: {unknown}" if unknown else _OPTIMUM_NOTE]
     return Section(
         f"{better} of {len(rows) - 1} other policies do better" if better else "No other policy does better",
-        [*text, *([] if evaluated.figures else [WORDS]), *remarks(comparison)],
+        [*text, *([] if evaluated.figures else [COLUMN_NOTES]), *remarks(comparison)],
         table=Table(
             "Results by policy",
             ["policy", headings[2].replace("of optimum", "reached"), *headings[3:]],
@@ -293,7 +293,7 @@ def _learning_sections(scores: Sequence[tuple[int, float]]) -> Iterator[Section]
     yield Section(heading, [text], Curves("learning", caption, [Line("earned", values, episodes)]))
 
 
-def _foreign_finding(comparison: ForeignVerdict, title: str, sections: Sequence[Section]) -> Finding:
+def _foreign_finding(comparison: ForeignComparison, title: str, sections: Sequence[Section]) -> Finding:
     """Return the finding of a comparison in a third-party environment."""
     trained, *others = comparison.rows
     best = max(others, key=lambda row: row.per_agent.mean())

@@ -64,7 +64,7 @@ def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:
     return GreedyAgreed if problem.patience is None else LeastSlack
 
 
-def usual_rivals(problem: EnvironmentConfig) -> list[str]:
+def default_price_heuristics(problem: EnvironmentConfig) -> list[str]:
     """Return the heuristics that are informative on a price trace, the fastest first."""
     names = [at_once_rule(problem).name, FixedQuotas.name, QuotasLent.name]
     if len(set(problem.weights or ())) > 1:

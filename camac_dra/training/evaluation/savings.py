@@ -124,7 +124,7 @@ class Savings:
         return next(iter(self.rows.values()))
 
     @property
-    def best_rival(self) -> Saving | None:
+    def best_baseline(self) -> Saving | None:
         """The rule or planner with the highest gain, excluding the subject; ties go to the first."""
         excluded = (TRAINED, LEARNING, OPTIMUM, self.subject.name)
         candidates = [row for row in self.rows.values() if row.name not in excluded]
@@ -139,7 +139,7 @@ class Savings:
     def to_dict(self) -> dict[str, Any]:
         """Return the ``savings`` section of ``comparison.json``."""
         unit = self.at_once.ledger.unit
-        best = self.best_rival
+        best = self.best_baseline
         return {
             "unit": unit.name,
             "quantity": unit.subject,

@@ -35,7 +35,7 @@ _SAME_PRICE = 0.005  # mean prices within this relative difference count as equa
 def headline(savings: Savings) -> list[str]:
     """Return the subject's result and that of the best rule or planner, the better one first."""
     row = savings.subject
-    best_rule = savings.best_rival
+    best_rule = savings.best_baseline
     if savings.nothing_to_save:
         return ["There is nothing to save here.", "Running everything at once is optimal."]
     subject = {LEARNING: "Learning agents", TRAINED: "Trained agents"}.get(row.name, row.name)
@@ -127,7 +127,7 @@ def _price_and_use(savings: Savings, problem: EnvironmentConfig) -> Section:
 def _by_period(savings: Savings) -> Iterator[Section]:
     """Yield a section that plots per-period savings of the subject, best rule and frozen agents."""
     row = savings.subject
-    best_rule = savings.best_rival
+    best_rule = savings.best_baseline
     period = savings.period
     count = len(row.cost_by_period)
     if count < 2 or savings.nothing_to_save:

@@ -109,7 +109,7 @@ def is_agents(row: Saving) -> bool:
 
 def standing(savings: Savings, row: Saving) -> int:
     """Return 1 if a policy beats the best rule or planner, 0 if they tie, and -1 if it loses."""
-    best_rule = savings.best_rival or row
+    best_rule = savings.best_baseline or row
     scale = savings.rows.get(OPTIMUM, best_rule).gain
     lead = row.gain - best_rule.gain
     return 0 if abs(lead) <= max(_TIE_TOLERANCE * abs(scale), savings.tolerance) else 1 if lead > 0.0 else -1
@@ -126,7 +126,7 @@ def cost_change(row: Saving) -> str:
 def conclusion(savings: Savings) -> str:
     """Return the sentences that compare the subject with the best rule or planner."""
     row = savings.subject
-    best_rule = savings.best_rival
+    best_rule = savings.best_baseline
     subject = noun(row).replace("the ", "The ", 1)
     ending = "" if is_agents(row) else "s"
     on_time = f"{percent(row.ledger.on_time, 2)} of the work on time"
@@ -154,7 +154,7 @@ def conclusion(savings: Savings) -> str:
 def cautions(savings: Savings, run: str) -> list[str]:
     """Return caveats about the agents' result, with the deploy command for any rule that does as well."""
     row = savings.subject
-    best_rule = savings.best_rival
+    best_rule = savings.best_baseline
     messages = []
     if savings.at_once.ledger.on_time - row.ledger.on_time >= _MIN_EXTRA_LATENESS:
         baseline_on_time = percent(savings.at_once.ledger.on_time, 2)

@@ -23,7 +23,7 @@ from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from camac_dra.models.checkpoints import FOLDER, MANIFEST
-from camac_dra.training.runs.run_directory import CONFIG, PROVENANCE, barely_begun, sessions_in
+from camac_dra.training.runs.run_directory import CONFIG, PROVENANCE, has_only_startup_files, parse_sessions
 from camac_dra.training.runs.stores import Store
 from camac_dra.utils.errors import CamacError, CheckpointError, OutputError
 from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
@@ -163,7 +163,7 @@ class _Mirror:
         self._finished = False
         names = list(filter(_is_run_file, store.names()))
         complete = _complete_files(names)
-        if PROVENANCE in complete and barely_begun(complete):
+        if PROVENANCE in complete and has_only_startup_files(complete):
             complete = []  # the first upload was interrupted
         if complete and not self._continues_store():
             aside = folder.rename(
@@ -184,8 +184,8 @@ class _Mirror:
         """Return whether the folder is new, or its history includes every session of the stored run."""
         if not (self._folder / PROVENANCE).exists():
             return True
-        stored = sessions_in(self._store.read(PROVENANCE) or b"")
-        return sessions_in((self._folder / PROVENANCE).read_bytes())[: len(stored)] == stored
+        stored = parse_sessions(self._store.read(PROVENANCE) or b"")
+        return parse_sessions((self._folder / PROVENANCE).read_bytes())[: len(stored)] == stored
 
     def _stamp(self, name: str) -> tuple[int, int]:
         info = (self._folder / name).stat()

@@ -169,7 +169,7 @@ class RunDirectory:
     def add_provenance(self, record: dict[str, Any]) -> None:
         """Append a session's record to ``provenance.json``."""
         path = self.path / PROVENANCE
-        sessions = sessions_in(path.read_bytes() if path.exists() else b"")
+        sessions = parse_sessions(path.read_bytes() if path.exists() else b"")
         FileHandler.save({"sessions": [*sessions, record]}, path)
 
     def discard(self) -> None:
@@ -185,7 +185,7 @@ class RunDirectory:
             self._lock = None
 
 
-def sessions_in(provenance: bytes) -> list[dict[str, Any]]:
+def parse_sessions(provenance: bytes) -> list[dict[str, Any]]:
     """Parse the session records of a ``provenance.json``; return an empty list if it is damaged."""
     try:
         return [*json.loads(provenance)["sessions"]]
@@ -193,7 +193,7 @@ def sessions_in(provenance: bytes) -> list[dict[str, Any]]:
         return []
 
 
-def barely_begun(names: Iterable[str]) -> bool:
+def has_only_startup_files(names: Iterable[str]) -> bool:
     """Return whether all relative file ``names`` are files that a run writes before its first checkpoint."""
     return all(name in (CONFIG, PROVENANCE, METRICS) or name.startswith("events.out.") for name in names)
 

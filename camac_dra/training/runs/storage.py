@@ -25,7 +25,7 @@ from camac_dra.training.runs.run_directory import (
     hold,
     kept_settings,
     refuse_other_settings,
-    sessions_in,
+    parse_sessions,
 )
 from camac_dra.training.runs.stores import Store, is_url, refuse_password, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import lasting
@@ -91,7 +91,7 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
 
 def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
     """Map the old paths of the run's moved data files to their new ones; reject files that were modified."""
-    sessions = sessions_in((run_dir / PROVENANCE).read_bytes() if (run_dir / PROVENANCE).exists() else b"")
+    sessions = parse_sessions((run_dir / PROVENANCE).read_bytes() if (run_dir / PROVENANCE).exists() else b"")
     before = {path: digest for session in sessions for path, digest in session.get("data", {}).items()}
     if edited := [path for path, digest in data.items() if before.get(path, digest) != digest]:
         raise ConfigurationError(

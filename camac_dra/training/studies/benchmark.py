@@ -29,7 +29,7 @@ from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.environments import prove
 from camac_dra.training.evaluation.comparison import evaluate_and_score, heuristics_for, judge
-from camac_dra.training.evaluation.foreign import play_baselines
+from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.runs.run_directory import CONFIG, hold, kept_settings, refuse_other_settings
 from camac_dra.training.studies.shared_folder import SharedFolder
@@ -227,7 +227,7 @@ def carry_out(
             shared = stack.enter_context(closing(SharedFolder()))
         stack.enter_context(hold(writable_directory(folder)))
         configs = {name: as_yaml(run.config) for name, run in pending.items()}
-        work = partial(carry_out_one, configs=configs, shared=shared)
+        work = partial(execute_run, configs=configs, shared=shared)
         work.__name__ = "run"  # type: ignore[attr-defined]  # Tune reads this name
         tuner = Tuner(
             tune.with_resources(work, lambda settings: resources_of(pending[settings["run"]["name"]].config)),
@@ -248,7 +248,7 @@ def carry_out(
     return failed
 
 
-def carry_out_one(
+def execute_run(
     settings: Mapping[str, Any], *, configs: Mapping[str, str], shared: SharedFolder | None = None
 ) -> None:
     """Execute one run in this process and write its result, through ``shared`` if on a cluster."""
@@ -276,7 +276,7 @@ def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
         seed = config.training.evaluation_seed
         rows = [
             {"name": rule.name, "measures": rule.means()}
-            for rule in play_baselines(config.environment, episodes, seed)
+            for rule in run_foreign_baselines(config.environment, episodes, seed)
         ]
         summary = {"optimum": None, "rows": rows}
     tune.report({row["name"]: earned(row["measures"]) for row in summary["rows"]})
