@@ -1,6 +1,6 @@
-"""Look at each column of a table once: what do most of its cells say?
+"""Detect the type of each column from the majority of its cells, and parse it.
 
-J rows, D different cells of a column.
+Shapes: J rows, D distinct cells in a column.
 """
 
 from __future__ import annotations
@@ -16,15 +16,14 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells import headings, numbers
-from camac_dra.tables.cells import timestamps as moments
+from camac_dra.tables.cells import headings, numbers, timestamps
 from camac_dra.tables.cells.texts import share, some
 from camac_dra.tables.io.files import Cells
 
-_MOST = 0.8  # of the cells, that make a column what it is
+_MAJORITY = 0.8  # share of the cells that determines a column's type
 _PAIRS = r"^[^=,\s]+=[^=,\s]+(,[^=,\s]+=[^=,\s]+)+$"
-_MOST_KEYS = 100  # in such pairs; with more, the keys are data and would each take a whole column
-_NOTHING = [
+_MAX_KEYS = 100  # in such pairs; with more, the keys are data and would each take a whole column
+_MISSING_TEXTS = [
     "",
     "-",
     "--",
@@ -40,43 +39,43 @@ _NOTHING = [
     "?",
     "..",
 ]
-_NO_VALUE = ["na", "none"]  # nothing among numbers and times, but the name of a region, or of nobody's work
+_NO_VALUE = ["na", "none"]  # missing among numbers and times, but valid names: North America, unassigned work
 
 
 class Kind(Enum):
-    """What the cells of a column are."""
+    """The type of a column's cells."""
 
     NAME = "names"
     NUMBER = "numbers"
     TIME = "times"
-    CLOCK = "times of day"  # or lengths that are written like them
+    CLOCK = "times of day"  # or durations in the same notation
     LENGTH = "lengths of time"
     NOTHING = "empty"
 
 
 @dataclass(eq=False)
 class Column:
-    """What a column says; each different cell is understood once."""
+    """A dictionary-encoded column, in which each distinct cell is parsed once."""
 
     name: str
-    codes: np.ndarray  # (J,) which of the different cells a row has; -1: none
+    codes: np.ndarray  # (J,) each row's index into `texts`; -1 if the cell is empty
     texts: pa.Array  # (D,)
     kind: Kind = Kind.NAME
     values: np.ndarray = field(default_factory=lambda: np.zeros(0))  # (D,) amounts, seconds, or since 1970
-    until: np.ndarray | None = None  # (D,) where cells say from when to when
-    local: bool = True  # whether times say no offset from UTC
-    unit: float | None = None  # that numbers are written with: 1024 for Ki, 1 for kWh
-    unclear: str = ""  # a cell that may mean two things
+    until: np.ndarray | None = None  # (D,) the ends, if the cells are time ranges
+    local: bool = True  # whether the times have no UTC offset
+    unit: float | None = None  # the factor of the numbers' unit: 1024 for Ki, 1 for kWh
+    unclear: str = ""  # an example of an ambiguous cell
     utc_offset: float = 0.0  # seconds by which times are ahead of UTC, unless they are local
 
     @property
     def distinct(self) -> int:
-        """Number of different cells."""
+        """The number of distinct cells."""
         return len(self.texts)
 
     @property
     def filled(self) -> float:
-        """Share of rows that have a cell."""
+        """The share of rows that are not empty."""
         return float((self.codes >= 0).mean()) if len(self.codes) else 0.0
 
     @property
@@ -86,16 +85,16 @@ class Column:
 
     @cached_property
     def padded(self) -> bool:
-        """Whether cells have zeros before their number, as codes do."""
+        """Whether some cells have leading zeros, as codes do."""
         return share(self.texts, r"^0\d+$") > 0.0
 
     def rows(self, values: np.ndarray | None = None) -> np.ndarray:
-        """Return the value of each row (J,), NaN where there is none."""
+        """Return the value of each row (J,), with NaN for empty cells."""
         return np.append(self.values if values is None else values, np.nan)[self.codes]
 
-    def only(self, these: np.ndarray | slice) -> Column:
-        """Return the column with some of its rows (J,), and the cells that these have."""
-        codes = self.codes[these]
+    def only(self, selection: np.ndarray | slice) -> Column:
+        """Return the column restricted to the selected rows (J,), without unused dictionary entries."""
+        codes = self.codes[selection]
         used = np.bincount(codes + 1, minlength=self.distinct + 1)[1:] > 0  # (D,)
         place = np.append(np.where(used, np.cumsum(used) - 1, -1), -1).astype(np.int32)
         until = None if self.until is None else self.until[used]
@@ -104,29 +103,29 @@ class Column:
         texts = self.texts.filter(pa.array(used))
         return replace(self, codes=place[codes], texts=texts, kind=kind, values=values, until=until)
 
-    def says(self, what: str) -> bool:
-        """Whether the heading has a word of a kind: who, what, amount, length, ..."""
-        return headings.says(self.name, what)
+    def says(self, topic: str) -> bool:
+        """Return whether the heading contains a word from a topic of `vocabulary.WORDS`."""
+        return headings.says(self.name, topic)
 
     def names(self) -> list[str]:
-        """Return the different cells as names; 12.0 is number 12."""
+        """Return the distinct cells as names, with 12.0 normalized to 12."""
         return list(pc.replace_substring_regex(self.texts, r"^(\d+)\.0+$", r"\1").to_pylist())
 
 
 def of_numbers(name: str, rows: np.ndarray) -> Column:
-    """Return a column of calculated numbers (J,), which is empty where these are NaN."""
+    """Build a column from computed values (J,); NaN becomes an empty cell."""
     codes, values = pd.factorize(rows)
     return Column(name, codes, pa.array(values.astype(str)), Kind.NUMBER, values)
 
 
 def measure_different_things(columns: Sequence[Column]) -> bool:
-    """Whether columns are measures of one agent, by their headings or the units in their cells."""
+    """Return whether columns are different metrics of one agent, judging by their headings or units."""
     units = {re.sub(r"^.*?(B|Wh?|%|)$", r"\1", str(one.texts[-1])) for one in columns if one.unit is not None}
     return len(units - {""}) > 1 or headings.are_measures([one.name for one in columns])
 
 
 def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str]]]:
-    """Return a column with a name for each pair of two others that occurs, and what each was joined from."""
+    """Combine two columns into one of "a / b" names; also return the pair behind each name."""
     both = one.codes.astype(np.int64) * other.distinct + other.codes
     pairs, codes = np.unique(np.where((one.codes < 0) | (other.codes < 0), -1, both), return_inverse=True)
     codes = codes - int(pairs[0] < 0)
@@ -134,17 +133,17 @@ def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str
     names = one.names()
     kinds = other.names()
     parts = [(names[pair // other.distinct], kinds[pair % other.distinct]) for pair in pairs]
-    found = {" / ".join(part): part for part in parts}
+    pair_by_name = {" / ".join(part): part for part in parts}
     texts = pa.array([" / ".join(part) for part in parts], pa.string()).dictionary_encode()
     codes = np.append(texts.indices.to_numpy(), -1)[codes].astype(np.int32)
-    return Column(f"{one.name} and {other.name}", codes, texts.dictionary), found
+    return Column(f"{one.name} and {other.name}", codes, texts.dictionary), pair_by_name
 
 
 def look_at(cells: Cells, decimal: str | None = None, *, day_first: bool | None = None) -> list[Column]:
-    """Return what each column holds; the ``decimal`` sign and ``day_first`` in dates are found if None."""
-    named = _without_headings([_column(name, found) for name, found in _parted(cells)])
+    """Parse all columns. The ``decimal`` separator and ``day_first`` are inferred if they are None."""
+    named = _without_headings([_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_without(column, _NO_VALUE) for column in named]
-    numeric = [one for one in columns if numbers.are_numbers(some(one.texts, one.codes)) > _MOST]
+    numeric = [one for one in columns if numbers.are_numbers(some(one.texts, one.codes)) > _MAJORITY]
     usual = decimal or numbers.decimal_sign([one.texts for one in numeric], cells.separator)
     for column, as_names in zip(columns, named, strict=True):
         if not column.distinct:
@@ -154,12 +153,12 @@ def look_at(cells: Cells, decimal: str | None = None, *, day_first: bool | None 
         if column.kind is Kind.NAME:
             column.codes = as_names.codes
             column.texts = as_names.texts
-            _join_alike(column)
+            _merge_similar_names(column)
     return columns
 
 
 def _without_headings(columns: list[Column]) -> list[Column]:
-    """Return columns in which repeated lines of headings are empty, as in files that were appended to."""
+    """Blank out repeated header lines, which occur in concatenated files."""
     again = np.ones(len(columns[0].codes), bool)
     for column in (columns[0], columns[-1]):
         place = pc.index(column.texts, column.name).as_py()
@@ -169,17 +168,17 @@ def _without_headings(columns: list[Column]) -> list[Column]:
     return [replace(one, codes=np.where(again, -1, one.codes)).only(slice(None)) for one in columns]
 
 
-def _parted(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
-    """Yield names and cells of columns; of cells such as cpu=8,mem=64G, a column for each name in them."""
+def _split_key_values(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
+    """Yield each column's name and cells, splitting cells such as cpu=8,mem=64G into one column per key."""
     for name, column in zip(cells.names, cells.columns, strict=True):
         column = column.unify_dictionaries().combine_chunks()
         texts = column.dictionary
-        if share(texts, _PAIRS) <= _MOST:
+        if share(texts, _PAIRS) <= _MAJORITY:
             yield name, column
             continue
         found = [dict(re.findall(r"([^=,]+)=([^=,]+)", text)) for text in texts.to_pylist()]
         keys = dict.fromkeys(key for one in found for key in one)
-        if len(keys) > _MOST_KEYS:
+        if len(keys) > _MAX_KEYS:
             yield name, column
             continue
         for key in keys:
@@ -188,7 +187,7 @@ def _parted(cells: Cells) -> Iterator[tuple[str, pa.DictionaryArray]]:
 
 
 def _column(name: str, cells: pa.DictionaryArray) -> Column:
-    """Return a column without blanks around its cells, and without those that say nothing."""
+    """Build a column with whitespace trimmed, and with placeholders such as n/a treated as empty."""
     codes = pc.fill_null(cells.indices, -1).to_numpy(zero_copy_only=False)
     texts = cells.dictionary
     plain = texts if pc.all(pc.string_is_ascii(texts)).as_py() else pc.utf8_normalize(texts, form="NFKC")
@@ -197,11 +196,11 @@ def _column(name: str, cells: pa.DictionaryArray) -> Column:
         alike = plain.dictionary_encode()
         codes = np.append(alike.indices.to_numpy(), -1)[codes]
         texts = alike.dictionary
-    return _without(Column(name, codes.astype(np.int32), texts), _NOTHING)
+    return _without(Column(name, codes.astype(np.int32), texts), _MISSING_TEXTS)
 
 
 def _without(column: Column, texts: Sequence[str]) -> Column:
-    """Return a column without the cells that have one of these texts, in small letters."""
+    """Return a column in which cells that match one of the lower-case ``texts`` are empty."""
     empty = pc.is_in(pc.utf8_lower(column.texts), pa.array(texts)).to_numpy(zero_copy_only=False)
     if not empty.any():
         return replace(column)
@@ -209,30 +208,32 @@ def _without(column: Column, texts: Sequence[str]) -> Column:
     return replace(column, codes=place[column.codes], texts=column.texts.filter(pa.array(~empty)))
 
 
-def _read_numbers(column: Column, told: str | None, usual: str) -> bool:
-    """Read a column as numbers, if that is what it holds.
+def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
+    """Parse a column as numbers in place, and return whether that succeeded.
 
-    The decimal sign is the one that the user ``told``, else the column's own, else the file's ``usual`` one.
+    The decimal separator is the user's ``override``, else the column's own, else the file's ``usual`` one.
     """
     unclear = numbers.may_be_thousands(column.texts)
-    decimal = told or (unclear and numbers.own_decimal_sign(column.texts)) or usual
+    decimal = override or (unclear and numbers.own_decimal_sign(column.texts)) or usual
     found = numbers.read_numbers(numbers.respelt(column.name, column.texts), decimal)
     if found is None:
         return False
-    column.kind, (column.values, column.unit) = Kind.NUMBER, found
+    column.kind = Kind.NUMBER
+    column.values, column.unit = found
     column.unclear = "" if decimal else unclear
     return True
 
 
 def _read_times(column: Column, *, day_first: bool | None) -> None:
-    """Read a column as times or lengths of time, if that is what it holds."""
-    texts = moments.respelt(column.texts)
+    """Parse a column in place as timestamps, times of day or durations, if most of its cells match."""
+    texts = timestamps.respelt(column.texts)
     ends = None
     usual = some(texts, column.codes)
-    if moments.are_moments(usual) <= _MOST and (parted := moments.from_to(texts)):
-        (texts, ends), usual = parted, parted[0]
-    if moments.are_moments(usual) > _MOST:
-        found = moments.read_moments(texts, day_first=day_first)
+    if timestamps.are_moments(usual) <= _MAJORITY and (parted := timestamps.from_to(texts)):
+        texts, ends = parted
+        usual = texts
+    if timestamps.are_moments(usual) > _MAJORITY:
+        found = timestamps.read_moments(texts, day_first=day_first)
         if np.isnan(found.seconds).mean() > 0.5:  # such as 2018-19, a financial year
             return
         column.kind = Kind.TIME
@@ -240,18 +241,21 @@ def _read_times(column: Column, *, day_first: bool | None) -> None:
         column.local = found.local
         column.unclear = found.unclear
         column.utc_offset = found.utc_offset
-        if ends is not None and moments.are_moments(ends) > _MOST:
-            column.until = moments.read_moments(ends, day_first=day_first).seconds
-    elif moments.are_lengths(usual) > _MOST:
-        column.kind, column.values = Kind.CLOCK, moments.read_lengths(texts)
-    elif moments.are_spelt_lengths(usual) > _MOST:
-        column.kind, column.values = Kind.LENGTH, moments.read_lengths(column.texts, spelt=True)
+        if ends is not None and timestamps.are_moments(ends) > _MAJORITY:
+            column.until = timestamps.read_moments(ends, day_first=day_first).seconds
+    elif timestamps.are_lengths(usual) > _MAJORITY:
+        column.kind = Kind.CLOCK
+        column.values = timestamps.read_lengths(texts)
+    elif timestamps.are_spelt_lengths(usual) > _MAJORITY:
+        column.kind = Kind.LENGTH
+        column.values = timestamps.read_lengths(column.texts, spelt=True)
 
 
-def _join_alike(column: Column) -> None:
-    """Take names that differ only in capital letters, or a full stop at the end, for the one of most rows."""
+def _merge_similar_names(column: Column) -> None:
+    """Merge names that differ only in case or a trailing full stop, keeping the most frequent spelling."""
     plain = pc.utf8_rtrim(pc.utf8_lower(column.texts), characters=".")
     alike = plain.dictionary_encode().indices.to_numpy()
     order = np.argsort(-np.bincount(column.codes + 1, minlength=column.distinct + 1)[1:], kind="stable")
     first = order[np.unique(alike[order], return_index=True)[1]]
-    column.codes, column.texts = np.append(alike, -1)[column.codes].astype(np.int32), column.texts.take(first)
+    column.codes = np.append(alike, -1)[column.codes].astype(np.int32)
+    column.texts = column.texts.take(first)

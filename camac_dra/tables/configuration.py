@@ -1,4 +1,4 @@
-"""From demand to a configuration that trains on it, and the traces that it plays."""
+"""Generate a training configuration, and the traces that it replays, from a table's demand."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ CORRECTIONS = """\
 Is that right? If not: --time COLUMN --agent COLUMN --resource COLUMN --amount COLUMN --kind COLUMN
 --amount mean:COLUMN averages readings, --amount sum:COLUMN adds up events, --amount rows counts rows.
 --agent none treats all rows as one agent, or each column of amounts as an agent."""
-_ALIKE = """\
+_EQUAL_WEIGHTS = """\
   # All agents count equally. To favour some: weights: [2, 1, ...], one for each agent.
 """
 _GUESSED = """\
   # GUESSED: the 90th percentile of total demand. Replace it with the real capacity per step.
 """
-_FOR_EVER = """\
+_NO_DEADLINE = """\
   # ASSUMED: unserved demand waits, and is lost only once an agent's backlog exceeds this many fair shares.
   backlog_limit: 8.0
   holding_cost: 0.05  # ASSUMED: share of a unit's value that each step of waiting costs
@@ -49,9 +49,9 @@ _COSTS = """\
 def read_and_ask(
     path: Path, columns: Columns, ask: Callable[[str], str], deadlines: Sequence[float] = ()
 ) -> Demand:
-    """Return the demand in a table; where another column fits nearly as well, its owner chooses.
+    """Read the demand in a table, and prompt the user to settle each close call.
 
-    ``ask`` shows a question and returns the answer. Anything but 2 keeps the column that fits best.
+    ``ask`` shows a question and returns the answer. Any answer but 2 keeps the best-scoring column.
     """
     demand = read_demand(path, columns, deadlines=deadlines)
     while demand.close:
@@ -66,14 +66,14 @@ def read_and_ask(
 
 
 def as_options(columns: Columns) -> list[str]:
-    """Return the words of a command line that name these columns."""
-    given = {f"--{role}": column for role, column in vars(columns).items() if column is not None}
-    return [word for pair in given.items() for word in pair]
+    """Return the command-line arguments that correspond to ``columns``."""
+    options = {f"--{role}": column for role, column in vars(columns).items() if column is not None}
+    return [word for pair in options.items() for word in pair]
 
 
 @dataclass(frozen=True)
 class Schedule:
-    """The length of the training, and the network that it trains."""
+    """The length of training, and the size and learning rate of the network."""
 
     episode_length: int  # steps
     num_episodes: int
@@ -94,7 +94,7 @@ class Costs:
 class Derived:
     """The parts of a configuration that follow from patience, prices and the time zone."""
 
-    schedule: Schedule | None = None  # None: that for work without deadlines
+    schedule: Schedule | None = None  # None: the default for work without deadlines
     prices: Prices | None = None
     costs: Costs | None = None
     timezone: str | None = None
@@ -102,22 +102,22 @@ class Derived:
 
 @dataclass(frozen=True)
 class NewFiles:
-    """Where a configuration and its traces are written."""
+    """The output paths of a configuration and its traces."""
 
     path: Path
     trace: Path
 
     @property
     def price_trace(self) -> Path:
-        """The file of the prices, if there are any."""
+        """The path of the price trace, which is written only if there are prices."""
         return self.path.with_suffix(".price.csv.gz")
 
     @classmethod
     def of(cls, source: Path, output: str | None, *, priced: bool = False) -> NewFiles:
-        """Return the files that are made from a table; without ``output`` they are named after it.
+        """Return the output paths for a table; without ``output``, they are named after the table.
 
         Raises:
-            ConfigurationError: ``output`` is no YAML file, or one of the files is there already.
+            ConfigurationError: ``output`` is not a YAML file, or one of the files already exists.
         """
         path = Path(output or f"{Path(source.name.removesuffix('.gz')).stem}.yaml")
         if path.suffix not in (".yaml", ".yml"):
@@ -126,9 +126,7 @@ class NewFiles:
         if taken := [
             file for file in [new.path, new.trace] + [new.price_trace] * priced if os.path.exists(file)
         ]:
-            raise ConfigurationError(
-                f"--output: {taken[0]} is there already: move it away, or name another file"
-            )
+            raise ConfigurationError(f"--output: {taken[0]} already exists. Move it, or choose another name")
         return new
 
     def write(
@@ -138,7 +136,7 @@ class NewFiles:
         known: Mapping[str, Any] | None = None,
         derived: Derived | None = None,
     ) -> None:
-        """Write all files, or none; ``known`` and ``derived`` are as `configuration` takes them."""
+        """Write either all files or none. See `configuration` for ``known`` and ``derived``."""
         traces = {self.trace: demand.trace()}
         price = None
         if derived is not None and derived.prices is not None:
@@ -154,15 +152,17 @@ class NewFiles:
             undo.pop_all()
 
 
-def close_calls(demand: Demand, source: Path, columns: Columns, said: Sequence[str] = ()) -> Iterator[str]:
-    """Yield what to do where another column fits a role nearly as well; ``said`` are further options."""
+def close_calls(
+    demand: Demand, source: Path, columns: Columns, extra_options: Sequence[str] = ()
+) -> Iterator[str]:
+    """Yield a message for each close call, and a command for each choice, including ``extra_options``."""
     for role, names in demand.close.items():
         others = as_options(replace(columns, **{role: None}))
-        given = ["init", source, *others, *said, "--output", "FILE.yaml", f"--{role}"]
+        arguments = ["init", source, *others, *extra_options, "--output", "FILE.yaml", f"--{role}"]
         either = " or ".join(map(repr, names))
-        yield f"A close call: {role} may be {either}. Say which, and write another file:"
+        yield f"A close call: {role} may be {either}. To choose, run one of these commands:"
         for name in names:
-            yield module_command("camac_dra.run", *given, name)
+            yield module_command("camac_dra.run", *arguments, name)
 
 
 def configuration(
@@ -176,13 +176,13 @@ def configuration(
     """Return a commented configuration that trains on ``trace``, the path of ``demand.trace()``.
 
     Args:
-        demand: what the trace holds.
-        source: what it was made from, for the first line.
-        trace: as the configuration names it.
+        demand: the demand in the trace.
+        source: the name of the original table, for the comment in the first line.
+        trace: the path of the demand trace, as written in the configuration.
         known: settings of ``environment`` that need not be guessed: ``resource_limits``, ``patience``,
             ``weights``, ``constraints``.
         derived: settings that follow from patience and prices; its weights replace the known ones.
-        price: the path of the price trace, as the configuration names it.
+        price: the path of the price trace, as written in the configuration.
     """
     derived = derived or Derived()
     episodes = max(40, round(160_000 / demand.episode_length))
@@ -194,10 +194,10 @@ def configuration(
     limits = "".join(f"    {inline_yaml(name)}: {units:.15g}\n" for name, units in capacities.items())
     guessed = "" if "resource_limits" in known else _GUESSED
     waiting = (
-        f"  patience: {inline_yaml(known['patience'])}\n{_PATIENCE}" if "patience" in known else _FOR_EVER
+        f"  patience: {inline_yaml(known['patience'])}\n{_PATIENCE}" if "patience" in known else _NO_DEADLINE
     )
     weights = _weights(known, derived.costs)
-    alike = "" if weights else _ALIKE
+    alike = "" if weights else _EQUAL_WEIGHTS
     constraints = _lines("  ", constraints=known.get("constraints"))
     replay = _lines("      ", price=price, timezone=derived.timezone)
     return f"""\
@@ -220,7 +220,7 @@ environment:
       demand: {inline_yaml(trace)}
 {replay}\
       end: {last}
-      # The last part of the trace, which training never sees, in one piece: nothing that waits is forgotten.
+      # The held-out end of the trace runs as one episode, so that no backlog is dropped between episodes.
       evaluation: {{start: {held_out}, episode_length: {len(demand.times) - first}}}
 {alike}  contention: 0.0  # above 0 if overload makes part of the capacity unusable
 

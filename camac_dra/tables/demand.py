@@ -1,6 +1,6 @@
-"""What agents ask for, step by step, and what it says about a problem to train on.
+"""The demand of each agent in each step, and the training settings that follow from it.
 
-T steps, N agents, R resources.
+Shapes: T steps, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -15,34 +15,35 @@ import pandas as pd
 from camac_dra.tables.inference.units import Unit
 from camac_dra.tables.rows.jobs import JobLog
 
-# Things that cannot be divided.
-_COUNTED = re.compile(r"gpu|machine|server|node|vehicle|truck|licen[cs]e|seat|room|dock|slot", re.IGNORECASE)
-_GAPS = 0.1  # largest share of steps without any demand that are taken for gaps in the table
+# Indivisible resources.
+_INDIVISIBLE = re.compile(
+    r"gpu|machine|server|node|vehicle|truck|licen[cs]e|seat|room|dock|slot", re.IGNORECASE
+)
+_MAX_GAP_SHARE = 0.1  # up to this share of empty steps is treated as missing data
 _HELD_OUT = 0.2  # of the trace, for the evaluation
-_DAY, _WEEK = 86_400, 604_800  # seconds
+_DAY = 86_400  # seconds
+_WEEK = 604_800  # seconds
 
 
 @dataclass
 class Demand:
-    """What agents asked for, in evenly spaced steps."""
+    """The demand of each agent for each resource, in evenly spaced steps."""
 
-    times: list[str]  # (T,) as the trace has them: numbers, or dates in ISO 8601
+    times: list[str]  # (T,) numbers, or dates in ISO 8601
     amounts: np.ndarray  # (T, N, R)
     agents: list[str]
     resources: list[str]
-    step_seconds: float | None  # length of a step; None where nobody knows
-    notes: list[str] = field(default_factory=list)  # what was understood and assumed, in lines to show
-    parts: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # by agent: whose part of what kind
-    # By role: the column that has it, and one that fits nearly as well.
+    step_seconds: float | None  # length of a step; None if unknown
+    notes: list[str] = field(default_factory=list)  # lines for the user about how the table was read
+    parts: Mapping[str, tuple[str, str]] = field(default_factory=dict)  # by agent: its team and kind of work
+    # Close calls by role: the chosen column and the runner-up.
     close: Mapping[str, tuple[str, str]] = field(default_factory=dict)
-    gaps: np.ndarray = field(
-        default_factory=lambda: np.zeros(0, bool)
-    )  # (T,) steps of which nothing is known
-    quotas: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # by who asks, and resource
-    first_month: np.datetime64 | None = None  # where times are months since this one
+    gaps: np.ndarray = field(default_factory=lambda: np.zeros(0, bool))  # (T,) steps with unknown demand
+    quotas: Mapping[str, Mapping[str, float]] = field(default_factory=dict)  # by team and resource
+    first_month: np.datetime64 | None = None  # set if times count months from this one
     utc_offset: float | None = None  # seconds by which dates are ahead of UTC; None: the table does not say
     units: Sequence[Unit] = ()  # (R,)
-    jobs: JobLog | None = None  # None: the rows are no jobs
+    jobs: JobLog | None = None  # None: the rows are not jobs
     own_step: float | None = None  # seconds in the table's own step, if it was merged or shortened
     irregular: bool = False  # whether the rows come at any time, so that the steps are a choice
     sessions: bool = False  # whether the rows are sessions, whose energy is spread over their time
@@ -52,14 +53,14 @@ class Demand:
         self.units = self.units or [Unit(name) for name in self.resources]
 
     def trace(self) -> pd.DataFrame:
-        """Return the rows of a demand trace; of each step at least one, so that there are no gaps."""
+        """Return the rows of a demand trace, with at least one row per step so that it has no gaps."""
         step, agent, resource = np.nonzero(self.amounts)
         idle = np.flatnonzero(~self.amounts.any(axis=(1, 2)))
-        unasked = np.flatnonzero(~self.amounts.any(axis=(0, 1)))
-        none = np.zeros(len(idle) + len(unasked), int)
-        step = np.concatenate([step, idle, np.zeros(len(unasked), int)])
-        agent = np.concatenate([agent, none])
-        resource = np.concatenate([resource, np.zeros(len(idle), int), unasked])
+        unused = np.flatnonzero(~self.amounts.any(axis=(0, 1)))
+        first_agent = np.zeros(len(idle) + len(unused), int)
+        step = np.concatenate([step, idle, np.zeros(len(unused), int)])
+        agent = np.concatenate([agent, first_agent])
+        resource = np.concatenate([resource, np.zeros(len(idle), int), unused])
         order = np.lexsort((resource, agent, step))
         step = step[order]
         agent = agent[order]
@@ -75,8 +76,8 @@ class Demand:
 
     @property
     def has_gaps(self) -> bool:
-        """Whether the steps without rows are so few that they are unknown, rather than idle."""
-        return bool(self.gaps.any() and self.gaps.mean() <= _GAPS)
+        """Whether steps without rows are rare enough to count as missing data rather than idle time."""
+        return bool(self.gaps.any() and self.gaps.mean() <= _MAX_GAP_SHARE)
 
     @property
     def dated(self) -> bool:
@@ -94,7 +95,7 @@ class Demand:
 
     @property
     def episode_length(self) -> int:
-        """A day where that is a sensible number of steps, and a fifth of the trace at most."""
+        """The episode length: a day if that is 12 to 400 steps, else 200; at most a fifth of the trace."""
         length = 200
         if self.step_seconds is not None and 12 <= _DAY / self.step_seconds <= 400:
             length = round(_DAY / self.step_seconds)
@@ -102,9 +103,10 @@ class Demand:
 
     @property
     def first_held_out(self) -> int:
-        """Index of the first step that is kept for the evaluation: of two weeks or more, at least a week.
+        """The index of the first step that is held out for evaluation.
 
-        Less could be a weekend, on which every rule is good enough.
+        A trace of two weeks or more holds out at least a week. A shorter period could be a weekend, on which
+        every baseline does well.
         """
         steps = max(self.episode_length, int(len(self.times) * _HELD_OUT))
         week = round(_WEEK / self.step_seconds) if self.step_seconds is not None else 0
@@ -118,8 +120,8 @@ class Demand:
         return {name: float(f"{value:.2g}") for name, value in zip(self.resources, peak, strict=True)}
 
     def counted(self) -> list[str]:
-        """Return the resources that are things one cannot share, by their names and amounts."""
+        """Return the indivisible resources, judging by their names and integer amounts."""
         whole = (self.amounts == np.rint(self.amounts)).all(axis=(0, 1))  # (R,)
         return [
-            name for name, one in zip(self.resources, whole, strict=True) if one and _COUNTED.search(name)
+            name for name, one in zip(self.resources, whole, strict=True) if one and _INDIVISIBLE.search(name)
         ]

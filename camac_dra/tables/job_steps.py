@@ -1,7 +1,8 @@
 """Find Slurm's job steps, such as 4000.batch, which run on the units of their job and add no demand.
 
 ``sacct`` lists them right below their job, and ends an id that is too wide for its column with "+".
-J rows.
+
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _ADVICE = "run sacct with --allocations, or with --parsable2"
 
 
 def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
-    """Return which rows (J,) are job steps.
+    """Return a mask (J,) of the rows that are job steps.
 
     Raises:
         TraceError: the jobs themselves are missing, or ids are too short to tell jobs from steps.
@@ -52,7 +53,7 @@ def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
 
 
 def _matches(column: Column, pattern: str) -> np.ndarray:
-    """Return which rows (J,) have a cell that matches a pattern."""
+    """Return a mask (J,) of the rows whose cell matches a pattern."""
     found = pc.match_substring_regex(column.texts.cast(pa.string()), pattern)
     return np.append(found.to_numpy(zero_copy_only=False), False)[column.codes]
 
@@ -77,13 +78,13 @@ def _steps_without_ids(name: str, columns: Sequence[Column]) -> np.ndarray:
             return np.all(blank, axis=0)
         if "JobName" in fields and _matches(fields["JobName"], "^(batch|extern)$").mean() >= _MANY_BATCHES:
             raise TraceError(
-                f"{name}: must have a JobID to tell jobs from their steps: add it, or --allocations"
+                f"{name}: must have a JobID to tell jobs from their steps: add it, or pass --allocations"
             )
     return np.zeros(len(columns[0].codes), bool)
 
 
 def _check_one_row_per_job(name: str, ids: Column) -> None:
-    """Refuse a log of steps alone, unless its rows can stand for jobs, as HTCondor's 4000.1 does."""
+    """Reject a log that has only job steps, unless its ids may denote jobs, like HTCondor's 4000.1."""
     jobs = {text.partition(".")[0] for text in ids.texts.to_pylist()}
     if _matches(ids, _NAMED_STEP).any() and len(jobs) < ids.distinct:
         got = f"got only job steps, such as {str(ids.texts[0])!r}"
@@ -93,7 +94,7 @@ def _check_one_row_per_job(name: str, ids: Column) -> None:
 def _with_cut_steps(
     name: str, columns: Sequence[Column], ids: Column, steps: np.ndarray, cut: np.ndarray
 ) -> np.ndarray:
-    """Add to the known ``steps`` (J,) those among the rows (J,) whose id is ``cut`` before any dot."""
+    """Extend the mask ``steps`` (J,) with the steps whose id was ``cut`` (J,) off before the dot."""
     fields = {column.name.casefold(): column for column in columns if column.kind is not Kind.NOTHING}
     if "jobname" in fields:
         steps = steps | (cut & _matches(fields["jobname"], f"^{_NAMES}$"))

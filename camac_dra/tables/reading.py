@@ -1,6 +1,10 @@
-"""From a table as people save it to who asked for how much of what, and when.
+"""Read a table into a `Demand`: parse it, infer the roles, select the rows and aggregate them into steps.
 
-J rows, T steps, N agents, R resources, A columns of amounts.
+An agent or resource that is the sum of others is left out. If a ``Total`` is the sum of all other names but
+one, and is never less than the remaining name, that name is assumed to overlap the others and is left out
+too. A name that is only roughly as large as all others together stays, with a warning.
+
+Shapes: J rows, T steps, N agents, R resources, A amount columns.
 """
 
 from __future__ import annotations
@@ -41,30 +45,31 @@ from camac_dra.tables.summary import summary
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
-_MOST_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
+_MAX_CELLS = 100_000_000  # of a trace in memory, 8 bytes each
 _MAX_STEPS = 2_000_000  # that --step may lead to
-_MOST_AGENTS = 100_000
+_MAX_AGENTS = 100_000
 _BLOCK = 2**14  # rows that are added up at a time, which keeps temporary arrays small
-_SHEETS = 5  # of a workbook that are tried
+_MAX_SHEETS = 5  # workbook sheets to try
 _TAIL = 0.1  # of the steps, that may come after the last row
 _ROUNDED = 1e-3  # relative tolerance of a total
-_SEVERAL, _NEAR = 5, 0.15  # agents among which one may be a rough total, and its tolerance
-_CARRIED = 5  # most steps between two readings that are filled with the first
+_SEVERAL = 5  # agents needed to suspect that one is an approximate total
+_NEAR = 0.15  # relative tolerance of such a total
+_MAX_FILLED_STEPS = 5  # the longest gap between readings that is forward-filled, in steps
 
 
 def read_demand(
     path: str | Path, columns: Columns | None = None, *, deadlines: Sequence[float] = ()
 ) -> Demand:
-    """Return the demand in a table of any common form.
+    """Read the demand from a table in any supported format and layout.
 
     Args:
-        path: of the table.
-        columns: their roles, and the length of a step, where these are not to be detected.
-        deadlines: seconds that work can wait; the step ``auto`` divides them if it can.
+        path: the table's file.
+        columns: overrides for the column roles and the step length; the rest is inferred.
+        deadlines: how long work can wait, in seconds; the step ``auto`` divides these if it can.
 
     Raises:
-        TraceError: the file is no table, or it is unclear what a cell or a column means; the message names
-            file, line, value, and what would be right.
+        TraceError: the file is not a table, or a cell or column is ambiguous. The message gives the file,
+            the line, the value and the remedy.
     """
     columns = columns or Columns()
     choice = StepChoice.of(columns.step, deadlines)
@@ -72,7 +77,7 @@ def read_demand(
         return _read(path, columns, choice)
     except TraceError as error:
         sheets = [] if columns.sheet else sheets_of(Path(path))
-        for sheet in sheets[1:_SHEETS]:  # the first may be a cover or a summary
+        for sheet in sheets[1:_MAX_SHEETS]:  # the first may be a cover or a summary
             with suppress(TraceError):
                 return _read(path, replace(columns, sheet=sheet), choice)
         if len(sheets) > 1:
@@ -81,7 +86,7 @@ def read_demand(
 
 
 def _table_of(path: str | Path, columns: Columns) -> Table:
-    """Return the table with a row for each time."""
+    """Read a table, unpivoting it if its headings are times."""
     cells = read_cells(Path(path), columns.sheet)
     order = day_first(columns)
     table = with_times_in_rows(Table.of(str(path), cells, columns.decimal, day_first=order), day_first=order)
@@ -102,7 +107,9 @@ def _roles_of(table: Table, told: Told) -> Roles:
         )
     roles = give_out(table, told)
     if table.cut_amounts and roles.counts_rows and not told.amounts:
-        raise TraceError(f"{table.name}: must have whole cells, got: {cut_note(table.cut_amounts[0])}")
+        raise TraceError(
+            f"{table.name}: must not have truncated cells, got: {cut_note(table.cut_amounts[0])}"
+        )
     return roles
 
 
@@ -115,9 +122,9 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     rows = usable_rows(roles, table)
     grid = steps_of(rows, roles, choice, table.notes)
     agents, resources, places = _cells_of(roles, rows)
-    shape = _count(grid, rows), len(agents), len(resources)
+    shape = _count_steps(grid, rows), len(agents), len(resources)
     _check_shape(table.name, shape, roles, stepped=choice.seconds is not None and grid.form is not Form.STEPS)
-    amounts, number = _added_up(grid, rows, places, shape)
+    amounts, number = _aggregate(grid, rows, places, shape)
     all_names = agents, resources
     wide = roles.who is None and len(roles.amounts) > 1 and not (rows.counted or rows.written_on_change)
     if wide and roles.what is None and roles.how != "sum" and grid.form in (Form.STEPS, Form.LEVELS):
@@ -131,12 +138,14 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     times = grid.times(len(amounts))
     if grid.dates and roles.when.local and grid.form is Form.STEPS:
         table.notes += even_out_clock_changes(times, grid.seconds, number, amounts)
-    table.notes += _about_rows(grid, number) + _about_cut(grid, rows, len(times))
+    table.notes += _row_count_notes(grid, number) + _truncation_notes(grid, rows, len(times))
     if ignored := [repr(name) for name in told.time if name in roles.unused]:
-        table.notes.append(f"--time: {few(ignored)} gives no time of day, nor an end that applies: not used.")
+        table.notes.append(
+            f"--time: {few(ignored)} is not used: it is neither a time of day nor a usable end."
+        )
     if not amounts.any():
         names = few(repr(one.name) for one in roles.amounts)
-        raise TraceError(f"{path}: must have an amount above 0, got none in {names}: say --amount COLUMN")
+        raise TraceError(f"{path}: must have an amount above 0, got none in {names}. Pass --amount COLUMN")
     gaps = grid.gaps(number.sum(axis=(1, 2)) == 0, amounts.sum(axis=(1, 2)))
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
     demand.first_month = grid.first_month
@@ -168,14 +177,14 @@ def _are_sessions(roles: Roles, told: Told) -> bool:
 def _renumbered(
     cells: Sequence[tuple[Any, Any]], names: tuple[list[str], list[str]], demand: Demand
 ) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Return indices in all ``names`` as indices in the demand's; -1 for totals that were left out."""
+    """Map indices into ``names`` to the demand's agent and resource indices; removed totals map to -1."""
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
     return [(agents[who], resources[what]) for who, what in cells]
 
 
 def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
-    """Note the close call of rows that each hold one unit; they may be events if no time is called an end."""
+    """Record a close call if each row holds one unit: without an explicit end, the rows may be events."""
     unnamed = end and end == roles.when.end and not (roles.ends or any(says(name, "end") for name in end))
     if unnamed and all(one.name != roles.amounts[0].name for one in table.columns):
         roles.close["amount"] = f"held:{ROWS}", ROWS
@@ -186,7 +195,7 @@ def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
 def _apply_kind_and_quota(
     roles: Roles, table: Table, told: Told
 ) -> tuple[dict[str, dict[str, float]], dict[str, tuple[str, str]]]:
-    """Split agents by their kinds of work; return their quotas, and what each new agent is made of."""
+    """Split agents by kind of work; return the quotas, and the team and kind of each new agent."""
     kind = table.column(told.kind) if told.kind else None
     parts = dict[str, tuple[str, str]]()
     if kind is not None:
@@ -200,11 +209,11 @@ def _apply_kind_and_quota(
 
 
 def _check_agents(name: str, columns: Sequence[Column]) -> None:
-    """Raise `TraceError` if each of the columns that may name agents has too many."""
-    if columns and all(column.distinct > _MOST_AGENTS for column in columns):
+    """Raise `TraceError` if every candidate agent column has too many distinct names."""
+    if columns and all(column.distinct > _MAX_AGENTS for column in columns):
         raise TraceError(
-            f"{name}: must have at most {_MOST_AGENTS:,} agents, got {columns[0].distinct:,} names in "
-            f"{columns[0].name!r}: name a column with fewer with --agent COLUMN, or say --agent none"
+            f"{name}: must have at most {_MAX_AGENTS:,} agents, got {columns[0].distinct:,} names in "
+            f"{columns[0].name!r}: choose another column with --agent COLUMN, or pass --agent none"
         )
 
 
@@ -215,11 +224,11 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
         advice = "is there another --time COLUMN? If each row is a step, add a column that numbers the rows"
         advice = "try a shorter --step" if stepped else advice
         raise TraceError(f"{name}: must have at least {FEWEST} steps of time, {got}: {advice}")
-    if math.prod(shape) > _MOST_CELLS:
+    if math.prod(shape) > _MAX_CELLS:
         size = " x ".join(f"{one:,}" for one in shape)
-        advice = "name a column with fewer agents with --agent COLUMN, or say --agent none"
+        advice = "name a column with fewer agents with --agent COLUMN, or pass --agent none"
         raise TraceError(
-            f"{name}: must have at most {_MOST_CELLS:,} steps x agents x resources, got {size}: "
+            f"{name}: must have at most {_MAX_CELLS:,} steps x agents x resources, got {size}: "
             f"{'try a longer --step' if stepped else advice}"
         )
     if stepped and shape[0] > _MAX_STEPS:
@@ -229,7 +238,7 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
 
 
 def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
-    """Return agents, resources, and for each column of amounts whose and what each row (J,) is."""
+    """Return the agents, the resources, and each row's (J,) agent and resource index per amount column."""
     names = [column.name for column in roles.amounts]
     if roles.who is None and roles.what is None:
         agents, resources, places = named_by(names)
@@ -244,7 +253,7 @@ def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tupl
 
 
 def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[str]]:
-    """Return which name each row has (J,), and those that are left, in order."""
+    """Return each row's name index (J,), and the sorted names that occur in these rows."""
     alike, names = pd.factorize(np.array(column.names(), object))  # 12 and 12.0 are one name
     left = np.unique(alike[pd.unique(codes)])
     order = sorted(range(len(left)), key=lambda place: names[left[place]].casefold())
@@ -253,8 +262,8 @@ def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[s
     return rank[alike][codes], [names[left[place]] for place in order]
 
 
-def _count(grid: Grid, rows: Rows) -> int:
-    """Return how many steps there are, with those in which the last units are held, if these are few."""
+def _count_steps(grid: Grid, rows: Rows) -> int:
+    """Return the number of steps, extended until the last job ends if that adds only a few."""
     places = grid.places(rows.times)
     count = int(places.max()) + 1
     if grid.form in LASTING and rows.lasts is not None:
@@ -263,22 +272,22 @@ def _count(grid: Grid, rows: Rows) -> int:
     return count
 
 
-def _added_up(
+def _aggregate(
     grid: Grid, rows: Rows, cells: Sequence[tuple[Any, Any]], shape: tuple[int, int, int]
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return what is asked for in each step (T, N, R), and how many rows say so (T, N, R)."""
+    """Return the demand (T, N, R), and the number of rows that contribute to each cell (T, N, R)."""
     amounts = np.zeros(shape)
     number = np.zeros(shape, np.int32)
     place = grid.places(rows.times)
 
-    def add(total: np.ndarray, at: np.ndarray, worth: np.ndarray) -> None:
-        """Add worth (J, A) to steps (J,); those after the last one are left out."""
+    def add(total: np.ndarray, at: np.ndarray, values: np.ndarray) -> None:
+        """Add values (J, A) to their steps (J,), ignoring steps beyond the end."""
         for start, (column, indices) in product(range(0, len(at), _BLOCK), enumerate(cells)):
             block = slice(start, start + _BLOCK)
             who, what = (np.broadcast_to(index, at.shape)[block] for index in indices)
             cell = (at[block].astype(np.int64) * shape[1] + who) * shape[2] + what
             here = np.isfinite(rows.amounts[block, column]) & (at[block] < shape[0])
-            np.add.at(total.reshape(-1), cell[here], worth[block, column][here].astype(total.dtype))
+            np.add.at(total.reshape(-1), cell[here], values[block, column][here].astype(total.dtype))
 
     if rows.lasts is None or grid.form not in LASTING:
         add(amounts, place, rows.amounts)
@@ -287,7 +296,7 @@ def _added_up(
             counts[pd.Series(combined(pd.factorize(rows.times)[0], rows.series())).duplicated()] = False
         add(number, place, counts)
         if grid.form is Form.LEVELS:
-            amounts = _means(amounts, number, len(amounts) if rows.written_on_change else _CARRIED)
+            amounts = _means(amounts, number, len(amounts) if rows.written_on_change else _MAX_FILLED_STEPS)
         return amounts, number
     for at, sign in ((place, 1.0), (place + rows.lasts / grid.step, -1.0)):
         part = (at % 1.0)[:, None]
@@ -298,7 +307,7 @@ def _added_up(
 
 
 def _means(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
-    """Return the mean of the readings in each step (T, N, R); gaps of up to ``steps`` get the last one."""
+    """Return the mean reading in each step (T, N, R), forward-filling gaps of up to ``steps`` steps."""
     place = np.arange(len(amounts), dtype=np.int32).reshape(-1, 1, 1)
     last = np.maximum.accumulate(np.where(number > 0, place, -1), axis=0)
     following = np.minimum.accumulate(np.where(number > 0, place, len(amounts))[::-1], axis=0)[::-1]
@@ -309,17 +318,18 @@ def _means(amounts: np.ndarray, number: np.ndarray, steps: int) -> np.ndarray:
 def _without_sum(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tuple[list[str], np.ndarray]:
     """Remove agents whose amounts (T, N, R) are the sum of others.
 
-    One that is called a total may also sum up many steps at once, at the end of each week or of the table.
-    If it is the sum of all others but one that it covers, that one overlaps them and is removed too.
-    With the last two axes swapped, the same goes for resources.
+    An agent labelled as a total may also sum many steps at once, at the end of each week or of the table.
+    If it is the sum of all agents but one, and never less than that one, the remaining agent overlaps the
+    others and is removed too. Swap the last two axes to apply the same rules to resources.
     """
-    named, totals = [n for n, name in enumerate(agents) if is_sum(name)], amounts.sum(axis=0)  # (N, R)
+    named = [n for n, name in enumerate(agents) if is_sum(name)]
+    totals = amounts.sum(axis=0)  # (N, R)
     others = np.delete(totals, named, axis=0).sum(axis=0)
-    found = {n for n in named if np.allclose(totals[n], others, rtol=_ROUNDED)}
+    labelled_totals = {n for n in named if np.allclose(totals[n], others, rtol=_ROUNDED)}
     sums = sums_among(np.moveaxis(amounts, 1, 0).reshape(len(agents), -1))
-    places = sorted(found | {*sums})
+    places = sorted(labelled_totals | {*sums})
     if not 0 < len(places) < len(agents):
-        notes += _about_near_sum(agents, amounts.sum(axis=2))
+        notes += _near_total_notes(agents, amounts.sum(axis=2))
         return agents, amounts
     notes += [f"{agents[place]!r} is the sum of the others: left out." for place in places]
     for total in (one for one in named if one in sums):
@@ -330,7 +340,7 @@ def _without_sum(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
     return [name for n, name in enumerate(agents) if n not in places], np.delete(amounts, places, axis=1)
 
 
-def _about_near_sum(names: list[str], amounts: np.ndarray) -> list[str]:
+def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
     """Return a warning if one of many agents (T, N) is nearly always about as large as all the others."""
     top = int(amounts.sum(axis=0).argmax())
     own = amounts[:, top]
@@ -341,27 +351,29 @@ def _about_near_sum(names: list[str], amounts: np.ndarray) -> list[str]:
     return [f"{names[top]!r} is about as large as all others together. {advice}"]
 
 
-def _about_cut(grid: Grid, rows: Rows, count: int) -> list[str]:
+def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
     """Return a note about rows that last beyond the last of ``count`` steps."""
     if grid.form not in LASTING or rows.lasts is None:
         return []
     ends = rows.times + rows.lasts
     beyond = (grid.places(ends) - count).clip(0.0) * grid.step
     cut = (beyond > 0.0) & (ends > rows.times.max() + 1.001 * grid.step)  # rows without an end stop there
-    worth = np.nan_to_num(rows.amounts[:, 0])
-    if not (lost := worth[cut] @ beyond[cut]):
+    values = np.nan_to_num(rows.amounts[:, 0])
+    if not (lost := values[cut] @ beyond[cut]):
         return []
-    said = f"{cut.sum():,} of {len(cut):,} rows {'lasts' if cut.sum() == 1 else 'last'} beyond the last start"
-    return [f"{said}, where the steps end: {lost / (worth @ rows.lasts):.1%} of the demand is cut off."]
+    prefix = (
+        f"{cut.sum():,} of {len(cut):,} rows {'lasts' if cut.sum() == 1 else 'last'} beyond the last start"
+    )
+    return [f"{prefix}, where the steps end: {lost / (values @ rows.lasts):.1%} of the demand is cut off."]
 
 
-def _about_rows(grid: Grid, number: np.ndarray) -> list[str]:
-    """Return notes about steps without rows, and about cells (T, N, R) with several."""
+def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:
+    """Return notes about steps without a row, and about cells (T, N, R) with more than one."""
     notes = []
     missing = int((~number.any(axis=(1, 2))).sum())
     if (grid.form is Form.STEPS and missing) or (grid.form is Form.LEVELS and missing > len(number) / 2):
         steps = f"{missing:,} of {len(number):,} steps {'has' if missing == 1 else 'have'}"
-        notes.append(f"{steps} no row: nobody asked then, or the table has gaps.")
+        notes.append(f"{steps} no row: there was no demand, or the table has gaps.")
     if grid.form is Form.STEPS and (again := int(np.maximum(number - 1, 0).sum())):
         notes.append(
             f"Rows with the same step, agent and resource as an earlier one are added to it: {again:,}."

@@ -1,6 +1,6 @@
-"""The form of a table's rows (steps, readings, events, jobs or sessions), and the steps that suit it.
+"""Determine the form of a table's rows (steps, readings, events, jobs or sessions), and a suitable grid.
 
-J rows.
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from camac_dra.tables.rows.selection import Rows, held_until_changed
 from camac_dra.tables.step_length import StepChoice, set_step
 from camac_dra.utils import shell
 
-_HELD = 0.1  # of a step that units must be held to count as held
-_PARTS = 12  # of a step, at most, where units are held for a part of it
+_MIN_HELD_STEPS = 0.1  # rows without a size are jobs only if they last more than this share of a step
+_MAX_SUBSTEPS = 12  # a step is split into at most this many for jobs shorter than a step
 _INSTANT = 1e-4  # of a step, over which an amount without a duration is spread
 _OVERDUE = 3  # times the longest duration, after which a row without an end is unlikely to be running
-_STRAYS = 5  # overdue rows that may still be exceptions
-_ONE_STEP = 0.1  # by which a period may differ from a step, as one that ends at 00:14 does
+_MAX_STRAYS = 5  # overdue rows that may still be exceptions
+_ONE_STEP = 0.1  # relative tolerance for a period of one step, such as 00:00 to 00:14
 
 
 def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> Grid:
-    """Return the steps of a table, with the form that its rows have.
+    """Return the grid of time steps for a table, including the form of its rows.
 
     Raises:
         TraceError: the chosen step does not suit the rows.
@@ -69,12 +69,12 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
         grid.form = Form.EVENTS
     states = rows.lasts is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
     if states and (lasts := held_until_changed(rows)) is not None:
-        notes.append("Rows come when amounts change: each holds until the next one.")
+        notes.append("Rows record changes: each amount holds until the next row.")
         grid.form = Form.JOBS
         rows.lasts = np.minimum(lasts, rows.times.max() + grid.step - rows.times)
     elif rows.lasts is not None and grid.form is not Form.LEVELS:
         if are_held(roles) and not rows.sessions:
-            _hold(grid, rows, roles, notes, however_short=choice.made)
+            _treat_as_jobs(grid, rows, roles, notes, however_short=choice.made)
         elif _are_spread(grid, rows):
             grid.form = Form.SPREAD
 
@@ -85,7 +85,7 @@ def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
         return False
     gaps = gaps_within(rows.times, rows.series())
     gap = np.median(gaps) if len(gaps) else 0.0
-    if not roles.when.says("start"):  # then only a runtime tells, and not one that counts up between readings
+    if not roles.when.says("start"):  # only a runtime is evidence then, and not an uptime counter
         lasts = rows.lasts[np.lexsort((rows.times, rows.series()))]
         counts_up = np.isclose(np.diff(lasts), gap, rtol=_ONE_STEP).mean() > 0.5
         if counts_up or rows.end == roles.when.end or not _names_held_units(roles):
@@ -105,25 +105,25 @@ def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
         rows.lasts = None
         dates = False
     elif dates and (steady := as_if_clocks_had_not_changed(rows.times)) is not None:
-        notes.append("Clocks changed: all steps begin as if they had not.")
+        notes.append("Clocks changed for daylight saving: times are shifted to keep the steps even.")
         rows.times = steady
     readings = roles.how == "mean" or (roles.readings and roles.how != "held")
     grid = find_grid(rows.times, rows.series(), dates=dates, unit=roles.when.unit, readings=readings)
     if months is not None:
-        if grid.form is not Form.STEPS:  # few have rows, but they are not seconds
+        if grid.form is not Form.STEPS:  # sparse month numbers must not be taken for seconds
             grid = Grid(Form.STEPS, 0.0, 1.0, dates=False, seconds=None)
         grid.first_month = np.datetime64(int(months.min()), "M")
     if grid.seconds and not (dates or roles.when.note or unit_of_time(roles.when.names[0], 0.0)):
         name = roles.when.names[0]
         other = shell.quote(",".join([f"hours:{name}", *(roles.when.end if roles.ends else ())]))
-        notes.append(f"{name!r} names no unit of time: seconds are assumed. For hours, say --time {other}")
+        notes.append(f"{name!r} names no unit of time: seconds are assumed. For hours, pass --time {other}")
     if roles.when.unit_is_named:
         grid.seconds = grid.seconds or grid.step * roles.when.unit
     return grid
 
 
-def _hold(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
-    """Treat rows as jobs, unless each lasts just one step, or they have no size and are over at once."""
+def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
+    """Treat rows as jobs, unless each lasts exactly one step, or they have no size and are very short."""
     lasts = np.zeros(0) if rows.lasts is None else rows.lasts
     steps = lasts[np.isfinite(lasts)] / grid.step
     if not len(steps) or not steps.any():
@@ -131,17 +131,17 @@ def _hold(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_sho
     one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
     one_step = one_step and not is_submission(roles.when.names[0])
     counted = roles.amounts[0].distinct == 1 and not roles.amounts[0].says("held")
-    short = counted and np.median(steps) <= (0.0 if however_short else _HELD)
+    short = counted and np.median(steps) <= (0.0 if however_short else _MIN_HELD_STEPS)
     if roles.how == "held" or not (one_step or short):
         if grid.form is Form.STEPS and np.median(steps) > 0:
-            grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _PARTS)))
+            grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _MAX_SUBSTEPS)))
         grid.form = Form.JOBS
-        rows.lasts = _all_ended(rows, grid.step, notes)
+        rows.lasts = _resolve_open_ends(rows, grid.step, notes)
         _to_sizes(rows, roles, rows.lasts * roles.when.unit, notes)
 
 
 def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
-    """Turn the GPU-hours and the like of jobs that ran for so many ``seconds`` (J,) into units held."""
+    """Convert amounts such as GPU-hours to units held, by dividing by the runtime in ``seconds`` (J,)."""
     for place, column in enumerate(roles.amounts):
         if (held := unit_time(column.name)) is not None:
             rows.amounts[:, place] *= held[1] / np.where(seconds > 0.0, seconds, np.inf)
@@ -170,19 +170,20 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
     rows.amounts = rows.amounts / steps[:, None]
 
 
-def _all_ended(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
-    """Return how long units are held (J,), those that are still running until the last step of the table.
+def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
+    """Return how long each row holds its units (J,); running jobs hold them until the table ends.
 
-    Running jobs began lately. If most rows without an end are long overdue, such rows were cancelled.
+    A running job must have started recently. If most rows without an end are long overdue, all such rows are
+    treated as cancelled.
     """
     lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
     unknown = np.isnan(lasts)
     running = np.isinf(lasts)
     left = rows.times.max() + step - rows.times
     overdue = running & (left > _OVERDUE * lasts[np.isfinite(lasts)].max())
-    cancelled = running & (overdue.sum() > max(_STRAYS, running.sum() / 2))
+    cancelled = running & (overdue.sum() > max(_MAX_STRAYS, running.sum() / 2))
     running &= ~cancelled
-    for wrong, said in (
+    for affected, description in (
         (running, "no end yet: their units are held until the table ends"),
         (
             cancelled,
@@ -192,6 +193,8 @@ def _all_ended(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
         (lasts == 0.0, "no runtime, like a job that never started: no units are held"),
         (unknown, "a missing or negative duration: no units are held"),
     ):
-        if number := int(wrong.sum()):
-            notes.append(f"{number:,} of {len(wrong):,} rows {'has' if number == 1 else 'have'} {said}.")
+        if number := int(affected.sum()):
+            notes.append(
+                f"{number:,} of {len(affected):,} rows {'has' if number == 1 else 'have'} {description}."
+            )
     return np.where(running, left, np.nan_to_num(lasts, posinf=0.0))

@@ -1,6 +1,6 @@
-"""Cells as Slurm writes them: cut short, or memory such as 4000M, 4Gn for each node, and 4Gc for each core.
+"""Handle Slurm's cell formats: truncated cells, and memory such as 4000M, 4Gn (per node) or 4Gc (per core).
 
-J rows.
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ _OWNER = r"Account|User|Group|Partition|QOS"
 
 
 def without_cut_amounts(cells: Cells) -> tuple[Cells, list[str]]:
-    """Return the cells without lists of resources that sacct cut short, and the headings of those.
+    """Blank out the resource lists that sacct truncated; return the cells and the affected headings.
 
-    Without ``--parsable2``, it ends each cell that is too long with a plus sign. Cut names get a note.
+    Without ``--parsable2``, sacct ends overlong cells with a plus sign. Truncated names only get a note.
     """
     cut = [
         name
@@ -49,7 +49,7 @@ def cut_note(heading: str) -> str:
 
 
 def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) -> Column:
-    """Return memory for each node or core as that of whole jobs; other columns stay as they are."""
+    """Convert memory per node or per core to memory per job; return other columns unchanged."""
     if column.kind is not Kind.NUMBER or not SLURM_MEMORY.search(column.name):
         return column
     factor = np.ones(len(column.codes))  # (J,)

@@ -1,6 +1,6 @@
-"""The length of a step: as ``--step`` gives it, or chosen to suit sessions and deadlines.
+"""Choose the step length: the value of ``--step``, or one that suits the sessions and deadlines.
 
-J rows, T steps, N agents, R resources.
+Shapes: J rows, T steps, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -21,16 +21,16 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import in_seconds
 
 AUTO = "auto"  # for --step
-_MAX_STEPS = 200_000  # of all resources together, that an automatic step may lead to
+_MAX_STEPS = 200_000  # limit for an automatic step, summed over all resources
 _MAX_JOB_STEPS = 50_000  # fewer, since jobs are replayed at their own times
 _MAX_CELLS = 12_000_000
-_DEADLINE_STEPS = 4  # in a deadline of jobs; with fewer, the figures depend on where steps begin
+_DEADLINE_STEPS = 4  # steps per job deadline; with fewer, the results depend on where steps begin
 _SHORT = 0.1  # quantile of the sessions' lengths that spans two steps, so that it fills one
 
 
 @dataclass(frozen=True)
 class StepChoice:
-    """The request for the length of a step; by default, it is the one that suits the rows alone."""
+    """The requested step length. By default, the step is inferred from the rows alone."""
 
     seconds: float | None = None  # as the user gave it
     automatic: bool = False
@@ -38,10 +38,10 @@ class StepChoice:
 
     @classmethod
     def of(cls, step: str | None, deadlines: Sequence[float] = ()) -> StepChoice:
-        """Return the choice that ``--step`` stands for.
+        """Parse the value of ``--step``.
 
         Raises:
-            TraceError: it is no length of time.
+            TraceError: the value is neither ``auto`` nor a positive duration.
         """
         if step is None or step == AUTO:
             return cls(None, step == AUTO, deadlines)
@@ -53,19 +53,19 @@ class StepChoice:
 
     @property
     def made(self) -> bool:
-        """Whether a step is asked for; rows with a duration then last, however short they are."""
+        """Whether a step was requested; if so, even very short rows keep their duration."""
         return self.automatic or self.seconds is not None
 
 
 def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: list[str]) -> None:
-    """Give the chosen step to a grid whose rows come at any time; `with_step` handles tables of steps.
+    """Apply the chosen step to a grid of irregularly timed rows. `with_step` handles regular tables.
 
     Args:
-        grid: with the form of its rows.
-        rows: of the table.
-        choice: what the user asks for.
-        roles: of the columns.
-        notes: gets a warning if a step that is short enough would be too many.
+        grid: the grid to change in place; its form must be set already.
+        rows: the table's usable rows.
+        choice: the requested step.
+        roles: the column roles.
+        notes: receives a warning if the step is too coarse for the rows.
 
     Raises:
         TraceError: the step is finer than the table's dates or readings.
@@ -76,26 +76,26 @@ def set_step(grid: Grid, rows: Rows, choice: StepChoice, roles: Roles, notes: li
     seconds = choice.seconds
     if seconds is not None and only_dates and seconds % DAY:
         raise TraceError(
-            f"--step: must be whole days, since the table has no times of day, got {_said(seconds)}"
+            f"--step: must be whole days, since the table has no times of day, got {_in_words(seconds)}"
         )
     readings = grid.readings and grid.form not in LASTING
     if seconds is not None and readings and not _is_multiple(seconds, grid.seconds):
         raise TraceError(
-            f"--step: must be a multiple of the time between readings, {_said(grid.seconds)}, got "
-            f"{_said(seconds)}"
+            f"--step: must be a multiple of the time between readings, {_in_words(grid.seconds)}, got "
+            f"{_in_words(seconds)}"
         )
     if seconds is not None and seconds > 2.0 * _session_step(grid, rows, roles.when.unit):
-        notes.append("Steps are longer than many sessions, so power peaks higher than in any step.")
+        notes.append("Steps are longer than many sessions, so peak power is understated.")
     if choice.automatic and not (readings or only_dates):
         grid.own_seconds = grid.seconds
-        seconds = _automatic(grid, rows, choice.deadlines, roles, notes)
+        seconds = _choose_step(grid, rows, choice.deadlines, roles, notes)
     if seconds is not None and seconds != grid.seconds:
         grid.seconds = seconds
         grid.step = seconds / roles.when.unit
         grid.start = np.floor(rows.times.min() / grid.step) * grid.step
 
 
-def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
+def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles, notes: list[str]) -> float:
     """Return the longest step that divides the deadlines and resolves the sessions, within the limits."""
     unit = roles.when.unit
     current = grid.step * unit
@@ -106,8 +106,8 @@ def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles,
     steps = [current, *(one for one in USUAL if finest <= one < current)]
     resolving = [one for one in steps if one <= longest]
     if not resolving:
-        affected = "the figures for pausable work" if grid.form is Form.JOBS else "peaks"
-        notes.append(f"Shorter steps would be too many, so {affected} are rough. --step sets their length.")
+        affected = "results for pausable work" if grid.form is Form.JOBS else "peaks"
+        notes.append(f"The number of steps is capped, so {affected} are rough. --step sets the step length.")
         return steps[-1]
     dividing = (one for one in resolving if all(_is_multiple(deadline, one) for deadline in deadlines))
     within = (one for one in resolving if one <= min(deadlines, default=one))
@@ -115,7 +115,7 @@ def _automatic(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Roles,
 
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
-    """Return the seconds of the longest step that nearly all sessions fill; infinite for other rows."""
+    """Return the longest step, in seconds, that nearly all sessions fill; inf if rows are not sessions."""
     if grid.form is not Form.SPREAD or not rows.sessions or rows.lasts is None:
         return math.inf
     lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
@@ -123,7 +123,7 @@ def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
 
 
 def _max_steps(form: Form, roles: Roles) -> float:
-    """Return the most steps that keep a plan quick; each resource is simulated on its own."""
+    """Return the largest number of steps that keeps planning fast; each resource is simulated separately."""
     resources = roles.what.distinct if roles.what else len(roles.amounts) if roles.who else 1
     series = math.prod(one.distinct for one in (roles.who, roles.what) if one) * len(roles.amounts)
     steps = _MAX_JOB_STEPS if form is Form.JOBS else _MAX_STEPS
@@ -131,32 +131,35 @@ def _max_steps(form: Form, roles: Roles) -> float:
 
 
 def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
-    """Return demand in steps of this length: steps are merged, or get it if their length is unknown.
+    """Merge the demand's steps into steps of ``seconds``, or just set their length if it is unknown.
 
     Raises:
-        TraceError: the table's own steps do not add up to it, or too few are left.
+        TraceError: ``seconds`` is not a multiple of the table's step, or too few steps remain.
     """
     if demand.first_month is not None:
         raise TraceError(
-            f"--step: must be left out, since the table has a step for each month, got {_said(seconds)}"
+            f"--step: must be left out, since the table has a step for each month, got {_in_words(seconds)}"
         )
     if demand.step_seconds is None or demand.step_seconds == seconds:
         return replace(demand, step_seconds=seconds)
     if not _is_multiple(seconds, demand.step_seconds):
-        own = _said(demand.step_seconds)
-        raise TraceError(f"--step: must be a multiple of the table's own step, {own}, got {_said(seconds)}")
+        own = _in_words(demand.step_seconds)
+        raise TraceError(
+            f"--step: must be a multiple of the table's own step, {own}, got {_in_words(seconds)}"
+        )
     parts = round(seconds / demand.step_seconds)
     steps, rest = divmod(len(demand.times), parts)
     if steps < FEWEST:
-        raise TraceError(f"--step: must leave at least {FEWEST} steps, got {steps} of {_said(seconds)}")
+        raise TraceError(f"--step: must leave at least {FEWEST} steps, got {steps} of {_in_words(seconds)}")
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
-            f"--step: must know how to merge steps of {unknown[0]!r}: say --amount sum:COLUMN if "
-            "it is used up, "
-            "or --amount mean:COLUMN if it is held"
+            f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. "
+            "Pass --amount sum:COLUMN if it is used up, or --amount mean:COLUMN if it is held"
         )
     if rest:
-        notes.append(f"The last {rest:,} of the table's own steps do not fill {_said(seconds)}: left out.")
+        notes.append(
+            f"The last {rest:,} of the table's own steps do not fill {_in_words(seconds)}: left out."
+        )
     gaps = demand.gaps & demand.has_gaps
     known = (~gaps[: steps * parts]).reshape(steps, parts).sum(axis=1)  # (T,)
     totals = demand.amounts[: steps * parts].reshape(steps, parts, *demand.amounts.shape[1:]).sum(axis=1)
@@ -177,7 +180,7 @@ def _is_multiple(length: float, step: float) -> bool:
     return length >= step and bool(np.isclose(length / step, round(length / step), rtol=1e-9))
 
 
-def _said(seconds: float) -> str:
-    """Return a length of time with its number: 1 hour, 15 minutes."""
+def _in_words(seconds: float) -> str:
+    """Format a duration with its number, such as "1 hour" or "15 minutes"."""
     length = spoken(seconds)
     return length if length[0].isdigit() else f"1 {length}"

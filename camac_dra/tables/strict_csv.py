@@ -1,4 +1,7 @@
-"""Read traces strictly: every error names the file, the line, the rule and the faulty value. J rows."""
+"""Read traces with fixed columns strictly: every error names the file, line, rule and faulty value.
+
+Shapes: J rows.
+"""
 
 from __future__ import annotations
 
@@ -23,32 +26,33 @@ from camac_dra.utils.tabular.limits import MOST_BYTES
 from camac_dra.utils.tabular.rows import read_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
 
-_SIMILAR = 0.75  # difflib's ratio from which a heading may be a misspelt one
+_SIMILAR = 0.75  # difflib ratio above which a heading may be a misspelling
 _DATA = Path(__file__).parents[1] / "environment" / "data"
 _OFFSET = re.compile(r"(?:Z|([+-])(\d\d):?(\d\d)?)$")
 
 
 class Trace:
-    """One table with fixed columns, with checked conversions of its columns.
+    """A table with fixed columns, and validated conversions of those columns.
 
-    Each conversion reads the file once more, piece by piece: only the arrays that it returns grow with the
-    number of rows. Where these are too large as well, convert one of the `parts` after the other.
+    Each conversion rereads the file in chunks, so only the returned arrays grow with the number of rows. If
+    even those are too large, convert the `parts` one at a time.
 
     Attributes:
-        columns: names in the header; the required and optional ones as they were asked for, others `folded`.
+        columns: the header's names. Required and optional columns use the caller's spelling, and all others
+            are `folded`.
     """
 
     def __init__(self, path: str, required: Sequence[str], optional: Sequence[str] = ()) -> None:
-        """Look through ``path``, a file that `TextFile` opens, or ``builtin:NAME`` for the package's data.
+        """Scan ``path``: any file that `TextFile` opens, or ``builtin:NAME`` for the package's data.
 
         Raises:
             TraceError: the file cannot be read, is empty, or lacks a required column or has one twice.
         """
         self._path = path
-        self._file = TextFile(Path(_found(path)), MOST_BYTES)
-        self._part: pd.DataFrame | None = None  # the cells, where this is a part of a file
+        self._file = TextFile(Path(_resolve_path(path)), MOST_BYTES)
+        self._part: pd.DataFrame | None = None  # the cells, if this is one of the `parts`
         self._header = self._find_header(required)
-        self.columns = _as_asked(self._header.names, [*required, *optional])
+        self.columns = _canonical_headings(self._header.names, [*required, *optional])
         for note in self._file.notes + self._header.notes:
             self.warn(note)
         self._check_required(required)
@@ -60,31 +64,31 @@ class Trace:
             raise TraceError(f"{path}: must have rows below its header, got none")
 
     def parts(self) -> Iterator[Trace]:
-        """Yield some thousands of rows after the other, each time as a trace of its own."""
-        for cells in self._pieces(range(len(self.columns))):
+        """Yield the rows in chunks of a few thousand, each as a separate trace."""
+        for cells in self._read_chunks(range(len(self.columns))):
             part = copy.copy(self)
             part._part = cells
             part._size = len(cells)
             yield part
 
     def warn(self, message: str, rows: Any = None) -> None:
-        """Log a warning about the file, once; with the line of the first of some ``rows`` (J,) bool."""
+        """Log a warning about the file once, citing the line of the first row in the mask ``rows`` (J,)."""
         place = self._path
         if rows is not None:
-            lines = np.concatenate([cells.index for cells in self._pieces([0])])
+            lines = np.concatenate([cells.index for cells in self._read_chunks([0])])
             place += f", line {lines[np.argmax(rows)]}"
         say_once(f"{place}: {message}")
 
     def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
-        """Raise ``TraceError`` for the first row that is ``wrong`` (J,), with its line and cell.
+        """Raise ``TraceError`` for the first row in the mask ``wrong`` (J,), citing its line and cell.
 
-        Of the ``known`` names, the one nearest to that cell is suggested.
+        The message suggests the closest of the ``known`` names.
         """
         rows = np.flatnonzero(wrong)
         if len(rows):
             row = rows[0]
             for cells in self._cells(column):
-                self._refuse(cells, np.arange(len(cells)) == row, column, rule, known)
+                self._reject_cells(cells, np.arange(len(cells)) == row, column, rule, known)
                 row -= len(cells)
 
     def text(self, column: str, optional: bool = False) -> pd.CategoricalIndex:
@@ -92,11 +96,11 @@ class Trace:
         names: dict[str, int] = {}
 
         def convert(cells: pd.Series) -> np.ndarray:
-            self._refuse(cells, (cells == "") & (not optional), column, "must not be empty")
+            self._reject_cells(cells, (cells == "") & (not optional), column, "must not be empty")
             codes, here = pd.factorize(cells)
             return np.array([names.setdefault(name, len(names)) for name in here])[codes]
 
-        codes = self._converted(column, convert, np.int32)
+        codes = self._convert_column(column, convert, np.int32)
         if twins := case_twins(names):
             rule = "which differ only in case but count as two"
             self.warn(f"{column} has {twins[0]!r} and {twins[1]!r}, {rule}.", codes == names[twins[1]])
@@ -104,70 +108,68 @@ class Trace:
         return pd.CategoricalIndex(text.reorder_categories(sorted(names)))
 
     def places(self, column: str, known: Sequence[str], settings: str) -> np.ndarray:
-        """Return the place (J,) of each row's name among the ``known`` ones, which some settings name."""
-        few = known if len(known) <= 8 else [*known[:3], "...", known[-1]]
-        rule = f"must be one of {', '.join(few)} ({settings} name them)"
+        """Return each row's index (J,) in the ``known`` names; errors cite ``settings`` as their source."""
+        listed = known if len(known) <= 8 else [*known[:3], "...", known[-1]]
+        rule = f"must be one of {', '.join(listed)} (set by {settings})"
 
         def convert(cells: pd.Series) -> np.ndarray:
             found = pd.Index(known).get_indexer(pd.Index(cells))
-            self._refuse(cells, found < 0, column, rule, known)
+            self._reject_cells(cells, found < 0, column, rule, known)
             return found
 
-        return self._converted(column, convert, np.int32)
+        return self._convert_column(column, convert, np.int32)
 
     def numbers(self, column: str, least: float = 0.0) -> np.ndarray:
-        """Return a column (J,) of finite numbers, ``least`` or more."""
+        """Return a column (J,) of finite numbers that are at least ``least``."""
         rule = "must be a finite number" + ", zero or more" * (least == 0.0)
 
         def convert(cells: pd.Series) -> np.ndarray:
             values = self._as_numbers(cells, column)
-            self._refuse(cells, ~(np.isfinite(values) & (values >= least)), column, rule)
+            self._reject_cells(cells, ~(np.isfinite(values) & (values >= least)), column, rule)
             return values
 
-        return self._converted(column, convert, np.float64)
+        return self._convert_column(column, convert, np.float64)
 
     def moments(self, column: str) -> pd.Series:
-        """Return a column (J,) of numbers, or of dates at the offset from UTC that the first one has."""
+        """Return a column (J,) of numbers, or of timestamps converted to the first row's UTC offset."""
         first = pd.Series([self._first[self.columns.index(column)]])
         if re.fullmatch(decimals.NUMBER, first[0]):
             return pd.Series(self.numbers(column, -np.inf))
         return self.times(column, pd.to_datetime(first, format="ISO8601", errors="coerce").dt.tz)
 
     def times(self, column: str, zone: str | tzinfo | None = None, optional: bool = False) -> pd.Series:
-        """Return a column of dates in ISO 8601 (J,), in the time ``zone`` or at the offset from UTC that all
-        have.
+        """Return a column (J,) of ISO 8601 timestamps, in ``zone`` or else at their common UTC offset.
 
-        Times without any offset are local in the zone, or UTC without one; a local time that does not exist,
-        or exists twice, because clocks were changed, is refused. Where ``optional``, an empty cell is no
-        time.
+        Times without an offset are local to ``zone``, or UTC if no zone is given. Local times that daylight
+        saving skips or repeats are rejected. If ``optional`` is true, empty cells become NaT.
         """
         first = pd.Series([self._first[self.columns.index(column)]])
-        usual = ahead_of_utc(first)[0] if first[0] else None  # seconds ahead of UTC, as the first time says
+        first_offset = ahead_of_utc(first)[0] if first[0] else None  # seconds ahead of UTC
 
         def convert(cells: pd.Series) -> pd.Series:
-            nonlocal usual
-            given = (cells != "").to_numpy() | (not optional)
+            nonlocal first_offset
+            present = (cells != "").to_numpy() | (not optional)
             times = pd.to_datetime(cells, format="ISO8601", errors="coerce", utc=True).dt.tz_localize(None)
             rule = "must be a date and time as in 2019-05-01T08:15:00-07:00"
-            self._refuse(cells, given & times.isna(), column, rule)
+            self._reject_cells(cells, present & times.isna(), column, rule)
             ahead = ahead_of_utc(cells)
-            if usual is None:
-                usual = next(iter(ahead[given]), None)
-            local = usual is None or np.isnan(usual)
-            rule = f"must have {'no' if local else 'an'} offset from UTC, as others have"
-            self._refuse(cells, given & (np.isnan(ahead) != local), column, rule)
+            if first_offset is None:
+                first_offset = next(iter(ahead[present]), None)
+            local = first_offset is None or np.isnan(first_offset)
+            rule = f"must have {'no' if local else 'an'} offset from UTC, like the other rows"
+            self._reject_cells(cells, present & (np.isnan(ahead) != local), column, rule)
             if not local and zone is None:
                 rule = "must have the same offset from UTC in all rows, unless there is a timezone"
-                self._refuse(cells, given & (ahead != usual), column, rule)
+                self._reject_cells(cells, present & (ahead != first_offset), column, rule)
             if not local or zone is None:
                 return times
             times = times.dt.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").dt.tz_convert(None)
-            rule = f"must be a time that {zone} has once: write its offset from UTC"
-            self._refuse(cells, given & times.isna(), column, rule)
+            rule = f"must occur exactly once in {zone}, or have an offset from UTC"
+            self._reject_cells(cells, present & times.isna(), column, rule)
             return times
 
-        times = pd.Series(self._converted(column, convert, "datetime64[us]")).dt.tz_localize("UTC")
-        own = timedelta(seconds=0.0 if usual is None or np.isnan(usual) else usual)
+        times = pd.Series(self._convert_column(column, convert, "datetime64[us]")).dt.tz_localize("UTC")
+        own = timedelta(seconds=0.0 if first_offset is None or np.isnan(first_offset) else first_offset)
         return times.dt.tz_convert(zone or timezone(own))
 
     def _find_header(self, required: Sequence[str]) -> Header:
@@ -190,8 +192,8 @@ class Trace:
 
     def _check_unused(self, required: Sequence[str], optional: Sequence[str]) -> None:
         """Warn of ignored columns that repeat one that is read, or resemble a missing optional one."""
-        asked = [*required, *optional]
-        used = {self.columns.index(name): folded(name) for name in asked if name in self.columns}
+        requested = [*required, *optional]
+        used = {self.columns.index(name): folded(name) for name in requested if name in self.columns}
         missing = [name for name in optional if name not in self.columns]
         for index, heading in enumerate(self._header.names):
             if index in used:
@@ -205,7 +207,7 @@ class Trace:
         """Count the rows and keep the first; return the decimal sign of each column, empty if unknown."""
         separator = self._header.separator
         signs = [set[str]() for _ in self.columns]
-        for cells in self._pieces(range(len(self.columns))):
+        for cells in self._read_chunks(range(len(self.columns))):
             self._first = self._first or cells.iloc[0].tolist()
             self._size += len(cells)
             for index, found in enumerate(signs):
@@ -214,16 +216,16 @@ class Trace:
         return decimals.decimal_signs(signs, separator)
 
     def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:
-        """Return the values of some cells of a column; NaN for those that are no number, or have a unit."""
+        """Parse cells of a column as numbers; those that are non-numeric or have a unit become NaN."""
         sign = self._decimal_signs[self.columns.index(column)]
         if not sign:
-            self._refuse(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, decimals.AMBIGUITY)
+            self._reject_cells(cells, cells.str.fullmatch(decimals.AMBIGUOUS), column, decimals.AMBIGUITY)
         codes, different = pd.factorize(cells)
         texts = decimals.with_decimal_point(pd.Series(different), sign or ".")
         return pd.to_numeric(texts, errors="coerce").to_numpy(np.float64)[codes]
 
-    def _converted(self, column: str, convert: Callable[[pd.Series], Any], kind: Any) -> np.ndarray:
-        """Return what ``convert`` makes of a column's text (J,), piece by piece."""
+    def _convert_column(self, column: str, convert: Callable[[pd.Series], Any], kind: Any) -> np.ndarray:
+        """Apply ``convert`` to a column's text chunk by chunk, and return the result (J,)."""
         values = np.empty(self._size, kind)
         done = 0
         for cells in self._cells(column):
@@ -231,10 +233,10 @@ class Trace:
             done += len(cells)
         return values
 
-    def _refuse(
+    def _reject_cells(
         self, cells: pd.Series, wrong: Any, column: str, rule: str, known: Sequence[str] = ()
     ) -> None:
-        """Raise ``TraceError`` for the first of some cells of a column that is ``wrong``."""
+        """Raise ``TraceError`` for the first cell in the mask ``wrong``."""
         rows = np.flatnonzero(wrong)
         if len(rows):
             line = cells.index[rows[0]]
@@ -244,22 +246,19 @@ class Trace:
             )
 
     def _cells(self, column: str) -> Iterator[pd.Series]:
-        """Yield the text of a column's rows, by their lines."""
+        """Yield a column's text in chunks, indexed by line number."""
         index = self.columns.index(column)
-        return (cells[index] for cells in self._pieces([index]))
+        return (cells[index] for cells in self._read_chunks([index]))
 
-    def _pieces(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
-        """Yield the cells of at least these columns as text, by their lines."""
+    def _read_chunks(self, columns: Sequence[int]) -> Iterator[pd.DataFrame]:
+        """Yield chunks of text that include at least these columns, indexed by line number."""
         if self._part is not None:
             return iter([self._part])
         return read_rows(self._path, with_line_feeds(self._file.chunks()), self._header, columns)
 
 
 def ahead_of_utc(times: pd.Series) -> np.ndarray:
-    """Return how many seconds the offsets that texts end with, such as Z or -07:00, are ahead of UTC (J,).
-
-    NaN: there is none.
-    """
+    """Return the trailing UTC offset (J,) of each text, such as Z or -07:00, in seconds; NaN if absent."""
     codes, ends = pd.factorize(times.str.slice(11).str.slice(-6))  # few are different
     ahead = np.full(len(ends), np.nan)
     for number, end in enumerate(ends):
@@ -269,18 +268,18 @@ def ahead_of_utc(times: pd.Series) -> np.ndarray:
     return ahead[codes]
 
 
-def _as_asked(headings: Sequence[str], asked: Sequence[str]) -> list[str]:
-    """Return headings in the spelling that was asked for; one that has it exactly comes before others."""
-    inexact = {folded(name): name for name in asked if name not in headings}
-    taken = {folded(name) for name in asked}
+def _canonical_headings(headings: Sequence[str], requested: Sequence[str]) -> list[str]:
+    """Return the headings in the requested spelling. An exact match takes precedence over a folded one."""
+    inexact = {folded(name): name for name in requested if name not in headings}
+    taken = {folded(name) for name in requested}
     return [
-        name if name in asked else inexact.get(key, name if key in taken else key)
+        name if name in requested else inexact.get(key, name if key in taken else key)
         for name, key in zip(headings, map(folded, headings), strict=True)
     ]
 
 
-def _found(path: str) -> str:
-    """Return where a file is."""
+def _resolve_path(path: str) -> str:
+    """Return the local path of a file or of a ``builtin:`` name."""
     if not path.startswith(BUILTIN):
         return local_copy(path)
     known = {BUILTIN + file.relative_to(_DATA).as_posix(): str(file) for file in _DATA.glob("*/*.csv*")}

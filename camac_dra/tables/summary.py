@@ -1,4 +1,4 @@
-"""What was understood of a table, in lines that its owner checks at a glance."""
+"""A short summary of how a table was read, for the user to check."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import Form, spoken
 
-_WIDEST = 30  # characters of columns' names beside which others are lined up
-_LISTED = 12  # names that are all shown; of more, half as many are
+_WIDEST = 30  # characters to which column names are padded, at most
+_LISTED = 12  # up to this many names are all shown; a longer list is cut to half as many
 _OTHER_COLUMN = "Not your teams? --agent COLUMN takes another column; --agent none makes all rows one team."
 _FEWER_COLUMNS = "Not all teams? They are added up; --amount COLUMN,COLUMN takes only those columns."
 
 
 def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> list[str]:
-    """Return a line for each role: its columns, and what they say; ``end`` says how long rows last."""
+    """Return a line for each role, with its columns and their content. ``end`` names the duration columns."""
     lines = [
         ("when", few(roles.when.names, " and "), _when(demand, roles, end)),
         ("who", roles.who.name if roles.who else "each column", _agents(demand)),
@@ -34,9 +34,9 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
     how_much = form.value.format(mean=mean, step=spoken(demand.step_seconds))
     lines.append(("how much", few([one.name for one in roles.amounts]), how_much))
     width = min(_WIDEST, max(len(columns) for _, columns, _ in lines))
-    found = [f"{role:10}{columns:{width}}  {says}" for role, columns, says in lines]
+    formatted = [f"{role:10}{columns:{width}}  {description}" for role, columns, description in lines]
     unused = [f"{name} ({why})" for name, why in roles.unused.items()]
-    return found + [f"{'not used':10}{few(unused, most=12)}"] * bool(unused)
+    return formatted + [f"{'not used':10}{few(unused, most=12)}"] * bool(unused)
 
 
 def _when(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
@@ -64,13 +64,13 @@ def _agents(demand: Demand) -> str:
     shares = (totals / totals.sum(axis=0)).mean(axis=1)
     order = np.argsort(-shares, kind="stable")
     listed = len(order) if len(order) <= _LISTED else _LISTED // 2
-    said = ", ".join(f"{_name(demand.agents[agent])} {_percent(shares[agent])}" for agent in order[:listed])
+    top = ", ".join(f"{_name(demand.agents[agent])} {_percent(shares[agent])}" for agent in order[:listed])
     rest = order[listed:]
-    return f"{said}, and {len(rest):,} more with {_percent(shares[rest].sum())}" if len(rest) else said
+    return f"{top}, and {len(rest):,} more with {_percent(shares[rest].sum())}" if len(rest) else top
 
 
 def _name(agent: str) -> str:
-    """Return a name that cannot be taken for a part of the share after it."""
+    """Quote a numeric agent name, so that it is not mistaken for part of the percentage after it."""
     return repr(agent) if agent.isdecimal() else agent
 
 

@@ -1,6 +1,6 @@
-"""The columns of a table with what they say, and remarks about rows that are of no use.
+"""A table of parsed columns, with notes about its unusable rows.
 
-J rows, D different cells of a column.
+Shapes: J rows, D distinct cells in a column.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from camac_dra.tables.slurm import memory_of_jobs, without_cut_amounts
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError, check_one_of
 
-_LEFT_OUT = 0.2  # of all rows, that may be of no use
+_MAX_UNUSABLE_SHARE = 0.2  # of the rows
 
 
 @dataclass
 class Table:
-    """Columns, and which row of the file each of their rows is."""
+    """Parsed columns, and the location of each row in the source file."""
 
     name: str  # for messages
     columns: list[Column]
     lines: np.ndarray  # (J,) rows of the file, counted from 0
-    place_of: Callable[[int], str]  # where in the file such a row is
+    place_of: Callable[[int], str]  # formats the location of such a row, for messages
     notes: list[str] = field(default_factory=list)
-    roles: Mapping[str, str] = field(default_factory=dict)  # columns by what they say, where the format does
-    in_file: Sequence[str] = ()  # names of the columns as the file has them; others may come of them
+    roles: Mapping[str, str] = field(default_factory=dict)  # column names by role, if the format sets them
+    in_file: Sequence[str] = ()  # the original headings, before columns were split or unpivoted
     cut_amounts: Sequence[str] = ()  # columns that were emptied, since sacct cut their cells short
 
     @classmethod
     def of(
         cls, name: str, cells: Cells, decimal: str | None = None, *, day_first: bool | None = None
     ) -> Table:
-        """Return what cells say, without empty lines and without those that have no time, such as totals."""
+        """Parse cells into a table, dropping empty rows, job steps, and rows without a time (totals)."""
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be , or ., got {decimal!r}")
         cells, cut = without_cut_amounts(cells)
@@ -63,13 +63,13 @@ class Table:
         return table.only(~timeless)
 
     def only(self, these: np.ndarray) -> Table:
-        """Return the table with some of its rows."""
+        """Return the table restricted to the rows in a mask (J,)."""
         if these.all():
             return self
         return replace(self, columns=[one.only(these) for one in self.columns], lines=self.lines[these])
 
     def named(self, column: str, option: str) -> str:
-        """Return the name of a column with cells that an option gives by its name or number."""
+        """Resolve an option's value, a heading or a column number, to the name of a non-empty column."""
         names = [one.name for one in self.columns]
         numbered = self.in_file or names
         if column not in names and column.isdecimal() and 1 <= int(column) <= len(numbered):
@@ -78,16 +78,16 @@ class Table:
         return str(check_one_of(f"{self.name}: {option}", column, filled, TraceError))
 
     def column(self, name: str) -> Column:
-        """Return the column of a name."""
+        """Return the column with the given name."""
         return next(column for column in self.columns if column.name == name)
 
     def refuse_unclear(self, column: Column) -> None:
-        """Raise `TraceError` if a cell of a column may mean two things."""
+        """Raise `TraceError` if a column has an ambiguous date or number."""
         if column.unclear:
             dmy, mdy = (shell.quote(f"{order}:{column.name}") for order in ("dmy", "mdy"))
             rule = {
-                Kind.TIME: f"may begin with the day or with the month: say --time {dmy} or --time {mdy}",
-                Kind.NUMBER: "may mean thousands or decimals: say --decimal , or --decimal .",
+                Kind.TIME: f"may begin with the day or with the month: pass --time {dmy} or --time {mdy}",
+                Kind.NUMBER: "may mean thousands or decimals: pass --decimal , or --decimal .",
             }[column.kind]
             place = self._first_with(column, column.unclear)
             raise TraceError(f"{self.name}, {place}: {column.name} {rule}, got {column.unclear!r}")
@@ -103,36 +103,46 @@ class Table:
             )
 
     def _first_with(self, column: Column, text: str) -> str:
-        """Return where in the file a column first has a text."""
+        """Return the file location of the first row in which a column has the given text."""
         row = int((column.codes == column.texts.index(text).as_py()).argmax())
         return self.place_of(int(self.lines[row]))
 
     def leave_out(
-        self, wrong: np.ndarray, what: str, column: Column, *, option: str = "", most: float = _LEFT_OUT
+        self,
+        wrong: np.ndarray,
+        what: str,
+        column: Column,
+        *,
+        option: str = "",
+        most: float = _MAX_UNUSABLE_SHARE,
     ) -> None:
-        """Note how many rows (J,) are wrong; above a share of ``most``, refuse and suggest an ``option``."""
+        """Add a note about the unusable rows in the mask ``wrong`` (J,).
+
+        Raises:
+            TraceError: their share exceeds ``most``; the message suggests ``option``.
+        """
         if not (number := int(np.count_nonzero(wrong))):
             return
         row = int(wrong.argmax())
         have = "has" if number == 1 else "have"
         cell = f" ({str(column.texts[int(column.codes[row])])!r})" if column.codes[row] >= 0 else ""
-        said = f"{number:,} of {len(wrong):,} rows {have} {what} {column.name!r}, such as "
-        said += f"{self.place_of(int(self.lines[row]))}{cell}"
+        problem = f"{number:,} of {len(wrong):,} rows {have} {what} {column.name!r}, such as "
+        problem += f"{self.place_of(int(self.lines[row]))}{cell}"
         if number > most * len(wrong):
-            hint = f". If that is the wrong column, say {option}" * bool(option)
-            raise TraceError(f"{self.name}: must have fewer rows that cannot be used: {said}{hint}")
-        self.notes.append(f"{said}: left out.")
+            hint = f". If that is the wrong column, pass {option}" * bool(option)
+            raise TraceError(f"{self.name}: has too many unusable rows: {problem}{hint}")
+        self.notes.append(f"{problem}: left out.")
 
 
 def read_table(path: str | Path, decimal: str | None = None, sheet: str | None = None) -> Table:
-    """Return what the columns of a file say.
+    """Read a file into a table of parsed columns.
 
     Args:
-        path: of the file.
-        decimal: the sign before decimals; None: found by what the cells have.
-        sheet: of a workbook; None: the first one that has cells.
+        path: the table's file.
+        decimal: the decimal separator; inferred from the cells if None.
+        sheet: the sheet of a workbook; the first non-empty one if None.
 
     Raises:
-        TraceError: the file cannot be read, is too large, or is no table.
+        TraceError: the file is unreadable, too large, or not a table.
     """
     return Table.of(str(path), read_cells(Path(path), sheet), decimal)

@@ -1,4 +1,4 @@
-"""What headings say: their topics, units of time, and agents and resources in one name."""
+"""Interpret column headings: their topics, units of time, and names that combine an agent and a resource."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _RATE = re.compile(
     r"(?i)(?:/|(?<![a-z])per[ _]?(?:half )?)"
     r"(?:s|secs?|seconds?|min|minutes?|h|hr|hours?|days?|time\w*)(?![a-z])"
 )
-# Something held for a time is an amount, not a duration: slot_ms, cpu-seconds, GPU hours.
+# A resource multiplied by a time is an amount, not a duration: slot_ms, cpu-seconds, GPU hours.
 _HELD = re.compile(
     r"(?i)((?:[cgt]pu|core|slot|node|machine|processor|gb)s?)"
     r"([ _-]s|[ _-]?(?:ms|secs?|seconds?|h|hrs?|hours?|minutes?|days?))(?![a-z])"
@@ -39,86 +39,96 @@ def _pattern(topic: str, entries: str) -> re.Pattern[str]:
 
 _PATTERNS = {topic: _pattern(topic, entries) for topic, entries in WORDS.items()}
 _ENTRIES = {topic: set(entries.split()) for topic, entries in WORDS.items()}
-# Words that others may be joined from; short ones would be found in too many.
-_KNOWN = {word for entries in _ENTRIES.values() for entry in entries if len(word := entry.strip("*")) > 3}
-_KNOWN |= {"id", "cpu", "gpu", "mem", "kwh", "qty", "num", "max", "end", "req"}
-_LONGEST = 30  # letters of a word that may be joined from others
+# Possible parts of compound words. Short words are left out, because they would match too often.
+_WORD_PARTS = {
+    word for entries in _ENTRIES.values() for entry in entries if len(word := entry.strip("*")) > 3
+}
+_WORD_PARTS |= {"id", "cpu", "gpu", "mem", "kwh", "qty", "num", "max", "end", "req"}
+_MAX_COMPOUND_LENGTH = 30  # letters; longer words are not split
 
 
 @lru_cache(2**16)
 def words(name: str) -> tuple[str, ...]:
     """Return the words of a heading in lower case, without accents, numbers and "per hour".
 
-    A single letter keeps its digits: N02 is a code, and does not say "number of".
+    A single letter keeps its digits: N02 is a code, and does not mean "number of".
     """
     name = re.sub(r"(?i)(?<![a-z])([kmg]?wh)(?![a-z])", lambda unit: unit[1].lower(), name)
     name = unicodedata.normalize("NFKD", _HELD.sub(r"\1", _RATE.sub("", name)))
     plain = unicodedata.normalize("NFC", "".join(sign for sign in name if not unicodedata.combining(sign)))
     found = re.findall(r"\bm3|co2|[a-z]\d+|[^\W\d_]+|[$€£%°]", re.sub(_CAPITAL, " ", plain).casefold())
-    return tuple(part for word in found for part in _parts(word) or [word])
+    return tuple(part for word in found for part in _split_compound(word) or [word])
 
 
-def _parts(word: str) -> list[str]:
-    """Return the known words that one is joined from, such as resourcegroup; none if there are none."""
-    if word in _KNOWN or len(word) > _LONGEST:
-        return [word] * (word in _KNOWN)
+def _split_compound(word: str) -> list[str]:
+    """Split a compound such as resourcegroup into known words; return an empty list if that fails."""
+    if word in _WORD_PARTS or len(word) > _MAX_COMPOUND_LENGTH:
+        return [word] * (word in _WORD_PARTS)
     for size in range(len(word) - 2, 2, -1):
-        if word[:size] in _KNOWN and (rest := _parts(word[size:])):
+        if word[:size] in _WORD_PARTS and (rest := _split_compound(word[size:])):
             return [word[:size], *rest]
     return []
 
 
-def _is(word: str, topic: str) -> bool:
+def _has_topic(word: str, topic: str) -> bool:
     return _PATTERNS[topic].fullmatch(word) is not None
 
 
 @lru_cache(2**16)
 def says(name: str, topic: str) -> bool:
-    """Whether a heading has a word of a topic of the vocabulary."""
-    own = words(name)
-    return any(_is(word, topic) for word in own) or any(a + b in _ENTRIES[topic] for a, b in pairwise(own))
+    """Return whether a heading contains a word from a vocabulary topic."""
+    tokens = words(name)
+    return any(_has_topic(word, topic) for word in tokens) or any(
+        a + b in _ENTRIES[topic] for a, b in pairwise(tokens)
+    )
 
 
 def is_about(name: str, topic: str) -> bool:
-    """Whether the subject of a heading is of a topic: "Store ID" is about a store, "Store type" is not."""
-    own = [word for word in words(name) if not any(_is(word, one) for one in ("code", "name", "number of"))]
-    return (bool(own) and _is(own[-1], topic)) or not _ENTRIES[topic].isdisjoint(
-        "".join(last[-2:]) for last in (own, words(name))
+    """Return whether a heading's subject is in a topic: "Store ID" names a store, "Store type" does not."""
+    tokens = [
+        word
+        for word in words(name)
+        if not any(_has_topic(word, one) for one in ("code", "name", "number of"))
+    ]
+    return (bool(tokens) and _has_topic(tokens[-1], topic)) or not _ENTRIES[topic].isdisjoint(
+        "".join(last[-2:]) for last in (tokens, words(name))
     )
 
 
 def is_calendar(name: str) -> bool:
-    """Whether the subject of a heading is a part of a date, such as the month or the hour."""
+    """Return whether a heading names a part of a date, such as the month or the hour."""
     return any(is_about(name, part) for part in ("year", "quarter", "month", "week", "day", "hour", "minute"))
 
 
 def quantities(name: str) -> frozenset[str]:
     """Return the words of a heading that name a quantity."""
-    return frozenset(word for word in words(name) if _is(word, "quantity"))
+    return frozenset(word for word in words(name) if _has_topic(word, "quantity"))
 
 
 def is_count(name: str) -> bool:
     """Whether a heading begins like "Number of flights" or n_jobs."""
-    own = words(name)
-    return len(own) > 1 and _is(own[0], "number of") and not is_about(name, "who")
+    tokens = words(name)
+    return len(tokens) > 1 and _has_topic(tokens[0], "number of") and not is_about(name, "who")
 
 
 def is_code(name: str) -> bool:
     """Whether a heading names an identifier or a coordinate, such as "Order no." or id_store."""
-    own = words(name)
+    tokens = words(name)
     if says(name, "quantity") or says(name, "spare"):
         numbered = (
-            len(own) > 1 and _is(own[-1], "number of") and (_is(own[-2], "who") or _is(own[-2], "record"))
+            len(tokens) > 1
+            and _has_topic(tokens[-1], "number of")
+            and (_has_topic(tokens[-2], "who") or _has_topic(tokens[-2], "record"))
         )
-        return numbered or own[-1] in ("id", "code") or own[0] == "id"
-    return says(name, "code") or (bool(own) and own != ("n",) and _is(own[-1], "number of"))
+        return numbered or tokens[-1] in ("id", "code") or tokens[0] == "id"
+    return says(name, "code") or (bool(tokens) and tokens != ("n",) and _has_topic(tokens[-1], "number of"))
 
 
 def unit_of_time(name: str, default: float = 1.0) -> float:
     """Return the unit of time in a heading, in seconds."""
-    own = reversed(words(name))  # min_hours is in hours
+    tokens = reversed(words(name))  # min_hours is in hours
     return next(
-        (unit for word in own for form, unit in _SECONDS.items() if re.fullmatch(form, word)), default
+        (unit for word in tokens for form, unit in _SECONDS.items() if re.fullmatch(form, word)), default
     )
 
 
@@ -128,7 +138,7 @@ def is_submission(name: str) -> bool:
 
 
 def rate(name: str) -> tuple[str, float] | None:
-    """Return the quantity and the seconds in a heading such as "requests per minute"; None for others."""
+    """Split a rate such as "requests per minute" into its quantity and period in seconds, or return None."""
     if (found := _RATE.search(name)) is None:
         return None
     period = re.sub(r"(?i)^(/|per[ _]?)", "", found[0])
@@ -137,60 +147,62 @@ def rate(name: str) -> tuple[str, float] | None:
 
 
 def unit_time(name: str) -> tuple[str, float] | None:
-    """Return the things and the seconds in a heading such as gpu_hours: gpus and 3,600; None for others."""
+    """Split a heading such as gpu_hours into its resource and seconds (gpus, 3600), or return None."""
     if (found := _HELD.search(name)) is None:
         return None
     return f"{found[1].removesuffix('s')}s", unit_of_time(found[2].lower())
 
 
 def are_measures(names: Sequence[str]) -> bool:
-    """Whether columns measure different things of one agent, such as CPUs and memory, rather than agents.
+    """Return whether columns are different metrics of one agent, such as CPUs and memory, rather than agents.
 
-    They do if their units differ, as in "Energy (kWh)" and "Cost ($)", or the quantities that they name.
+    They are if their units differ, as in "Energy (kWh)" and "Cost ($)", or if they name different quantities.
     """
     units = {found[1] if (found := re.search(r"\(([^()]{0,5}[^\d()])\)$", name)) else "" for name in names}
     if "" not in units:
         return len(units) > 1
-    said = [quantities(name) or frozenset(["money"] * says(name, "money")) for name in names]
-    return sum(map(bool, said)) > len(names) / 2 and len({*said}) > 1
+    named_quantities = [quantities(name) or frozenset(["money"] * says(name, "money")) for name in names]
+    return sum(map(bool, named_quantities)) > len(names) / 2 and len({*named_quantities}) > 1
 
 
 def came_of(name: str, others: Iterable[str]) -> bool:
-    """Whether another heading asks for what this one got, as ReqCPUS does for AllocCPUS."""
-    rest = [word for word in words(name) if not _is(word, "got")]
+    """Return whether a heading names the grant for a request in ``others``, as AllocCPUS does for ReqCPUS."""
+    rest = [word for word in words(name) if not _has_topic(word, "got")]
     return len(rest) < len(words(name)) and any(
-        says(other, "asked") and [word for word in words(other) if not _is(word, "asked")] == rest
+        says(other, "asked") and [word for word in words(other) if not _has_topic(word, "asked")] == rest
         for other in others
     )
 
 
 def named_by(columns: list[str]) -> tuple[list[str], list[str], list[tuple[int, int]]]:
-    """Return the agents and resources that columns are named after, and which of them each column is.
+    """Return the agents and resources in the headings, and the (agent, resource) indices of each column.
 
-    Names are split where every agent has a column for every resource, and all resources are quantities:
+    Headings are split only if every agent has a column for every resource, and all resources are quantities:
     ``maps GPU``, ``maps memory``, ``search GPU``, ``search memory``.
     """
-    found: list[tuple[list[str], list[str], list[tuple[int, int]]]] = []
-    for first, _ in _halves(columns[0]):
-        ends = {end for name in columns for begin, end in _halves(name) if begin == first}
-        parts = [next((both for both in _halves(name) if both[1] in ends), ("", "")) for name in columns]
+    candidates: list[tuple[list[str], list[str], list[tuple[int, int]]]] = []
+    for first, _ in _two_way_splits(columns[0]):
+        ends = {end for name in columns for begin, end in _two_way_splits(name) if begin == first}
+        parts = [
+            next((both for both in _two_way_splits(name) if both[1] in ends), ("", "")) for name in columns
+        ]
         for pairs in (parts, [(end, begin) for begin, end in parts]):
             agents, resources = (list(dict.fromkeys(part)) for part in zip(*pairs, strict=True))
             complete = len(set(pairs)) == len(columns) == len(agents) * len(resources)
             topic = "quantity" if len(resources) > 1 else "held"
             if complete and len(agents) > 1 and all(says(one, topic) for one in resources):
                 places = [(agents.index(who), resources.index(what)) for who, what in pairs]
-                found.append((agents, resources, places))
-    alone = (columns, ["units"], [(number, 0) for number in range(len(columns))])
-    return min(found, key=lambda one: len(one[1]), default=alone)
+                candidates.append((agents, resources, places))
+    unsplit = (columns, ["units"], [(number, 0) for number in range(len(columns))])
+    return min(candidates, key=lambda one: len(one[1]), default=unsplit)
 
 
-def _halves(name: str) -> list[tuple[str, str]]:
-    """Return the two parts of a name for each place between its words."""
+def _two_way_splits(name: str) -> list[tuple[str, str]]:
+    """Return every way to split a name in two at a word boundary."""
     places = re.finditer(r"(?<=\w)[\s_./:|-]+(?=\w)", name)
     return [(name[: place.start()], name[place.end() :]) for place in places]
 
 
 def is_sum(name: str) -> bool:
-    """Whether a name is that of a sum, as of a row below a table."""
+    """Return whether a name labels a total row, such as "Sum" or "Grand total"."""
     return re.fullmatch(_SUM, name, re.IGNORECASE) is not None

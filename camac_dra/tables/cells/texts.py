@@ -1,6 +1,8 @@
-"""Look at the different texts of a column by patterns, all at once. D different texts.
+"""Vectorized pattern matching on the distinct texts of a column.
 
-Patterns are read by Python and by RE2 (PyArrow), where classes of Unicode's letters take long to compile.
+Patterns must work in both Python and RE2 (PyArrow), which is slow to compile Unicode letter classes.
+
+Shapes: D distinct texts, J rows.
 """
 
 from __future__ import annotations
@@ -13,38 +15,38 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-_LOOKED_AT = 500  # texts that show what a column holds
+_SAMPLE_SIZE = 500  # texts sampled to detect a column's type
 
 
 def some(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
-    """Return up to 500 texts from all over a column; the more often, the more rows (J,) have their code."""
+    """Sample up to 500 texts across a column, weighted by frequency if the rows' ``codes`` (J,) are given."""
     rows = np.arange(len(texts)) if codes is None else codes[codes >= 0]
-    if len(rows) > _LOOKED_AT:  # evenly, but in no step that rows might have as well
-        rows = rows[(np.arange(_LOOKED_AT) * 0.6180339887 % 1.0 * len(rows)).astype(int)]
+    if len(rows) > _SAMPLE_SIZE:  # golden-ratio spacing avoids aliasing with periodic rows
+        rows = rows[(np.arange(_SAMPLE_SIZE) * 0.6180339887 % 1.0 * len(rows)).astype(int)]
     return texts.take(pa.array(rows))
 
 
-def share(texts: pa.Array, form: str) -> float:
-    """Return the share of some texts that have a form; 0 where there are none."""
-    fits = re.compile(form).search
+def share(texts: pa.Array, pattern: str) -> float:
+    """Return the share of sampled texts that match a pattern, or 0 if there are no texts."""
+    fits = re.compile(pattern).search
     found = [fits(text) is not None for text in some(texts).to_pylist()]
     return sum(found) / max(1, len(found))
 
 
-def parts(texts: pa.Array, form: str) -> pd.DataFrame:
-    """Return the named parts of a form in each text (D,), empty where it does not fit."""
-    found = pc.extract_regex(texts, form)
-    names = re.findall(r"\?P<(\w+)>", form)
+def parts(texts: pa.Array, pattern: str) -> pd.DataFrame:
+    """Return the named groups of a pattern for each text (D,); they are empty for texts that do not match."""
+    found = pc.extract_regex(texts, pattern)
+    names = re.findall(r"\?P<(\w+)>", pattern)
     return pd.DataFrame({name: pc.fill_null(pc.struct_field(found, name), "").to_pandas() for name in names})
 
 
 def floats(texts: pd.Series) -> np.ndarray:
-    """Return numbers with a decimal point or comma (D,), NaN where there is none."""
+    """Parse numbers with a decimal point or comma (D,); other texts become NaN."""
     return pd.to_numeric(texts.str.replace(",", ".", regex=False), errors="coerce").to_numpy(float, copy=True)
 
 
 def few(names: Iterable[str], between: str = ", ", most: int = 4) -> str:
-    """Return the first names of a list, and how many there are more."""
+    """Join the first few names, and append the number of remaining ones."""
     listed = list(names)
     more = f" and {len(listed) - most} more" * (len(listed) > most + 1)
     return between.join(listed[: most if more else most + 1]) + more

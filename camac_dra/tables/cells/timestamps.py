@@ -1,6 +1,6 @@
-"""Dates, times of day and lengths of time as tables have them.
+"""Parse dates, times of day and durations in their common notations.
 
-D different texts of a column. What is none becomes NaN.
+Shapes: D distinct texts in a column. Texts that cannot be parsed become NaN.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ DAY = 86_400.0  # seconds
 HOUR = 3_600.0  # seconds
 SECONDS_PER_UNIT = {"day": DAY, "hour": HOUR, "minute": 60.0, "second": 1.0}
 _FIRST_YEAR = 1900
-_UNEVEN = 5.0  # times the usual gap, that is no gap between steps
-_SLIPS = 0.02  # largest share of dates that have day and month swapped by mistake
+_UNEVEN_GAP_RATIO = 5.0  # a gap this many times the median makes the dates uneven
+_MAX_SWAPPED_SHARE = 0.02  # largest share of dates that have day and month swapped by mistake
 _DAY_OF_1970 = date(1970, 1, 1).toordinal()
 
-# How the names of the months begin in Western Europe's languages and Indonesian, without accents.
+# Prefixes of month names in Western European languages and Indonesian, without accents.
 _MONTHS = (
     "jan gen ene,feb fev,mar mrz maa,apr avr abr,mai may mag mei maj,jun juin giu,jul juil lug,"
     "aug aou ago agus,sep set,oct okt ott out,nov,dec dez dic dese"
@@ -52,7 +52,7 @@ _ZONE = r"\s*(?P<zone>[A-Z]{1,4})?\s*(?P<ahead>[+-]\d\d(?::?\d\d)?)?\s*(?:\([^)]
 _MOMENT = rf"^\[?(?P<day>{_DATE})(?:[Tt ,:]+(?P<h>\d\d?)[:.]{_REST}{_ZONE})?\]?$"
 _YEAR_LAST = r"^(?:[A-Z][a-z]+ )?([A-Z][a-z]{2} {1,2}\d{1,2}) (\d\d:\d\d:\d\d)( [A-Z]{2,4})? (\d{4})$"
 _NAMED_MONTH = rf"(?i:{'|'.join(_MONTH)})[a-zéû]{{0,7}}\.?"
-_RESPELT = (
+_REWRITES = (
     (_YEAR_LAST, r"\1 \4 \2\3"),  # as the date command prints it
     (r"^(\d{4})(?:[Mm]|[年년] ?)(\d\d?)[月월]?$", r"\1-\2"),
     (r"^(\d{4})[年년] ?(\d\d?)[月월] ?(\d\d?)[日일]", r"\1-\2-\3"),
@@ -82,29 +82,49 @@ _SPELT_LENGTH = (
 )
 _BETWEEN = r"^(?P<start>.*?\d.*?)\s+(?:-|–|—|to|bis|à)\s+(?P<end>.*\d.*)$"
 
-_AHEAD = {"Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "BST": 1, "CET": 1, "CEST": 2, "MEZ": 1, "MESZ": 2}
-_AHEAD |= {"EST": -5, "EDT": -4, "CST": -6, "CDT": -5, "MST": -7, "MDT": -6, "PST": -8, "PDT": -7}  # hours
+_ZONE_OFFSETS = {
+    "Z": 0,
+    "UTC": 0,
+    "GMT": 0,
+    "WET": 0,
+    "WEST": 1,
+    "BST": 1,
+    "CET": 1,
+    "CEST": 2,
+    "MEZ": 1,
+    "MESZ": 2,
+}
+_ZONE_OFFSETS |= {
+    "EST": -5,
+    "EDT": -4,
+    "CST": -6,
+    "CDT": -5,
+    "MST": -7,
+    "MDT": -6,
+    "PST": -8,
+    "PDT": -7,
+}  # hours
 
 
 def month_of(text: str) -> int | None:
-    """Return the number of a month by its name, in Western Europe's languages."""
+    """Return the number of a month, given its name in a Western European language, or None."""
     plain = unicodedata.normalize("NFKD", text).encode("ascii", "ignore").decode().casefold().rstrip(".")
     return (_MONTH.get(plain[:4]) or _MONTH.get(plain[:3])) if plain.isalpha() else None
 
 
 @dataclass(frozen=True)
 class Moments:
-    """What the texts of a column say as dates."""
+    """The timestamps parsed from a column."""
 
-    seconds: np.ndarray  # (D,) since 1970, on the clock of the place
-    local: bool = True  # whether no offset from UTC is said
-    unclear: str = ""  # a text of which day and month may be the other way round; months come first
-    utc_offset: float = 0.0  # seconds by which that clock is ahead of UTC, unless it is local
+    seconds: np.ndarray  # (D,) since 1970, in local time
+    local: bool = True  # whether the texts have no UTC offset
+    unclear: str = ""  # a text whose day and month are ambiguous; it was read with the month first
+    utc_offset: float = 0.0  # seconds ahead of UTC; only meaningful if `local` is false
 
 
 def respelt(texts: pa.Array) -> pa.Array:
-    """Return texts with a rarer spelling of dates rewritten in a common one, such as 2024M03 as 2024-03."""
-    for form, common in _RESPELT:
+    """Rewrite rare date notations in a common one, such as 2024M03 as 2024-03."""
+    for form, common in _REWRITES:
         if share(texts, form) > 0.5:
             texts = pc.replace_substring_regex(texts, form, common)
     return texts
@@ -121,17 +141,17 @@ def is_moment(text: str) -> bool:
 
 
 def are_lengths(texts: pa.Array) -> float:
-    """Return the share of texts that are a time of day, or a length of time written like one."""
+    """Return the share of texts that are a time of day, or a duration in the same notation."""
     return share(texts, _LENGTH)
 
 
 def are_spelt_lengths(texts: pa.Array) -> float:
-    """Return the share of texts that are a length of time with its unit, such as 5m30s."""
+    """Return the share of texts that are a duration with units, such as 5m30s."""
     return share(texts, _SPELT_LENGTH)
 
 
 def from_to(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
-    """Return where texts begin and end that say from when to when; None where they do not."""
+    """Split time ranges into their starts and ends; return None if the texts are not ranges."""
     if share(texts, _BETWEEN) <= 0.8:
         return None
     found = parts(texts, _BETWEEN)
@@ -139,7 +159,7 @@ def from_to(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
 
 
 def read_lengths(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
-    """Return the seconds of times of day and of lengths (D,)."""
+    """Parse times of day and durations into seconds (D,)."""
     found = parts(texts, _SPELT_LENGTH if spelt else _LENGTH)
     days = np.nan_to_num(floats(found["days"])) * DAY
     if spelt:
@@ -147,64 +167,64 @@ def read_lengths(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
             np.nan_to_num(floats(found[one])) * n for one, n in (("h", HOUR), ("m", 60), ("s", 1))
         )
     short = ((found["s"] == "") & (found["days"] == "") & (found["h"] != "")).to_numpy()
-    # Slurm and ps write 45:10 beside 1:02:30 for minutes and seconds.
+    # Slurm and ps omit zero hours, so next to 1:02:30, 45:10 means minutes and seconds.
     in_minutes = (found["s"] != "").any() and 24 < floats(found["h"])[short].max(initial=0.0) < 60
     return days + _clock(found) / np.where(short & in_minutes, 60.0, 1.0)
 
 
 def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
-    """Return dates (D,); if they have offsets from UTC, all at the offset of the first.
+    """Parse timestamps (D,). If they have UTC offsets, all are converted to the offset of the first.
 
-    ``day_first`` says what 01/02/2024 means; None: the other dates show it.
+    ``day_first`` decides how 01/02/2024 is read; if it is None, the order is inferred from the other dates.
     """
-    if share(texts, _ISO) == 1.0 and (stamps := _stamps(texts, None)) is not None:
+    if share(texts, _ISO) == 1.0 and (stamps := _parse_iso(texts, None)) is not None:
         return Moments(stamps)
-    if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _stamps(texts, "UTC")) is not None:
-        offset = _ahead(str(texts[0])[19:].lstrip(".0123456789"))
+    if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _parse_iso(texts, "UTC")) is not None:
+        offset = _offset_seconds(str(texts[0])[19:].lstrip(".0123456789"))
         return Moments(stamps + offset, local=False, utc_offset=offset)
     found = parts(texts, _MOMENT)
     place, different = pd.factorize(found["day"])
     clock = np.where(found["h"] == "", 0.0, _clock(found))
-    days, unclear = _days(list(different), within=bool(clock.any()), day_first=day_first)
+    days, unclear = _parse_days(list(different), has_clock=bool(clock.any()), day_first=day_first)
     zone, zones = pd.factorize(found["zone"] + found["ahead"])
-    ahead = np.array([_ahead(text) for text in zones])[zone]  # (D,)
+    ahead = np.array([_offset_seconds(text) for text in zones])[zone]  # (D,)
     seconds = days[place] + clock
-    says = np.isfinite(ahead)
-    if not says.any():
+    has_offset = np.isfinite(ahead)
+    if not has_offset.any():
         return Moments(seconds, unclear=unclear)
-    offset = float(ahead[says.argmax()])
+    offset = float(ahead[has_offset.argmax()])
     return Moments(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:
-    """Return a date that begins with the day and one that begins with the month, unless either is a slip."""
+    """Return a day-first and a month-first date, or None if either order is rare enough to be a typo."""
     high = r"(1[3-9]|2\d|3[01])"
     low = r"(0?[1-9]|1[0-2])"
     days, months = (
         texts.filter(pc.match_substring_regex(texts, rf"^{first}[-/.]{second}[-/.]\d\d"))
         for first, second in ((high, low), (low, high))
     )
-    mixed = min(len(days), len(months)) > max(2, _SLIPS * (len(days) + len(months)))
+    mixed = min(len(days), len(months)) > max(2, _MAX_SWAPPED_SHARE * (len(days) + len(months)))
     return (str(days[0]), str(months[0])) if mixed else None
 
 
-def _stamps(texts: pa.Array, zone: str | None) -> np.ndarray | None:
-    """Return dates in ISO 8601 in a quick way; None where one of them is something else."""
+def _parse_iso(texts: pa.Array, zone: str | None) -> np.ndarray | None:
+    """Parse ISO 8601 timestamps on a fast path; return None if any text has another format."""
     try:
         return pc.cast(texts, pa.timestamp("us", zone)).cast("int64").to_numpy() / 1e6
     except pa.ArrowInvalid:
         return None
 
 
-def _ahead(offset: str) -> float:
-    """Return the seconds ahead of UTC of an offset such as Z, CET, +0100 or GMT-05:30; NaN for none."""
+def _offset_seconds(offset: str) -> float:
+    """Convert a UTC offset such as Z, CET, +0100 or GMT-05:30 to seconds; NaN if it is not recognized."""
     if (found := re.search(r"([+-])(\d\d):?(\d\d)?$", offset)) is None:
-        return _AHEAD.get(offset, np.nan) * HOUR
+        return _ZONE_OFFSETS.get(offset, np.nan) * HOUR
     return (int(found[2]) * HOUR + int(found[3] or 0) * 60) * (-1.0 if found[1] == "-" else 1.0)
 
 
 def _clock(found: pd.DataFrame) -> np.ndarray:
-    """Return the seconds of hours, minutes, seconds and halves of the day."""
+    """Convert parsed hours, minutes, seconds and AM/PM to seconds since midnight."""
     hours = floats(found["h"])
     half = found["half"].str.lower()
     hours = np.where(half == "", hours, hours % 12 + 12 * (half == "p"))
@@ -213,13 +233,13 @@ def _clock(found: pd.DataFrame) -> np.ndarray:
 
 
 def _longest_gap(days: np.ndarray) -> float:
-    """Return the longest gap between days (D,), as a multiple of the usual one."""
+    """Return the longest gap between days (D,), as a multiple of the median gap."""
     gaps = np.diff(np.unique(days[np.isfinite(days)]))
     return float(gaps.max() / np.median(gaps)) if len(gaps) else 1.0
 
 
 class _Day(NamedTuple):
-    """A date as it is written; with a ``sign`` between numbers, month and day may be the other way round."""
+    """A date as written. If it has a separator (``sign``), its month and day may be swapped."""
 
     year: int
     month: int
@@ -227,11 +247,11 @@ class _Day(NamedTuple):
     sign: str = ""
 
 
-def _days(texts: Sequence[str], *, within: bool, day_first: bool | None) -> tuple[np.ndarray, str]:
-    """Return the seconds since 1970 of different days (D,), and one that is unclear.
+def _parse_days(texts: Sequence[str], *, has_clock: bool, day_first: bool | None) -> tuple[np.ndarray, str]:
+    """Return distinct dates (D,) in seconds since 1970, and an example of an ambiguous one, if any.
 
-    Where no day says whether months come first, and the table has times ``within`` its days, they lie as
-    close together as they can.
+    If no date settles the order of day and month, and the table has times of day (``has_clock``), the order
+    that gives the shorter span wins.
     """
     written = [_read_day(text) for text in texts]
     if day_first is not None:
@@ -243,41 +263,42 @@ def _days(texts: Sequence[str], *, within: bool, day_first: bool | None) -> tupl
     if not either or dotted or max(first) > 12 or max(second) > 12 or first == second:
         days, months = (sum(one > 12 for one in place) for place in (first, second))
         seconds = _seconds(written, day_first=days > months or (dotted and days == months))
-        return _year_first(written, seconds, within=within), ""
+        return _year_first(written, seconds, has_clock=has_clock), ""
     readings = [_seconds(written, day_first=day_first) for day_first in (False, True)]
     spans = [np.nanmax(days) - np.nanmin(days) for days in readings]
-    if within and spans[0] != spans[1]:
+    if has_clock and spans[0] != spans[1]:
         return readings[int(np.argmin(spans))], ""
     uneven = [_longest_gap(days) for days in readings]
-    if (
-        max(uneven) > _UNEVEN > min(uneven)
-    ):  # 01/02/2024, 01/03/2024, ...: months, and no days of each January
+    # 01/02/2024, 01/03/2024, ... are consecutive months, not the first days of each January.
+    if max(uneven) > _UNEVEN_GAP_RATIO > min(uneven):
         return readings[int(np.argmin(uneven))], ""
     return readings[0], next(text for day, text in either if day.month != day.day)
 
 
-def _year_first(written: Sequence[_Day | None], usual: np.ndarray, *, within: bool) -> np.ndarray:
-    """Return days (D,) such as 24-03-01 read with the year first, if the ``usual`` reading scatters them.
+def _year_first(written: Sequence[_Day | None], usual: np.ndarray, *, has_clock: bool) -> np.ndarray:
+    """Reread dates (D,) such as 24-03-01 with the year first, if the ``usual`` reading scatters them.
 
-    Yearly dates such as 31-12-01 to 31-12-24 could be read so too, but have no time of day and no 30th year.
-    With both, the days may have gaps, as a log of events has.
+    Yearly dates such as 31-12-01 to 31-12-24 would also fit, but they have neither a time of day nor a year
+    of 30 or more. Dates that have both may be unevenly spaced, as in an event log.
     """
     days = [one for one in written if one is not None]
     if not days or not all(one.sign and one.month > 12 and 2000 < one.year <= 2031 for one in days):
         return usual
     late = max(one.year for one in days) >= 2030
-    if not np.isfinite(usual).any() or not (within or late):
+    if not np.isfinite(usual).any() or not (has_clock or late):
         return usual
     turned = [one and _Day(2000 + one.month, one.day, one.year - 2000) for one in written]
     seconds = _seconds(turned, day_first=False)
-    if np.isfinite(seconds).sum() < len(days) or (_longest_gap(seconds) > _UNEVEN and not (within and late)):
+    if np.isfinite(seconds).sum() < len(days) or (
+        _longest_gap(seconds) > _UNEVEN_GAP_RATIO and not (has_clock and late)
+    ):
         return usual
     spans = [np.nanmax(one) - np.nanmin(one) for one in (seconds, usual)]
-    return seconds if _UNEVEN * spans[0] < spans[1] else usual
+    return seconds if _UNEVEN_GAP_RATIO * spans[0] < spans[1] else usual
 
 
 def _read_day(text: str) -> _Day | None:
-    """Return a date, or None where there is none."""
+    """Parse a date; return None if the text is not one."""
     if found := _DIGITS.match(text):
         return _Day(int(found[1]), int(found[2]), int(found[3]))
     if found := _NUMERIC_DAY.search(text):
@@ -300,11 +321,11 @@ def _read_day(text: str) -> _Day | None:
 
 
 def _full_year(text: str) -> int:
-    return int(text) + (0 if int(text) >= 100 else 2000 if int(text) < 69 else 1900)  # also of 0014
+    return int(text) + (0 if int(text) >= 100 else 2000 if int(text) < 69 else 1900)  # 0014 is 2014
 
 
 def _seconds(written: Sequence[_Day | None], *, day_first: bool) -> np.ndarray:
-    """Return the seconds since 1970 of days (D,), NaN where the calendar has none."""
+    """Convert dates (D,) to seconds since 1970; invalid dates become NaN."""
     seconds = np.full(len(written), np.nan)
     for number, one in enumerate(written):
         if one is not None and one.year >= _FIRST_YEAR:

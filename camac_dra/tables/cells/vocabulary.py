@@ -1,10 +1,11 @@
-"""Words of column headings by topic, in lower case and without accents. A * stands for any letters.
+"""The vocabulary of column headings by topic, in lower case and without accents. A * matches any letters.
 
-Cells show whether a column is a key, a sum, a counter or a calendar. They cannot tell a temperature from a
-load, so these words do. Two words of a heading also match one entry: "check in" matches checkin.
+Values reveal whether a column is a key, a sum, a counter or part of a date. They cannot distinguish a
+temperature from a load, so the heading is needed too. Two adjacent words also match a single entry:
+"check in" matches checkin.
 """
 
-# What a job holds from its start to its end.
+# Resources that a job holds from start to end.
 _HELD = """*cpu *cpus *gpu *gpus tpu tpus core cores millicores processors procs tasks ntasks workers nodes
     nnodes slots mem *memory *mem ram rss resources machines servers instances replicas pods licen*es seats
     rooms beds betten* camas lits leitos letti"""
@@ -15,7 +16,7 @@ _SALES = "sales ventas ventes vendas vendite sprzedaz продажи *销量* *�
 _CONSUMPTION = """consum* conso consomm* *verbrauch* *verbruik* forbrug* forbruk*
     *kulutus *forbrukning* zuzycie spotreba
     tarbimine tuketim* fogyasztas potrosnja poraba konsumsi pemakaian потреблен* споживання"""
-# What is used up, so that rows add up.
+# Consumed quantities, whose rows are added up.
 _CONSUMED = f"""{_PIECES} {_SALES} *kwh *mwh gwh wh m3 therms ccf btu kbtu gj mj liters litres liter litros
     gallons gal tonnes tons kg anzahl aantal antal items orders pedidos commandes tokens images *bytes *bits
     ibyt obyt packets pkts pageviews views hits clicks calls llamadas appels anrufe chamadas trips rides
@@ -26,7 +27,7 @@ _CONSUMED = f"""{_PIECES} {_SALES} *kwh *mwh gwh wh m3 therms ccf btu kbtu gj mj
     pallets meals covers appointments referrals consultations reservations downloads logins atendimentos
     consultas atenciones flights tickets transactions bookings loans checkouts footfall {_CONSUMPTION}
     расход *件数 *人数 *度數 *用量* *用水* *电量* *使用量* *사용량*"""
-# What is in use at one moment, so that rows are averaged.
+# Instantaneous levels, whose rows are averaged.
 _GAUGE = """occup* ocupa* *belegt* *belegung* auslastung bezet* inuse busy running pending queued util utili*
     census inpatients hospitali* icu *load loads *netzlast carga* kw mw gw w watt watts power *leistung
     potencia puissance potenza vermogen bandwidth throughput *bps qps rps connections *负荷* *需要* *수요*"""
@@ -48,7 +49,7 @@ WORDS = {
         reading* stand total totals actual*""",
     "pieces": _PIECES,
     "sales": _SALES,
-    # Says outright that something is asked for or used, where others only name a unit or a thing.
+    # Explicit words for demand or usage, as opposed to words that only name a unit or an object.
     "core": f"""{_HELD} sold vendu* vendid* demand* *bedarf* {_CONSUMPTION}
         usage used use *load netzlast request* offered occup* ocupa* *belegt* *belegung* bezet* inuse util*
         electric* gas water""",
@@ -64,7 +65,7 @@ WORDS = {
     "spare": "free *frei frei* avail* libre* livre* disponib* vrij* vacant empty idle remaining unused",
     "limit": """*capacit* capacid* kapazitat* capaciteit limit* *limit quota max *max maximum minimum
         threshold target budget reorder""",
-    # Of lesser interest beside a plain quantity.
+    # Quantities that rank below a plain one, such as forecasts and stock levels.
     "secondary": """todate forecast* predict* pred yhat prevision* prognos* expected planned projected
         estimate residual* lag rolling prev previous std sd stddev diff delta change growth cumul* ytd return*
         export* feedin terug* inject* einspeis* generat*ion prod produced production produccion solar pv
@@ -72,7 +73,7 @@ WORDS = {
         lost missed abandon* cancel* answered refused rejected handled resolved failed error* restart*
         discharge* deaths exits offs alight* descentes cache* swap buff* maintenance reporting reporters
         respondents coverage *去年* *同期* *前年*""",
-    # Describes the circumstances, whatever else the heading says.
+    # Context such as prices and weather, which overrides the other words of a heading.
     "context": """price* *price *preis* precio* preco* prix prijs prezzo cena цена unitcost costper
         mrp voltage volt* *spannung* tension amps ampere* intensity corriente frequency hz *temp temp*
         *temperat* tmax tmin tavg oat celsius fahrenheit ° hdd cdd humid* hum rh *feucht* humed* umid* *dew*
@@ -116,7 +117,7 @@ WORDS = {
         metric measure indicator variable commodity fuel was art *produkt* artikel produit producto produto
         prodotto articulo categorie *kategori* categoria tipo typ productline""",
     "unit": "unit uom einheit eenheid unite unidad unidade",
-    # Describes a row, a person or a day.
+    # Attributes of a row, a person or a day.
     "about": """chargecategory pricing is has missing *status estado flag quality valid* reason phase result
         outcome estimated gender sex race age weather* wetter clima meteo condition season* holiday*
         *feiertag* festivo weekday weekend workingday daytype dayof event promo* payment currency priority

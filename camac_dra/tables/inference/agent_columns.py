@@ -1,7 +1,11 @@
-"""Find the columns that say who asks, and for what.
+"""Find the agent and resource columns.
 
-The best evidence is the key: the columns that have one row for each time. Headings and the number and spread
-of names decide among those, and in logs of events, which have no key.
+The best evidence is the key: the columns whose values have one row per timestamp. Headings, and the number
+and distribution of names, decide among those columns. They also decide in an event log, which has no key:
+there, teams, users and stations take precedence over places, and places over products.
+
+Labels that only describe current conditions, such as the weather, are not agents, and neither are a job's
+state or its list of nodes. Names that are the sum of others are removed later, in `reading`.
 """
 
 from __future__ import annotations
@@ -89,29 +93,30 @@ _UNITS = re.compile(r"(?i)[kmg]?wh?|m3|l|kg|[kmgt]i?b|therms?|hours?|hrs|%")
 
 
 class Askers:
-    """The columns of a sample that may name agents or resources, and how well each fits."""
+    """Scores the columns of a sample as candidates for the agent and resource roles."""
 
     def __init__(self, sample: Sample, told: Told) -> None:
         self.sample = sample
-        self._told = told
+        self._overrides = told
         self._names = [column for column in sample.columns if column.kind is Kind.NAME][:COMPARED]
         self._names += [
             one for one in sample.columns[:COMPARED] if _may_be_code(one) and one.name not in told.amounts
         ]
-        self._points = {column: _as_who(column) for column in self._names}
-        able = [one for one in self._names if 1 < one.distinct <= 0.5 * len(sample.times)]
-        self.key = sample.key(
-            sorted(able, key=lambda one: (-self._points[one], one.name))
-        )  # None: rows are events
+        self._scores = {column: _agent_score(column) for column in self._names}
+        candidates = [one for one in self._names if 1 < one.distinct <= 0.5 * len(sample.times)]
+        # None if the rows are events.
+        self.key = sample.key(sorted(candidates, key=lambda one: (-self._scores[one], one.name)))
 
     def who(self) -> tuple[Column | None, Column | None]:
-        """Return the column of agents, and a different one that fits nearly as well."""
-        able = [one for one in self._names if one.name != self._told.resource and not self.only_what(one)]
-        return _best({one: self._points[one] + self._among_others(one) for one in able})
+        """Return the best agent column, and the runner-up if it is a close call."""
+        candidates = [
+            one for one in self._names if one.name != self._overrides.resource and not self.only_what(one)
+        ]
+        return _best({one: self._scores[one] + self._relation_score(one) for one in candidates})
 
     def what(self, who: Column | None) -> tuple[Column | None, Column | None]:
-        """Return the column of resources, and a different one that fits nearly as well."""
-        return _best({one: self._as_what(one, who) for one in self._names if one is not who})
+        """Return the best resource column, and the runner-up if it is a close call."""
+        return _best({one: self._resource_score(one, who) for one in self._names if one is not who})
 
     def only_what(self, column: Column) -> bool:
         """Whether a column plainly lists units or resources, such as kWh and m3, or CPU and memory."""
@@ -121,29 +126,29 @@ class Askers:
         units = is_about(column.name, "unit") and any(map(_UNITS.fullmatch, names))
         return units or sum(says(name, "held") for name in names) > len(names) / 2
 
-    def _among_others(self, column: Column) -> float:
-        """Return the points that agents get or lose for how they relate to the time and other columns."""
+    def _relation_score(self, column: Column) -> float:
+        """Return the part of the agent score that depends on the time and on other columns."""
         key = self.key or []
         number = column.kind is Kind.NUMBER
         if column.distinct < 2:
             return 0.0
-        if column in key or (not number and any(_alike(one, column) for one in key)):
-            # Services or products are what is asked for if others are there to ask.
+        if column in key or (not number and any(_same_grouping(one, column) for one in key)):
+            # Services or products are resources if another column names agents.
             others = [
                 one
                 for one in self._names
-                if is_about(one.name, "who") and self._points[one] > _STRONG_AGENT_SCORE
+                if is_about(one.name, "who") and self._scores[one] > _STRONG_AGENT_SCORE
             ]
             penalty = _PRODUCT_KEY_PENALTY if others else _COMPOSITE_PRODUCT_KEY_PENALTY * (len(key) > 1)
             return _KEY_BONUS - is_about(column.name, "what") * penalty
-        if number and (_is_counted(column) or (self.key is not None and not is_code(column.name))):
+        if number and (_looks_like_counts(column) or (self.key is not None and not is_code(column.name))):
             return _EXCLUDED
         if names_agents(column):
             return _KEY_OWNER_BONUS * any(settles(one, column) for one in key)
-        return -_LABEL_PENALTY * self._describes(column)
+        return -_LABEL_PENALTY * self._is_label(column)
 
-    def _describes(self, column: Column) -> bool:
-        """Whether names only describe the moment, like the weather, a number's size, or a job's nodes."""
+    def _is_label(self, column: Column) -> bool:
+        """Return whether a column only holds labels, such as the weather, a size class or a job's nodes."""
         if (
             column.kind is Kind.NAME
             and self.sample.has_durations
@@ -158,13 +163,13 @@ class Askers:
         numbers = [one for one in numbers if not (one.whole and one.distinct > 0.9 * len(one.codes))]
         return column.distinct <= _MAX_RANGE_LABELS and any(are_ranges(one, column) for one in numbers)
 
-    def _as_what(self, column: Column, who: Column | None) -> float:
-        """Return how well a column names resources, beside the agents."""
+    def _resource_score(self, column: Column, who: Column | None) -> float:
+        """Score a column as the resource column, given the agent column."""
         name = column.name
         key = self.key or []
         if column.kind is not Kind.NAME or column.distinct > min(_MAX_RESOURCES, 0.5 * len(column.codes)):
             return _EXCLUDED
-        if np.count_nonzero(_rows_of_each(column) > 1) < 2:  # any others are typing errors
+        if np.count_nonzero(_rows_per_value(column) > 1) < 2:  # any others are typing errors
             return _SINGLE_NAME_SCORE if who and re.search("(?i)res+ource(?!.?group)", name) else _EXCLUDED
         plain = self.only_what(column)
         if (
@@ -176,50 +181,50 @@ class Askers:
             return _EXCLUDED
         if column not in key and share(column.texts, _GRADES) == 1.0:
             return _EXCLUDED
-        points = (
+        score = (
             _RESOURCE_HEADING_BONUS * is_about(name, "what")
             + _RESOURCE_NAMES_BONUS * plain
             - _AGENT_HEADING_PENALTY * names_agents(column)
             + _RESOURCE_BASE_SCORE
         )
-        points -= _EVENT_TYPE_PENALTY * (
+        score -= _EVENT_TYPE_PENALTY * (
             self.key is None and is_about(name, "type") and not _is_type_of_thing(name)
         )
-        points -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.says, ("about", "person", "length")))
+        score -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.says, ("about", "person", "length")))
         if who is not None and who.distinct > 1:
-            points += _SHARED_KEY_BONUS * (who in key and column in key)
-            points -= _AGENT_PROPERTY_PENALTY * (settles(column, who) or settles(who, column))
-        return points - _PENALTY_PER_RESOURCE * column.distinct - _LONG_RESOURCE_PENALTY * _is_long(column)
+            score += _SHARED_KEY_BONUS * (who in key and column in key)
+            score -= _AGENT_PROPERTY_PENALTY * (settles(column, who) or settles(who, column))
+        return score - _PENALTY_PER_RESOURCE * column.distinct - _LONG_RESOURCE_PENALTY * _is_long(column)
 
 
-def _as_who(column: Column) -> float:
-    """Return how well a column names agents, by its heading and by the number and spread of its names."""
+def _agent_score(column: Column) -> float:
+    """Score a column as the agent column, by its heading and the number and distribution of its names."""
     rows = len(column.codes)
-    many = column.distinct
+    num_names = column.distinct
     name = column.name
     agents = names_agents(column)
     if column.kind is Kind.NAME and column.says("place") and share(column.texts, _OUTCOMES) >= 0.5:
         return _EXCLUDED  # the state of a job, not of a country
-    if many < 2:
+    if num_names < 2:
         return (
             _SINGLE_NAME_SCORE
             if agents and column.kind is Kind.NAME and column.filled >= _MIN_FILLED_FALLBACK
             else _EXCLUDED
         )
-    if many > 0.9 * rows or (_is_flag(column) and not (agents or is_code(name))):
+    if num_names > 0.9 * rows or (_is_flag(column) and not (agents or is_code(name))):
         return _EXCLUDED
-    points = (
-        _by_heading(column)
-        - _AGENT_COUNT_PENALTY * abs(np.log10(many / _TYPICAL_AGENTS))
+    score = (
+        _heading_score(column)
+        - _AGENT_COUNT_PENALTY * abs(np.log10(num_names / _TYPICAL_AGENTS))
         - (_NAMED_EMPTY_PENALTY if agents else _UNNAMED_EMPTY_PENALTY) * (1.0 - column.filled)
     )
-    dominant = _rows_of_each(column).max() > 0.9 * rows
-    rare = many > _MAX_RESOURCES and rows < _MIN_ROWS_PER_AGENT * many
-    points -= _DOMINANT_NAME_PENALTY * dominant + _RARE_NAMES_PENALTY * rare
-    points -= _LONG_AGENT_PENALTY * _is_long(column)
-    points -= _MANY_AGENTS_PENALTY * (many > _MANY_AGENTS and not agents)
+    dominant = _rows_per_value(column).max() > 0.9 * rows
+    rare = num_names > _MAX_RESOURCES and rows < _MIN_ROWS_PER_AGENT * num_names
+    score -= _DOMINANT_NAME_PENALTY * dominant + _RARE_NAMES_PENALTY * rare
+    score -= _LONG_AGENT_PENALTY * _is_long(column)
+    score -= _MANY_AGENTS_PENALTY * (num_names > _MANY_AGENTS and not agents)
     if column.kind is Kind.NUMBER:
-        points -= (
+        score -= (
             _NUMBERED_AGENT_PENALTY
             if agents
             else _NUMBERED_CODE_PENALTY
@@ -228,32 +233,32 @@ def _as_who(column: Column) -> float:
         )
     if column.filled < _MIN_FILLED:
         return min(
-            points, _SPARSE_AGENT_SCORE if agents and column.filled > _MIN_FILLED_FALLBACK else _EXCLUDED
+            score, _SPARSE_AGENT_SCORE if agents and column.filled > _MIN_FILLED_FALLBACK else _EXCLUDED
         )
-    return points
+    return score
 
 
-def _by_heading(column: Column) -> float:
-    """Return how well a heading fits agents: best "team" or "store", then places, then products."""
+def _heading_score(column: Column) -> float:
+    """Score a heading as that of agents: "team" or "store" ranks first, then places, then products."""
     name = column.name
     agents = names_agents(column)
-    points = (
+    score = (
         _AGENT_BASE_SCORE
         + _AGENT_OR_PLACE_BONUS * agents
         + _AGENT_SUBJECT_BONUS * is_about(name, "who")
         + _AGENT_WORD_BONUS * column.says("who")
         - _PENALTY_PER_WORD * len(words(name))
     )
-    points += _ORIGIN_BONUS * column.says("start") - _DESTINATION_PENALTY * column.says("end")
+    score += _ORIGIN_BONUS * column.says("start") - _DESTINATION_PENALTY * column.says("end")
     if is_about(name, "what"):
-        return points + _PRODUCT_BONUS - _DESCRIPTIVE_HEADING_PENALTY * column.says("about")
+        return score + _PRODUCT_BONUS - _DESCRIPTIVE_HEADING_PENALTY * column.says("about")
     if agents:
-        return points - _DESCRIPTIVE_AGENT_PENALTY * column.says("about")
-    return points - _DESCRIPTIVE_HEADING_PENALTY * (column.says("about") or is_calendar(name))
+        return score - _DESCRIPTIVE_AGENT_PENALTY * column.says("about")
+    return score - _DESCRIPTIVE_HEADING_PENALTY * (column.says("about") or is_calendar(name))
 
 
 def _may_be_code(column: Column) -> bool:
-    """Whether numbers may be the names of agents."""
+    """Return whether a numeric column could hold agent IDs."""
     if column.kind is not Kind.NUMBER or column.unit is not None:
         return False
     if is_code(column.name):
@@ -262,15 +267,15 @@ def _may_be_code(column: Column) -> bool:
     return not amount and (column.whole or is_about(column.name, "who"))
 
 
-def _is_counted(column: Column) -> bool:
+def _looks_like_counts(column: Column) -> bool:
     """Whether numbers get rarer as they grow, as counts do and identifiers do not."""
-    rows = pd.Series(_rows_of_each(column))
+    rows = pd.Series(_rows_per_value(column))
     if column.distinct < _MAX_RANGE_LABELS or column.says("code") or rows.nunique() == 1:
         return False
     return bool(rows.rank().corr(pd.Series(column.values).rank()) < -0.6)
 
 
-def _rows_of_each(column: Column) -> np.ndarray:
+def _rows_per_value(column: Column) -> np.ndarray:
     return np.bincount(column.codes + 1, minlength=column.distinct + 1)[1:]
 
 
@@ -282,7 +287,7 @@ def names_agents(column: Column) -> bool:
 
 
 def _is_type_of_thing(name: str) -> bool:
-    """Whether "... type" is that of something that is asked for, such as a GPU, a product or a room."""
+    """Return whether a "... type" heading refers to a resource, such as a GPU, a product or a room."""
     others = [word for word in words(name) if not says(word, "type")]
     return any(says(word, "core") or says(f"{word}s", "held") or says(word, "what") for word in others)
 
@@ -295,16 +300,19 @@ def _is_flag(column: Column) -> bool:
     return column.distinct <= 4 and all(map(_YES_NO.fullmatch, column.names()))
 
 
-def _alike(one: Column, other: Column) -> bool:
-    """Whether two columns group the rows alike, such as a name and its number."""
-    most = max(one.distinct, other.distinct)
-    return most <= 1.1 * min(one.distinct, other.distinct) and pairs(one.codes, other.codes) <= 1.1 * most + 1
+def _same_grouping(one: Column, other: Column) -> bool:
+    """Return whether two columns group the rows in nearly the same way, as a name and its ID do."""
+    larger = max(one.distinct, other.distinct)
+    return (
+        larger <= 1.1 * min(one.distinct, other.distinct)
+        and pairs(one.codes, other.codes) <= 1.1 * larger + 1
+    )
 
 
-def _best(points: Mapping[Column, float]) -> tuple[Column | None, Column | None]:
-    """Return the column with most points above 0, and the next that is close and groups rows differently."""
-    ranked = sorted((one for one in points if points[one] > 0), key=lambda one: (-points[one], one.name))
+def _best(scores: Mapping[Column, float]) -> tuple[Column | None, Column | None]:
+    """Return the best column with a positive score, and a close runner-up that groups rows differently."""
+    ranked = sorted((one for one in scores if scores[one] > 0), key=lambda one: (-scores[one], one.name))
     if not ranked:
         return None, None
-    close = [one for one in ranked[1:] if points[one] > points[ranked[0]] - _CLOSE_MARGIN]
-    return ranked[0], next((one for one in close if not _alike(one, ranked[0])), None)
+    close = [one for one in ranked[1:] if scores[one] > scores[ranked[0]] - _CLOSE_MARGIN]
+    return ranked[0], next((one for one in close if not _same_grouping(one, ranked[0])), None)

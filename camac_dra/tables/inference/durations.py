@@ -1,6 +1,8 @@
-"""How long each row lasts, and its time limit.
+"""Find the duration and the time limit of each row.
 
-J rows.
+Without an end or ``Elapsed``, the runtime of a Slurm job is its ``CPUTimeRAW`` divided by its CPUs.
+
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -17,9 +19,10 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.ranks import DURATION
 from camac_dra.tables.inference.roles import Roles
 
-_FEW_SIZES, _SIZES = 20, 0.1  # different amounts of what is held, such as 8 GPUs; or their share of all rows
-_KNOWN = 0.8  # of all rows, that say how long they last, if this counts
-_WITHIN = 0.8  # least share of the jobs that end within their time limit
+_FEW_SIZES = 20  # held resources come in few distinct sizes, such as 8 GPUs
+_FEW_SIZES_SHARE = 0.1  # the same bound, as a share of the rows
+_MIN_FILLED = 0.8  # share of the rows that must have a duration
+_MIN_WITHIN_LIMIT_SHARE = 0.8  # of the jobs that end within their time limit
 _GRACE = 300.0  # seconds that a scheduler may take to end a job at its limit
 _CPU_TIME = r"(?i)CPUTime(RAW)?"  # sacct(1): the elapsed time multiplied by the number of CPUs
 _CPUS = (r"(?i)(Alloc|N)CPUS", r"(?i)ReqCPUS")
@@ -28,14 +31,16 @@ _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
 def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
-    """Return how long each row lasts (J,), in the unit of the times, and the columns that say so.
+    """Return each row's duration (J,) in the unit of the times, and the names of the source columns.
 
-    None if units are used up rather than held, unless rows are sessions or the user named an end.
+    The durations are None for consumed amounts, unless the rows are sessions or the user named an end.
     """
     when = roles.when
     if not (are_held(roles) or roles.sessions):
         return (when.lasts, when.end) if roles.ends else (None, ())
-    lengths = [one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _KNOWN]
+    lengths = [
+        one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _MIN_FILLED
+    ]
     waits = [one for one in lengths if one.says("waiting")]
     lengths = [
         one
@@ -65,7 +70,7 @@ def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | Non
 def time_limit(
     roles: Roles, columns: Sequence[Column], lasts: np.ndarray, used: Sequence[str]
 ) -> Column | None:
-    """Return the column with each job's requested time, if the runtimes ``lasts`` (J,) keep to one."""
+    """Return the column of requested times, if there is one that the runtimes ``lasts`` (J,) stay within."""
     ran = np.isfinite(lasts) & (lasts > 0.0)
     for column in columns:
         if column.name in used or not _names_time_limit(column):
@@ -73,7 +78,7 @@ def time_limit(
         limits = limits_in(column, roles)
         known = ran & (limits > 0.0)
         within = lasts[known] <= limits[known] + _GRACE / roles.when.unit
-        if within.sum() > _WITHIN * max(len(within), ran.sum() / 2):
+        if within.sum() > _MIN_WITHIN_LIMIT_SHARE * max(len(within), ran.sum() / 2):
             return column
     return None
 
@@ -90,15 +95,15 @@ def are_held(roles: Roles) -> bool:
 
 
 def _is_held(column: Column) -> bool:
-    """Whether amounts can be held for a time, like CPUs, by their heading or because they have few sizes."""
+    """Return whether a column's heading, or its few distinct sizes, suggest a held resource such as CPUs."""
     used_up = any(map(column.says, ("consumed", "money", "unit of time")))
     if used_up or column.says("value") > column.says("held"):
         return column.distinct == 1 and column.values[0] == 1
-    return column.says("held") or column.distinct <= max(_FEW_SIZES, _SIZES * len(column.codes))
+    return column.says("held") or column.distinct <= max(_FEW_SIZES, _FEW_SIZES_SHARE * len(column.codes))
 
 
 def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
-    """Return lengths of time (J,); plain numbers have the unit in their heading, or the default."""
+    """Return durations (J,) in seconds. Plain numbers use the unit in their heading, or else the default."""
     if column.kind is Kind.CLOCK and re.fullmatch(_SLURM_LENGTH, column.name):
         parts = pd.Series(column.texts.to_pylist()).str.extract(r"^(\d+):(\d\d)$").to_numpy(float)
         return column.rows(np.where(np.isnan(parts[:, 0]), column.values, parts @ [60.0, 1.0]))
@@ -115,7 +120,7 @@ def _names_time_limit(column: Column) -> bool:
 
 
 def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]] | None:
-    """Return the seconds that Slurm's jobs ran (J,), by their CPU time, and the formula as a name."""
+    """Return Slurm jobs' runtimes (J,) in seconds, derived from their CPU time, and the columns used."""
     numeric = [one for one in columns if one.kind in (Kind.NUMBER, Kind.CLOCK)]
     times = [one for one in numeric if re.fullmatch(_CPU_TIME, one.name)]
     counts = [one for heading in _CPUS for one in numeric if re.fullmatch(heading, one.name)]

@@ -1,6 +1,6 @@
-"""What the cells show about a column, whatever its heading.
+"""Statistical tests on the values of columns, independent of their headings.
 
-J rows.
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind
 
 MOST = 1e15  # a larger number is a mistake or a code
-LOOKED_AT = 50_000  # rows from which evidence is taken
+LOOKED_AT = 50_000  # approximate size of a sample
 COMPARED = 60  # columns that are compared with each other
 _WINDOWS = 10  # stretches of time from which a sample is taken
-_FEW = 8  # rows too few to show anything
-_MANY = 100  # rows that show how often values repeat
-_FEW_VALUES = 0.2  # chance of two equal values, from which on there are few
+_FEW_ROWS = 8  # this many rows or fewer are inconclusive
+_MANY_ROWS = 100  # rows needed to estimate how often values repeat
+_FEW_VALUES = 0.2  # a column has few values if two rows are equal with at least this probability
 _REGULAR = 0.8  # share of the gaps between times that are equal in a series
-_ALL = 0.97  # share of the rows that a key must tell apart
-_DENSE = 0.2  # least share of all times and keys that have a row
-_KEYS = 10  # columns among which a key is searched
-_APART = 10  # times the usual gap between numbers that may lie between two ranges
-_PART_VALUES = 100  # most different values of a part of the date
-_BY_CHANCE = 1e-9
+_NEARLY_ALL = 0.97  # share of the rows that a key must tell apart
+_MIN_DENSITY = 0.2  # share of the (time, key) combinations that must have a row
+_MAX_KEY_CANDIDATES = 10  # columns among which a key is searched
+_MAX_RANGE_GAP = 10  # between two ranges, as a multiple of the mean gap between values
+_MAX_DATE_PART_VALUES = 100  # distinct values in a part of the date
+_SIGNIFICANCE = 1e-9
 
 
 def combined(*codes: np.ndarray) -> np.ndarray:
-    """Return a number from 0 on (J,) for each combination of codes (J,)."""
+    """Return a zero-based index (J,) for each row's combination of codes (J,)."""
     both = np.zeros(len(codes[0]), np.int64)
     for one in codes:
         both = pd.factorize(both * (int(one.max(initial=0)) + 2) + one + 1)[0]
@@ -46,14 +46,14 @@ def pairs(*codes: np.ndarray) -> int:
 
 
 def follows(codes: np.ndarray, key: np.ndarray) -> bool:
-    """Whether rows with the same key (J,) have the same codes (J,), too often for chance."""
-    again = len(key) - (keys := pairs(key))
+    """Return whether the key (J,) determines the codes (J,), with enough repeats to rule out chance."""
+    repeated_keys = len(key) - (keys := pairs(key))
     by_chance = ((np.bincount(codes + 1) / len(codes)) ** 2).sum()
-    return bool(by_chance**again < _BY_CHANCE) and pairs(key, codes) == keys
+    return bool(by_chance**repeated_keys < _SIGNIFICANCE) and pairs(key, codes) == keys
 
 
 def settles(one: Column, other: Column) -> bool:
-    """Whether the other column is a property of the first, as a postcode is of a customer."""
+    """Return whether the first column determines the second, as a customer determines a postcode."""
     if not 1 < other.distinct <= one.distinct < 0.5 * len(one.codes):
         return False
     return pairs(one.codes, other.codes) <= one.distinct + (one.filled < 1)
@@ -62,7 +62,7 @@ def settles(one: Column, other: Column) -> bool:
 def rises(values: np.ndarray) -> bool:
     """Whether values (J,) never fall, and mostly rise."""
     steps = np.diff(values[np.isfinite(values)][:LOOKED_AT])
-    return len(steps) > _FEW and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
+    return len(steps) > _FEW_ROWS and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
 
 
 def vary(lasts: np.ndarray | None) -> bool:
@@ -80,28 +80,28 @@ def usual_gap(times: np.ndarray) -> tuple[float, float]:
 
 
 def repeats(values: np.ndarray) -> np.ndarray:
-    """Return which values (J,) equal the one before, (J - 1,)."""
+    """Return a mask (J - 1,) of the values (J,) that equal their predecessor."""
     return np.asarray(values[1:] == values[:-1])
 
 
 def gaps_within(times: np.ndarray, series: np.ndarray) -> np.ndarray:
     """Return the gaps between the different times (J,) of each series (J,)."""
     order = np.lexsort((times, series))
-    own = repeats(series[order])
+    same_series = repeats(series[order])
     gaps = np.diff(times[order])
-    return gaps[own & (gaps > 0)]
+    return gaps[same_series & (gaps > 0)]
 
 
 def hardly_repeat(values: np.ndarray, series: np.ndarray) -> bool:
-    """Whether values (J,), sorted by series (J,), differ from the one before, as reported changes do."""
+    """Return whether values (J,), sorted by series (J,), rarely repeat in a row, as in a change log."""
     _, number = np.unique(values, return_counts=True)
     by_chance = ((number / len(values)) ** 2).sum()
     alike = (np.diff(values) == 0)[np.diff(series) == 0]
-    return len(alike) >= _MANY - 1 and by_chance > _FEW_VALUES and alike.mean() <= by_chance / 2
+    return len(alike) >= _MANY_ROWS - 1 and by_chance > _FEW_VALUES and alike.mean() <= by_chance / 2
 
 
 def are_ranges(numbers: Column, names: Column) -> bool:
-    """Whether names such as small and large only say in which range the number of a row is."""
+    """Return whether names such as small and large merely label ranges of a numeric column."""
     if numbers.distinct < 2 * names.distinct:
         return False
     values = numbers.rows()
@@ -114,12 +114,12 @@ def are_ranges(numbers: Column, names: Column) -> bool:
     if not between.any() or 1 + between.sum() != len(np.unique(ordered)):
         return False
     # Meters of large and small customers lie further apart than one reading and the next.
-    return bool(gaps[between].max() <= _APART * gaps.sum() / max(1, np.count_nonzero(gaps)))
+    return bool(gaps[between].max() <= _MAX_RANGE_GAP * gaps.sum() / max(1, np.count_nonzero(gaps)))
 
 
 @dataclass(eq=False)
 class Sample:
-    """Up to about 50,000 rows in the order of time, from stretches all over a table."""
+    """Up to about 50,000 rows in time order, taken from windows spread across a table."""
 
     columns: list[Column]
     times: np.ndarray  # (J,)
@@ -130,7 +130,7 @@ class Sample:
     def of(
         cls, columns: Sequence[Column], times: np.ndarray, lasts: np.ndarray | None, *, dates: bool
     ) -> Sample:
-        """Return a sample in which each time has all of its rows."""
+        """Draw a sample that includes either all or none of the rows of each timestamp."""
         rows = np.argsort(times, kind="stable")[: np.isfinite(times).sum()]
         if len(rows) > LOOKED_AT:
             ordered = times[rows]
@@ -139,24 +139,24 @@ class Sample:
             first = np.searchsorted(ordered, ordered[begins])
             last = np.searchsorted(ordered, ordered[begins + size - 1], "right")
             rows = rows[np.unique(np.concatenate([*map(np.arange, first, last)]))]
-        some = [one for column in columns if (one := column.only(rows)).distinct]
-        return cls(some, times[rows], None if lasts is None else lasts[rows], dates)
+        sampled = [one for column in columns if (one := column.only(rows)).distinct]
+        return cls(sampled, times[rows], None if lasts is None else lasts[rows], dates)
 
     @cached_property
     def instants(self) -> np.ndarray:
-        """A number (J,) for each different time."""
+        """The index (J,) of each row's timestamp among the distinct ones."""
         return pd.factorize(self.times)[0]
 
     @cached_property
     def has_durations(self) -> bool:
-        """Whether rows have an end, or a column may say how long they last."""
+        """Whether rows have an end, or some column may hold their duration."""
         lengths = (one.kind in (Kind.CLOCK, Kind.LENGTH) or one.says("length") for one in self.columns)
         return self.lasts is not None or any(lengths)
 
     @cached_property
     def are_periods(self) -> bool:
         """Whether each row begins where the one before ends, or on the next day, as bills do."""
-        if self.lasts is None or not self.dates or len(self.times) <= _FEW or (self.times % DAY).any():
+        if self.lasts is None or not self.dates or len(self.times) <= _FEW_ROWS or (self.times % DAY).any():
             return False
         apart = np.diff(self.times) - self.lasts[:-1]
         return bool(((self.lasts[:-1] > DAY) & (apart >= 0) & (apart <= DAY)).mean() > _REGULAR)
@@ -168,34 +168,34 @@ class Sample:
         return share > _REGULAR or (self.dates and gap >= 28 * DAY)
 
     @cached_property
-    def _different(self) -> int:
+    def _num_distinct_rows(self) -> int:
         """Number of rows that differ in their time or one of their numbers or names."""
         repeated = [one.codes for one in self.columns[:COMPARED] if one.kind is not Kind.TIME]
         different = pairs(self.instants, *repeated)
         return different if different >= len(self.times) / 2 else len(self.times)
 
     def key(self, candidates: Sequence[Column]) -> list[Column] | None:
-        """Return the fewest columns that have one row for each time; None if the rows are a log of events.
+        """Return the fewest columns that identify a row within each timestamp, or None for an event log.
 
-        The list is empty if each time has one row anyway.
+        The list is empty if the timestamp alone identifies each row.
         """
         times = pairs(self.instants)
-        enough = _ALL * self._different
-        for size in (1, 2, 3) if times < 0.999 * self._different else ():
-            for key in combinations(candidates[:_KEYS], size):
+        enough = _NEARLY_ALL * self._num_distinct_rows
+        for size in (1, 2, 3) if times < 0.999 * self._num_distinct_rows else ():
+            for key in combinations(candidates[:_MAX_KEY_CANDIDATES], size):
                 series = combined(*(column.codes for column in key))
                 first, last = (pd.Series(self.instants).groupby(series).agg(end) for end in ("min", "max"))
-                dense = len(series) >= max(_DENSE * (last - first + 1).sum(), _FEW * len(first))
-                if dense and self._tells_apart(series, enough):
+                dense = len(series) >= max(_MIN_DENSITY * (last - first + 1).sum(), _FEW_ROWS * len(first))
+                if dense and self._separates_rows(series, enough):
                     return list(key)
         return [] if times >= enough and self.even else None
 
-    def _tells_apart(self, series: np.ndarray, enough: float) -> bool:
-        """Whether rows of one time are of different series (J,), far more often than by chance."""
+    def _separates_rows(self, series: np.ndarray, enough: float) -> bool:
+        """Return whether simultaneous rows belong to different series (J,) far more often than by chance."""
         at_once = np.bincount(self.instants)
         different = pairs(self.instants, series)
         by_chance = (at_once * (at_once - 1) / 2).sum() * ((np.bincount(series) / len(series)) ** 2).sum()
-        return different >= enough and by_chance > 4 * (self._different - different + 1)
+        return different >= enough and by_chance > 4 * (self._num_distinct_rows - different + 1)
 
     @cached_property
     def _stamps(self) -> pd.DatetimeIndex:
@@ -203,7 +203,7 @@ class Sample:
 
     @cached_property
     def _calendar(self) -> list[np.ndarray]:
-        """The year, month, day, weekday, hour and time of day of each row (J,), as far as these vary."""
+        """The year, month, day, weekday, hour and time of day of each row (J,), if they vary."""
         stamps = self._stamps
         minutes = stamps.hour * 60 + stamps.minute
         parts = (stamps.year, stamps.month, stamps.day, stamps.day_of_week, stamps.hour, minutes)
@@ -218,11 +218,13 @@ class Sample:
 
     def is_part_of_date(self, column: Column) -> bool:
         """Whether numbers are the year, month, day or hour of their rows, in whatever language."""
-        if not (self.dates and column.whole and column.distinct <= min(_PART_VALUES, len(self.times) / 2)):
+        if not (
+            self.dates and column.whole and column.distinct <= min(_MAX_DATE_PART_VALUES, len(self.times) / 2)
+        ):
             return False
         stamps = self._stamps
         parts = [stamps.year, *(one for one in (stamps.month, stamps.day, stamps.hour) if one.nunique() > 2)]
-        return any((column.rows() == part).mean() > _ALL for part in parts)
+        return any((column.rows() == part).mean() > _NEARLY_ALL for part in parts)
 
     def is_daily(self, column: Column) -> bool:
         """Whether a column is the same all day long, although rows have a time of day."""
@@ -235,20 +237,22 @@ class Sample:
     def persistence(self, values: np.ndarray, series: np.ndarray) -> float:
         """Return the rank correlation of values (J,) with the next one of their series (J,).
 
-        It is near 1 for a level that is read again and again, and near 0 for the sizes of requests.
+        It is near 1 for a level that is sampled repeatedly, and near 0 for the sizes of requests.
         """
         order = np.argsort(series, kind="stable")
         order = order[np.isfinite(values[order])]
         shares = pd.Series(values[order]).groupby(series[order]).rank(pct=True)
         ranks = (shares - shares.groupby(series[order]).transform("mean")).to_numpy()
-        own = np.diff(series[order]) == 0
+        same_series = np.diff(series[order]) == 0
         spread = (ranks**2).sum()
         return (
-            float((ranks[1:] * ranks[:-1])[own].sum() / spread) if own.sum() > _FEW and spread > 1e-9 else 0.0
+            float((ranks[1:] * ranks[:-1])[same_series].sum() / spread)
+            if same_series.sum() > _FEW_ROWS and spread > 1e-9
+            else 0.0
         )
 
     def is_sticky(self, column: Column) -> bool:
-        """Whether names stay for a while and come back, like the weather or a tariff."""
+        """Return whether names persist for a while and then recur, like the weather or a tariff."""
         changes = np.count_nonzero(np.diff(column.codes))
         by_chance = 1 - ((np.bincount(column.codes + 1) / len(column.codes)) ** 2).sum()
         return column.distinct < changes < 0.7 * by_chance * len(column.codes)

@@ -1,8 +1,8 @@
-"""Rank one column of numbers by how likely it is demand.
+"""Rank a numeric column by how likely it is to hold demand.
 
-Its heading gives it a first rank. Its cells can then rule it out or cast doubt on it.
+The heading gives the initial rank. The values can then rule the column out or lower its rank.
 
-J rows.
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import COMPARED, MOST, Sample, follows, rises, settles
 from camac_dra.tables.inference.time_columns import number_as_date
 
-DOUBT = 1.25  # points that a doubt costs
-_NEGATIVE = 0.2  # largest share of negative amounts
-_FEW = 8  # different values that may agree by chance
-_STATES = 30  # most different values of a status
+DOUBT = 1.25  # penalty for values that do not look like demand
+_MAX_NEGATIVE_SHARE = 0.2  # largest share of negative amounts
+_FEW_VALUES = 8  # different values that may agree by chance
+_MAX_STATES = 30  # distinct values in a status column
 
 
 class Rank(NamedTuple):
-    """How likely a column is demand, and the reason to show if it is not used."""
+    """A column's score as an amount, and the reason to show if the column is not used."""
 
     points: float
     why: str = "less likely"
@@ -36,15 +36,15 @@ VALUE = Rank(2.7)  # "value", "total", "y"
 SECONDARY = Rank(2.4)  # a forecast, a stock, a rate
 MONEY = Rank(2.2)
 UNKNOWN = Rank(2.0)
-LIKELY = 1.0  # from here on, a number is the amount of an event
+LIKELY = 1.0  # minimum score for the amount of an event
 SPARE = Rank(0.9, "free units")
 CAPACITY = Rank(0.6, "a limit")
 WORKED = Rank(0.55, "a length of time")  # hours or nights
-CONTEXT = Rank(0.5, "describes the circumstances")  # from here on, a number is the amount of a reading
+CONTEXT = Rank(0.5, "context only")  # minimum score for the amount of a reading
 DURATION = Rank(0.4, WORKED.why)
-CALENDAR = Rank(0.1, "about the date")
+CALENDAR = Rank(0.1, "depends on the date")
 CODE = Rank(0.1, "a code")
-ROW_NUMBER = Rank(0.05, "numbers the rows")
+ROW_NUMBER = Rank(0.05, "a row number")
 TOTAL = Rank(0.0, "a total of the others")
 ZERO = Rank(0.0, "always 0")
 NEGATIVE = Rank(0.0, "often negative")
@@ -74,7 +74,7 @@ def by_heading(column: Column) -> Rank:
     says = column.says
     own = {*words(column.name)}
     quantity = says("quantity") or is_count(column.name)
-    if is_code(column.name) and own & {"id", "no", "code"}:  # a payment ID is no money
+    if is_code(column.name) and own & {"id", "no", "code"}:  # a payment ID is not an amount of money
         return CODE
     if says("money") and not own & {"per", "unit"} and ("total" in own or not says("context")):
         return MONEY
@@ -106,14 +106,18 @@ def _without_quantity(column: Column) -> Rank | None:
         return WORKED
     if column.says("time") and not column.says("value"):
         return Rank(0.1, "another time")
-    return Rank(0.1, "about the row") if column.says("about") and column.distinct <= _STATES else None
+    return (
+        Rank(0.1, "a status or attribute")
+        if column.says("about") and column.distinct <= _MAX_STATES
+        else None
+    )
 
 
 def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank | None:
     """Return the rank of a column whose cells cannot be demand; None if they can."""
     values = column.rows()
     alone = len(sample.columns) == 1
-    if (values < 0).sum() > _NEGATIVE * np.isfinite(values).sum():
+    if (values < 0).sum() > _MAX_NEGATIVE_SHARE * np.isfinite(values).sum():
         return NEGATIVE
     if not (values > 0).any() and not alone:
         return ZERO
@@ -127,9 +131,9 @@ def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: 
         return Rank(0.0, "a code")
     if not (named or alone) and sample.is_part_of_date(column):
         return CALENDAR
-    if not named and not (alone and readings) and _numbers_rows(column):
+    if not named and not (alone and readings) and _is_row_number(column):
         return ROW_NUMBER
-    if not named and (who is not None or not readings) and _numbers_events(column):
+    if not named and (who is not None or not readings) and _is_serial_number(column):
         return Rank(ROW_NUMBER.points, "a serial number")
     other = number_as_date(column) if sample.dates else None
     if other and abs(np.nanmedian(other.times) - np.median(sample.times)) < 30 * DAY:
@@ -137,16 +141,16 @@ def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: 
     return Rank(0.0, DURATION.why) if _are_durations(values, sample.lasts) else None
 
 
-def _numbers_rows(column: Column) -> bool:
-    """Whether each row has another whole number, with hardly any left out between them."""
+def _is_row_number(column: Column) -> bool:
+    """Return whether each row has a distinct integer, with hardly any gaps in the sequence."""
     if not column.whole or column.distinct < max(2, len(column.codes)):
         return False
     return bool((np.diff(np.sort(column.values)) == 1).mean() >= (1.0 if column.distinct < 100 else 0.9))
 
 
-def _numbers_events(column: Column) -> bool:
-    """Whether whole numbers go up by 1 with time, like those of receipts that have a row for each item."""
-    if not column.whole or column.distinct <= _STATES:
+def _is_serial_number(column: Column) -> bool:
+    """Return whether integers go up by 1 over time, like receipt numbers in a table with a row per item."""
+    if not column.whole or column.distinct <= _MAX_STATES:
         return False
     steps = np.diff(column.rows())
     changes = steps[steps != 0]
@@ -154,26 +158,26 @@ def _numbers_events(column: Column) -> bool:
 
 
 def _are_durations(values: np.ndarray, lasts: np.ndarray | None) -> bool:
-    """Whether numbers (J,) are the seconds, minutes, hours or days that rows last (J,)."""
+    """Return whether values (J,) equal the rows' durations (J,) in seconds, minutes, hours or days."""
     if lasts is None:
         return False
     known = np.isfinite(lasts) & (lasts > 0) & (values > 0)
     own = values[known]
     lasts = lasts[known]
-    return len(np.unique(own)) > _FEW and any(
+    return len(np.unique(own)) > _FEW_VALUES and any(
         (np.abs(own * unit - lasts) <= 1.0 + 0.01 * lasts).mean() > 0.9 for unit in (1.0, 60.0, HOUR, DAY)
     )
 
 
 def _doubt(column: Column, sample: Sample, who: Column | None, *, readings: bool, named: bool) -> str:
-    """Return what makes the cells of a column unlike demand; empty if nothing does."""
+    """Return the reason why a column's values do not look like demand, or "" if they do."""
     values = column.rows()
     if column.distinct == 1:
         return "the same everywhere"
     if who is not None and settles(who, column) and (column.unit is None or column.says("total")):
         return "a code" if column.whole and not named else "the same in all rows of one agent"
     if who is not None and follows(column.codes, sample.instants):
-        return "the same for all at one time"
+        return "the same for all agents at each time"
     if not readings:
         return "mostly empty or 0" if (values > 0).mean() < 0.5 else ""
     if sample.is_daily(column):
@@ -182,13 +186,15 @@ def _doubt(column: Column, sample: Sample, who: Column | None, *, readings: bool
 
 
 def _doubt_if_unnamed(column: Column, sample: Sample, *, readings: bool) -> str:
-    """Return what speaks against a column whose heading says nothing."""
+    """Return a further reason to doubt a column with an unknown heading, or ""."""
     if {*column.values} <= {0.0, 1.0}:
         return "yes or no"
     if sample.is_calendar(column):
         return CALENDAR.why
     for names in (one for one in sample.columns[:COMPARED] if one.kind is Kind.NAME):
-        if settles(names, column) or (column.whole and names.distinct > _FEW and settles(column, names)):
+        if settles(names, column) or (
+            column.whole and names.distinct > _FEW_VALUES and settles(column, names)
+        ):
             return "a code"
     if readings:
         return ""

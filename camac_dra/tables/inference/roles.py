@@ -1,8 +1,13 @@
-"""Assign the roles: which columns say when, who, what and how much, and whether rows are readings or events.
+"""Assign the time, agent, resource and amount roles, and decide whether rows are readings or events.
 
-Where another choice is nearly as good, it is kept to be asked about or named.
+If another choice is nearly as good, it is recorded as a close call, so that the user can be asked.
 
-J rows.
+Demand is a difference if the table has free units and a capacity, or meter readings at the start and end of
+a session (OCPP). If the heading next to a capacity does not say whether units are free or in use, that is a
+close call. In a log without amounts, each row counts as 1. So does a job whose only amount is a statistic,
+such as its average memory (a close call).
+
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -47,34 +52,34 @@ from camac_dra.utils.errors import TraceError
 
 _SWITCH = dict.fromkeys(["on", "occupied", "busy", "in use"], 1.0)
 _SWITCH |= dict.fromkeys(["off", "vacant", "free", "idle", "available", "not in use"], 0.0)
-_LISTED = 9  # columns in a message
-_LONG = 200  # characters of a list of columns in a command
-_JUDGED = 50  # columns of numbers that show whether rows are readings
-_UNSURE = 0.2  # around 0.5, within which rows may be readings or events
+_MAX_LISTED = 9  # columns in a message
+_MAX_OPTION_LENGTH = 200  # characters of a list of columns in a command
+_MAX_EXAMINED = 50  # numeric columns examined to decide whether rows are readings
+_UNSURE_MARGIN = 0.2  # a confidence this close to 0.5 makes readings or events a close call
 
 
 @dataclass(eq=False)
 class Roles:
-    """Which column says what, and why others are not used."""
+    """The role of each column, and the reasons why other columns are not used."""
 
     when: When
     who: Column | None = None  # None: each column of amounts is an agent, or there is only one
     what: Column | None = None  # None: each column of amounts is a resource, or there is only one
     amounts: list[Column] = field(default_factory=list)
     readings: bool = False  # whether rows are readings rather than events
-    how: str = ""  # what the user wants made of the amounts: sum, mean, increase or held
+    how: str = ""  # the aggregation that the user requested: sum, mean, increase or held
     ends: bool = False  # whether the user named the column in which rows end
     counts_rows: bool = False  # whether each row counts as 1, since no column has amounts
     sessions: bool = False  # whether rows use up energy from their start to their end
-    unused: dict[str, str] = field(default_factory=dict)  # by column: why
-    close: dict[str, tuple[str, str]] = field(default_factory=dict)  # by option: the best value and the next
+    unused: dict[str, str] = field(default_factory=dict)  # the reason, by column name
+    close: dict[str, tuple[str, str]] = field(default_factory=dict)  # by option: best value and runner-up
 
 
 def give_out(table: Table, told: Told) -> Roles:
-    """Return the roles that fit best, apart from those that the user ``told``.
+    """Infer the roles that the user has not set.
 
     Raises:
-        TraceError: no column has usable times, or the one that is named like an amount is often negative.
+        TraceError: no column has usable times, or the apparent amount column is often negative.
     """
     when = _in_unit(_time_of(table, told), told.unit, table)
     roles = Roles(when, close={"time": (",".join(when.names), when.rival)} if when.rival else {})
@@ -84,38 +89,43 @@ def give_out(table: Table, told: Told) -> Roles:
     sample = Sample.of(
         [one for one in table.columns if one.name not in taken], when.times, when.lasts, dates=when.dates
     )
-    askers = Askers(sample, told)
-    _choose_askers(roles, askers, told)
+    candidates = Askers(sample, told)
+    _choose_agent_and_resource(roles, candidates, told)
     numbers = [
         one for one in sample.columns if one.kind is Kind.NUMBER and one not in (roles.who, roles.what)
     ]
     numbers = [
-        one for one in numbers if one not in (askers.key or ()) and one.name in (told.amounts or [one.name])
+        one
+        for one in numbers
+        if one not in (candidates.key or ()) and one.name in (told.amounts or [one.name])
     ]
-    sure = _as_readings(sample, roles, numbers, keyed=askers.key is not None)
-    roles.readings = sure > 0.5 or told.how == FREE
+    confidence = _readings_confidence(sample, roles, numbers, keyed=candidates.key is not None)
+    roles.readings = confidence > 0.5 or told.how == FREE
     amounts = Amounts(sample, numbers, roles.who, readings=roles.readings)
     names = _choose_amounts(roles, amounts, told, sample)
     if told.amounts and not (names or roles.how or roles.ends):
         roles.how = "sum"  # --amount rows counts requests; held:rows holds them
-    if roles.what and told.resource is None and not names and not askers.only_what(roles.what):
-        _drop_what(roles)  # the kind of an event is no resource
+    if roles.what and told.resource is None and not names and not candidates.only_what(roles.what):
+        _drop_resource(roles)  # the kind of an event is not a resource
     gauges = bool(names) and all(says(name, "gauge") and not says(name, "held") for name in names)
-    unsure = abs(sure - 0.5) < _UNSURE or (gauges and not roles.readings and not sample.has_durations)
+    unsure = abs(confidence - 0.5) < _UNSURE_MARGIN or (
+        gauges and not roles.readings and not sample.has_durations
+    )
     if unsure and not told.how and not all(says(name, "consumed") for name in names):
         ways = [f"{how}:{','.join(names)}" for how in ("mean", "sum")]
         roles.close.setdefault("amount", (ways[not roles.readings], ways[roles.readings]))
-    return _in_table(roles, table, told, names, amounts)
+    return _apply_to_table(roles, table, told, names, amounts)
 
 
-def _in_table(roles: Roles, table: Table, told: Told, names: Sequence[str], amounts: Amounts) -> Roles:
-    """Return roles with the whole columns in place of those of the sample, and the reasons for all others."""
+def _apply_to_table(roles: Roles, table: Table, told: Told, names: Sequence[str], amounts: Amounts) -> Roles:
+    """Replace the sample's columns in ``roles`` with the full ones, and record why the others are unused."""
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
-    roles.who, roles.what = (one and table.column(one.name) for one in (roles.who, roles.what))
-    roles.amounts = [table.column(name) for name in names] or [_counted(table, rest, told, amounts)]
+    roles.who = roles.who and table.column(roles.who.name)
+    roles.what = roles.what and table.column(roles.what.name)
+    roles.amounts = [table.column(name) for name in names] or [_implicit_amounts(table, rest, told, amounts)]
     roles.counts_rows = not names and roles.amounts[0].distinct == 1
     roles.readings &= bool(names)
-    roles.unused = {one.name: _why_not(one) for one in rest} | {
+    roles.unused = {one.name: _unused_reason(one) for one in rest} | {
         one.name: rank.why for one, rank in amounts.ranks.items()
     }
     first = roles.amounts[0]
@@ -136,38 +146,40 @@ def _in_table(roles: Roles, table: Table, told: Told, names: Sequence[str], amou
 
 
 def _shortened(option: str, table: Table) -> str:
-    """Return a long list of columns with their numbers in place of their headings."""
+    """Shorten a long list of columns by replacing the headings with column numbers."""
     in_file = table.in_file or [one.name for one in table.columns]
     numbers = {name: str(number) for number, name in enumerate(in_file, 1)}
     names = option.split(",")
-    if len(option) <= _LONG or not {*names} <= {*numbers} or {*numbers} & {*numbers.values()}:
+    if len(option) <= _MAX_OPTION_LENGTH or not {*names} <= {*numbers} or {*numbers} & {*numbers.values()}:
         return option
     return ",".join(numbers[name] for name in names)
 
 
 def _time_of(table: Table, told: Told) -> When:
-    """Return the time of the rows; row numbers do not stand in for dates that cannot be read."""
+    """Find the time of the rows. Row numbers are not accepted in place of dates that cannot be parsed."""
     taken = {told.agent, told.resource, *told.amounts, *told.others}
     when = find_time(
         [column for column in table.columns if column.name not in taken], told.time, plain=bool(told.unit)
     )
-    odd = next(filter(_has_odd_times, table.columns), None)
-    if when is not None and (when.dates or told.time or odd is None):
+    unparsed = next(filter(_has_unparsed_times, table.columns), None)
+    if when is not None and (when.dates or told.time or unparsed is None):
         return when
-    if told.time and (odd is None or odd.name not in told.time):
+    if told.time and (unparsed is None or unparsed.name not in told.time):
         got = f"{told.time[0]!r} ({table.column(told.time[0]).kind.value})"
         rule = "must be a column of different times or numbers that no other option names"
         raise TraceError(f"{table.name}: --time {rule}, got {got}")
-    if odd is not None:
-        other = f", or take --time {shell.quote(when.names[0])}" if when else ""
+    if unparsed is not None:
+        other = f", or pass --time {shell.quote(when.names[0])}" if when else ""
         rule = "must have times such as 2024-12-31 23:00"
-        raise TraceError(f"{table.name}: {odd.name!r} {rule}, got {str(odd.texts[0])!r}: rewrite them{other}")
-    kinds = ", ".join(f"{column.name} ({column.kind.value})" for column in table.columns[:_LISTED])
+        raise TraceError(
+            f"{table.name}: {unparsed.name!r} {rule}, got {str(unparsed.texts[0])!r}: rewrite them{other}"
+        )
+    kinds = ", ".join(f"{column.name} ({column.kind.value})" for column in table.columns[:_MAX_LISTED])
     raise TraceError(f"{table.name}: must have a column of times, got {kinds}: name it with --time COLUMN")
 
 
 def _in_unit(when: When, unit: str, table: Table) -> When:
-    """Return a time whose numbers have the unit that the user named, if any."""
+    """Apply the time unit that the user named, if any, to numeric times."""
     if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
         return when
     if unit and (when.dates or when.note or len(when.names) > 1):
@@ -176,37 +188,37 @@ def _in_unit(when: When, unit: str, table: Table) -> When:
     return replace(when, unit=UNITS[unit], note=f"in {unit}", unit_is_named=True) if unit else when
 
 
-def _has_odd_times(column: Column) -> bool:
-    """Whether a column is named like a time and has digits, but in no known spelling."""
+def _has_unparsed_times(column: Column) -> bool:
+    """Return whether a column is named like a time and has digits, but is in no known notation."""
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
     return (
         column.kind is Kind.NAME and named and column.distinct >= FEWEST and share(column.texts, r"\d") > 0.9
     )
 
 
-def _choose_askers(roles: Roles, askers: Askers, told: Told) -> None:
+def _choose_agent_and_resource(roles: Roles, candidates: Askers, told: Told) -> None:
     """Set the columns of agents and resources, and note close calls."""
-    by_name = {column.name: column for column in askers.sample.columns}
-    roles.who, other = askers.who() if told.agent is None else (by_name.get(told.agent), None)
+    by_name = {column.name: column for column in candidates.sample.columns}
+    roles.who, other = candidates.who() if told.agent is None else (by_name.get(told.agent), None)
     if roles.who and other:
         roles.close["agent"] = roles.who.name, other.name
     roles.what, other = (
-        askers.what(roles.who) if told.resource is None else (by_name.get(told.resource), None)
+        candidates.what(roles.who) if told.resource is None else (by_name.get(told.resource), None)
     )
     if roles.what and other:
         roles.close["resource"] = roles.what.name, other.name
 
 
-def _drop_what(roles: Roles) -> None:
+def _drop_resource(roles: Roles) -> None:
     roles.what = None
     roles.close.pop("resource", None)
 
 
-def _as_readings(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
-    """Return how sure it is, from 0 to 1, that rows read the same things again and again.
+def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column], *, keyed: bool) -> float:
+    """Return the confidence, from 0 to 1, that the rows are repeated readings rather than events.
 
-    They do if each thing has one row for each time (``keyed``), or its rows come at nearly even intervals,
-    or its values are levels. Otherwise they record events.
+    Rows are readings if each series has one row per timestamp (``keyed``), if they come at nearly even
+    intervals, or if their values are levels.
     """
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.who, roles.what) if one)
@@ -215,7 +227,9 @@ def _as_readings(sample: Sample, roles: Roles, numbers: Sequence[Column], *, key
         when = roles.when
         ends = roles.ends or not when.end or when.says("start") or any(says(one, "end") for one in when.end)
         return float(
-            not ends and bool(numbers) and _as_levels(sample, roles.who, numbers[:_JUDGED], series) == 1
+            not ends
+            and bool(numbers)
+            and _levels_confidence(sample, roles.who, numbers[:_MAX_EXAMINED], series) == 1
         )
     if keyed:
         return 1.0
@@ -229,10 +243,12 @@ def _as_readings(sample: Sample, roles: Roles, numbers: Sequence[Column], *, key
     enough = len(gaps) > len(series) / 4  # a few gaps may be even by chance
     if enough and (np.abs(gaps / np.median(gaps) - 1) < 0.3).mean() > (0.9 if ran else 0.6):
         return 1.0
-    return 0.0 if ran else _as_levels(sample, roles.who, numbers[:_JUDGED], series)
+    return 0.0 if ran else _levels_confidence(sample, roles.who, numbers[:_MAX_EXAMINED], series)
 
 
-def _as_levels(sample: Sample, who: Column | None, numbers: Sequence[Column], series: np.ndarray) -> float:
+def _levels_confidence(
+    sample: Sample, who: Column | None, numbers: Sequence[Column], series: np.ndarray
+) -> float:
     """Return 1 for amounts with a capacity or named like gauges, else their persistence in a series (J,)."""
     ranks = {one: rank_of(one, sample, who, readings=True) for one in numbers}
     top = max(rank.points for rank in ranks.values())
@@ -254,7 +270,7 @@ def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) 
     """Return the names of the columns of amounts, or none if rows are counted; note a close call."""
     columns = told.amounts or [one.name for one in amounts.several()[0] if one.says("held")]
     if told.resource is None and len(columns) > 1:
-        _drop_what(roles)  # columns such as CPUs and memory are the resources
+        _drop_resource(roles)  # columns such as CPUs and memory are the resources
     if told.amounts:
         return [
             name for name in told.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
@@ -279,8 +295,8 @@ def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) 
     return names
 
 
-def _counted(table: Table, columns: Sequence[Column], told: Told, amounts: Amounts) -> Column:
-    """Return amounts for a table without any: 1 for each row, or 1 while a switch is on.
+def _implicit_amounts(table: Table, columns: Sequence[Column], told: Told, amounts: Amounts) -> Column:
+    """Return amounts for a table that has no amount column: 1 per row, or 1 while a switch is on.
 
     Raises:
         TraceError: a column that is named like an amount is often negative.
@@ -289,19 +305,19 @@ def _counted(table: Table, columns: Sequence[Column], told: Told, amounts: Amoun
     if negative and not told.amounts:
         raise TraceError(
             f"{table.name}: must have amounts that are rarely negative, got many below 0 in "
-            f"{negative[0].name!r}: say --amount COLUMN for another one, or --amount {ROWS} to count rows"
+            f"{negative[0].name!r}. Pass --amount COLUMN for another column, or --amount {ROWS} to count rows"
         )
     for column in () if told.amounts else columns:
         if switch := _as_switch(column, columns):
-            table.notes.append(f"No column says how much: {column.name!r} counts as 1 while it is on.")
+            table.notes.append(f"No amount column was found: {column.name!r} counts as 1 while it is on.")
             return switch
-    table.notes.append("No column says how much: each row counts as 1.")
+    table.notes.append("No amount column was found: each row counts as 1.")
     name = ROWS if any(column.name == "units" for column in columns) else "units"
     return Column(name, np.zeros(len(table.lines), np.int32), pa.array(["1"]), Kind.NUMBER, np.ones(1))
 
 
 def _as_switch(column: Column, others: Sequence[Column]) -> Column | None:
-    """Return a column as 1 and 0 if it says on and off in turn, overall or for each name in another."""
+    """Convert a column to 1 and 0 if it alternates between on and off, overall or per name in ``others``."""
     if column.kind is not Kind.NAME or not 1 < column.distinct <= 4:
         return None
     values = np.array([_SWITCH.get(name.casefold(), np.nan) for name in column.names()])
@@ -331,7 +347,7 @@ def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
     """Turn the free units of a car park or the like into those in use, if a column has its capacity.
 
     Raises:
-        TraceError: a capacity is ``required``, and there is none.
+        TraceError: ``required`` is true, and no column holds the capacity.
     """
     free = roles.amounts[0]
     if (limit := _capacity_of(roles, table)) is not None:
@@ -344,7 +360,7 @@ def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
 
 
 def _take_metered(roles: Roles) -> None:
-    """Turn a meter's readings at the start and end of each row, as in OCPP, into what was used."""
+    """Turn a meter's readings at the start and end of each row, as in OCPP, into consumption."""
     first, last = (
         [one for one in roles.amounts if one.says("counter") and one.says(at)] for at in ("start", "end")
     )
@@ -360,12 +376,12 @@ def _take_difference(roles: Roles, larger: Column, smaller: Column) -> None:
         roles.unused.pop(column.name, None)
 
 
-def _why_not(column: Column) -> str:
-    """Return why a column that is no amount is not used."""
+def _unused_reason(column: Column) -> str:
+    """Return the reason to show for an unused column that was not ranked as an amount."""
     if column.kind in (Kind.CLOCK, Kind.LENGTH):
         return DURATION.why
     if column.kind is Kind.NUMBER and by_heading(column) == DURATION and not rises(column.rows()):
-        return DURATION.why  # columns are not ranked where the user names the amounts
+        return DURATION.why  # columns are not ranked if the user names the amounts
     if column.distinct == 1:
         return "the same everywhere"
     if column.kind is Kind.TIME:

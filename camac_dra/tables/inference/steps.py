@@ -1,6 +1,8 @@
-"""Find evenly spaced steps of time, and what kind of table it is.
+"""Find an evenly spaced grid of time steps, and the form of the table's rows.
 
-J rows, T steps.
+Monthly steps are shown as dates, and numbered from 0 in the trace.
+
+Shapes: J rows, T steps.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from camac_dra.tables.cells.timestamps import DAY, HOUR, SECONDS_PER_UNIT
 from camac_dra.tables.inference.evidence import gaps_within, usual_gap
 
 USUAL = (DAY, HOUR, 900.0, 300.0, 60.0, 10.0, 1.0)  # seconds of the steps in which events are added up
-_READ_EVERY = (
+_READING_INTERVALS = (
     1.0,
     5.0,
     10.0,
@@ -28,19 +30,19 @@ _READ_EVERY = (
     1800.0,
     *(n * HOUR for n in (1, 2, 3, 6, 12, 24)),
 )
-FEWEST = 20  # steps that make a trace
-_MANY = 300  # steps that are enough to add events up
-_SPARSE = 0.3  # of all steps that must occur in a table, which else holds events
-_EVEN = 0.99  # of all rows that must lie on the steps
+FEWEST = 20  # a trace needs at least this many steps
+_TARGET_STEPS = 300  # events are aggregated into at least this many steps, if possible
+_MIN_OCCUPIED_SHARE = 0.3  # share of the steps that must have a row; with fewer, the rows are events
+_MIN_ALIGNED_SHARE = 0.99  # share of the rows that must lie on the grid
 _ROUNDING = 1e-3  # of a step
-_MOSTLY = 0.8  # of the gaps between readings that are one step, however long the others are
+_MIN_REGULAR_SHARE = 0.8  # readings are on a grid if this share of their gaps is one step
 _MONTH = 30.44  # days
-_LOW = 0.4  # of the mean, below which there may be none as well
-_RECURS = 3  # days or weeks that show what is usual
+_LOW_DEMAND_SHARE = 0.4  # if demand is usually below this share of the mean, a missing row may mean zero
+_MIN_PERIODS = 3  # days or weeks needed to detect a daily or weekly pattern
 
 
 class Form(Enum):
-    """What the rows of a table are; the value says what is made of them."""
+    """The form of a table's rows. Each value is the summary's template for describing the amounts."""
 
     STEPS = "{mean} each {step} on average"
     LEVELS = "{mean} on average, the mean of each {step}"
@@ -53,7 +55,7 @@ LASTING = (Form.JOBS, Form.SPREAD)  # forms whose rows have a duration
 
 
 def spoken(seconds: float | None) -> str:
-    """Return the length of a step in words."""
+    """Format a step length in words, such as "hour" or "15 minutes"."""
     if seconds is None:
         return "step"
     name, unit = next((one for one in SECONDS_PER_UNIT.items() if seconds % one[1] == 0), ("second", 1.0))
@@ -62,29 +64,29 @@ def spoken(seconds: float | None) -> str:
 
 @dataclass
 class Grid:
-    """Evenly spaced steps, and where in them rows lie."""
+    """A grid of evenly spaced time steps."""
 
     form: Form
-    start: float  # as the times of the rows
+    start: float  # in the unit of the rows' times
     step: float
     dates: bool
-    seconds: float | None  # length of a step; None where nobody knows
-    first_month: np.datetime64 | None = None  # where times are months since this one
+    seconds: float | None  # length of a step; None if unknown
+    first_month: np.datetime64 | None = None  # set if times count months from this one
 
-    own_seconds: float | None = None  # of the step that suits the rows alone, if deadlines shortened it
+    own_seconds: float | None = None  # the step that the rows alone suggest, before deadlines shortened it
     readings: bool = False  # whether each row stands for the time since the last, which steps cannot divide
 
     def divide(self, parts: int) -> None:
-        """Make so many steps of each."""
+        """Split each step into ``parts`` equal steps."""
         self.step /= parts
         self.seconds = None if self.seconds is None else self.seconds / parts
 
     def places(self, times: np.ndarray) -> np.ndarray:
-        """Return where times (J,) are, in steps since the first one, with their fraction."""
+        """Convert times (J,) to fractional step indices."""
         return (times - self.start) / self.step + _ROUNDING * (self.form is Form.STEPS)
 
     def times(self, count: int) -> list[str]:
-        """Return the times of the first steps, as a trace has them."""
+        """Return the timestamps of the first ``count`` steps, formatted for a trace."""
         grid = self.start + self.step * np.arange(count)
         if not self.dates:
             return [f"{time:.15g}" for time in grid]
@@ -93,30 +95,30 @@ class Grid:
         return list(stamps.strftime(form))
 
     def gaps(self, empty: np.ndarray, total: np.ndarray) -> np.ndarray:
-        """Return the steps of which a table says nothing, of those that have no row (T,).
+        """Return a mask (T,) of the ``empty`` steps whose demand is unknown rather than zero.
 
-        Where rows come as somebody asks, nobody does there. So it is at times of the day or week that mostly
-        have no row: at night, or on Sundays. Where no row ever says 0, it is so as well at times at which
-        little is asked for in ``total`` (T,).
+        An empty step means zero demand in a log of events or jobs, and at times of the day or week that
+        usually have no row, such as nights or Sundays. If the table never records a 0, the same holds at
+        times when the ``total`` demand (T,) is usually low.
         """
-        found = empty & (self.form in (Form.STEPS, Form.LEVELS))
-        low = 0.0 if (total[~empty] == 0.0).any() else _LOW * total.mean()
+        unknown = empty & (self.form in (Form.STEPS, Form.LEVELS))
+        low = 0.0 if (total[~empty] == 0.0).any() else _LOW_DEMAND_SHARE * total.mean()
         for period in (DAY, 7 * DAY):
             steps = round(period / self.seconds) if self.seconds else 0
-            if 1 < steps <= len(empty) / _RECURS:
+            if 1 < steps <= len(empty) / _MIN_PERIODS:
                 place = np.arange(len(empty)) % steps
                 number = np.bincount(place)
-                asked = (np.bincount(place, empty) <= 0.5 * number) & (
+                busy = (np.bincount(place, empty) <= 0.5 * number) & (
                     np.bincount(place, total) >= low * number
                 )
-                found &= asked[place]
-        return found
+                unknown &= busy[place]
+        return unknown
 
 
 def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
-    """Return the months of dates (J,) counted from 1970, if each series (J,) is monthly or rarer.
+    """Return dates (J,) as months since 1970 if each series (J,) is monthly or rarer, or else None.
 
-    Bills come once a month, but not on the same day.
+    The day may vary from month to month, as it does for bills.
     """
     gaps = gaps_within(times, series) / DAY
     gaps = gaps[gaps > 1]
@@ -131,10 +133,10 @@ def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
 
 
 def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float, readings: bool) -> Grid:
-    """Return the steps for times (J,), which are dates or numbers of a ``unit`` in seconds.
+    """Return a grid for times (J,), which are dates or multiples of ``unit`` seconds.
 
-    Each agent and resource has its own ``series`` (J,). Uneven ``readings`` get a step about as long as the
-    time between them; events get one that leaves a few hundred steps.
+    ``series`` (J,) identifies each row's agent and resource. Uneven ``readings`` get a step about as long as
+    the interval between them. Events get a step length that yields a few hundred steps.
     """
     seen, rows = np.unique(times, return_counts=True)
     usual, share = usual_gap(seen)
@@ -142,8 +144,10 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
     places = (seen - seen[0] - phase) / usual
     on = np.abs(places - places.round()) < _ROUNDING
     span = np.ptp(seen)
-    even = rows[on].sum() / len(times) >= _EVEN
-    if even and (len(seen) >= _SPARSE * span / usual or (readings and share > _MOSTLY)):
+    even = rows[on].sum() / len(times) >= _MIN_ALIGNED_SHARE
+    if even and (
+        len(seen) >= _MIN_OCCUPIED_SHARE * span / usual or (readings and share > _MIN_REGULAR_SHARE)
+    ):
         start = seen[on].min()
         start -= usual * np.floor((start - seen[0]) / usual)  # a row between steps may be long before
         return Grid(Form.STEPS, start, usual, dates, usual if dates else None)
@@ -151,13 +155,13 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
         usual = min(float(np.median(gaps)), span / (2 * FEWEST)) * unit
         least = max(0.8 * usual, 60.0 * (span * unit >= 60.0 * FEWEST))
         form = Form.LEVELS
-        seconds = min((one for one in _READ_EVERY if one >= least), default=round(usual / DAY) * DAY)
+        seconds = min((one for one in _READING_INTERVALS if one >= least), default=round(usual / DAY) * DAY)
     else:
-        least = min(_MANY, max(FEWEST, len(times)))
+        least = min(_TARGET_STEPS, max(FEWEST, len(times)))
         finest = DAY if dates and not (seen % DAY).any() else 1.0
-        able = [one for one in USUAL if one >= finest]
-        enough = [one for one in able if span * unit / one >= (least if one > 60 else FEWEST)]
+        candidates = [one for one in USUAL if one >= finest]
+        enough = [one for one in candidates if span * unit / one >= (least if one > 60 else FEWEST)]
         form = Form.EVENTS
-        seconds = [*enough, able[-1]][0]
+        seconds = [*enough, candidates[-1]][0]
     step = seconds / unit
     return Grid(form, np.floor(seen[0] / step) * step, step, dates, seconds)

@@ -1,6 +1,8 @@
-"""Columns and agents that are calculated from others: sums, products and multiples.
+"""Detect columns and agents that are derived from others: sums, products, ratios and multiples.
 
-A columns or agents, J rows.
+Over all rows, a sum may be off by 0.5 % of the total of its parts, excluding the largest part.
+
+Shapes: A columns or agents, J rows.
 """
 
 from __future__ import annotations
@@ -9,19 +11,21 @@ from itertools import combinations, permutations
 
 import numpy as np
 
-_ROUNDED, _EXACT = 0.01, 1e-12  # tolerance of a total, relative to its smaller parts and to itself
+_ROUNDED = 0.01  # tolerance of a total, relative to its smaller parts
+_EXACT = 1e-12  # tolerance of a total, relative to itself
 _EXACT_ENOUGH = 1e-4  # relative tolerance of a sum of rounded parts
 _NEARLY = 0.005  # tolerance of a total over all rows, relative to its smaller parts
-_WRONG = 0.02  # share of the rows in which a total may be wrong
-_COMPARED, _MULTIPLIED = 40, 16  # columns searched for sums, and for products
+_MAX_WRONG_SHARE = 0.02  # share of the rows in which a total may be wrong
+_MAX_SUM_COLUMNS = 40
+_MAX_PRODUCT_COLUMNS = 16
 _SAMPLE = 1_000  # rows
-_FEW = 8  # rows too few to show anything
+_FEW_ROWS = 8  # this many rows or fewer are inconclusive
 
 
 def total_of(amounts: np.ndarray) -> int | None:
-    """Return which row of amounts (A, J) is the sum of two or more others; None: none is.
+    """Return the index of the series in amounts (A, J) that is the sum of the others, or None.
 
-    Where all are multiples of one another, as where each is always the same, there may be one by chance.
+    If all series are proportional, for example if each is constant, a match may be chance and is ignored.
     """
     amounts = amounts if np.isfinite(amounts).all() else np.nan_to_num(amounts)  # no copy of a large table
     place = int(amounts.sum(axis=1).argmax())
@@ -30,10 +34,10 @@ def total_of(amounts: np.ndarray) -> int | None:
     own = amounts[place]
     others = (np.arange(len(amounts)) != place)[:, None]
     total = amounts.sum(axis=0, where=others)
-    # Beside the largest: two clocks and a small number are no sum.
+    # Exclude the largest part from the tolerance, or two timestamps and a small number would pass as a sum.
     rest = total - amounts.max(axis=0, where=others, initial=-np.inf)
     wrong = np.abs(own - total) > _ROUNDED * np.abs(rest) + _EXACT * own
-    exact = wrong.sum() <= _WRONG * ((own != 0) | (total != 0)).sum()  # 0 = 0 + 0 shows nothing
+    exact = wrong.sum() <= _MAX_WRONG_SHARE * ((own != 0) | (total != 0)).sum()  # 0 = 0 + 0 shows nothing
     # With negative parts, it is more likely a balance, such as production less exports.
     positive = amounts.min(where=others, initial=0.0) >= 0
     nearly = positive and np.abs(own - total).sum() <= _NEARLY * rest.sum()
@@ -44,84 +48,84 @@ def total_of(amounts: np.ndarray) -> int | None:
 
 
 def sums_among(amounts: np.ndarray) -> dict[int, list[int]]:
-    """Return which rows of amounts (A, J) are sums of others, and of which; sums of sums name what these add.
+    """Map the index of each sum in amounts (A, J) to the indices of its parts, with nested sums expanded.
 
-    Where no row is the sum of all others, each is compared with what smaller ones add up to.
+    If no series is the sum of all the others, each is compared with combinations of the smaller ones.
     """
     place = total_of(amounts)
     if place is not None:
-        return {place: _needed(np.nan_to_num(amounts), place)}
-    if not 2 < len(amounts) <= _COMPARED:
+        return {place: _parts_of_total(np.nan_to_num(amounts), place)}
+    if not 2 < len(amounts) <= _MAX_SUM_COLUMNS:
         return {}
-    some = np.linspace(0, amounts.shape[1] - 1, min(amounts.shape[1], _SAMPLE)).astype(int)
-    amounts = np.nan_to_num(amounts[:, some])
-    found = dict[int, list[int]]()
+    sampled = np.linspace(0, amounts.shape[1] - 1, min(amounts.shape[1], _SAMPLE)).astype(int)
+    amounts = np.nan_to_num(amounts[:, sampled])
+    sums = dict[int, list[int]]()
     parts = list[int]()
-    for one in np.argsort(amounts.sum(axis=1), kind="stable").tolist():  # a sum comes after its parts
-        shares = np.linalg.lstsq(amounts[parts].T, amounts[one], rcond=None)[0] if parts else []
+    for index in np.argsort(amounts.sum(axis=1), kind="stable").tolist():  # a sum comes after its parts
+        shares = np.linalg.lstsq(amounts[parts].T, amounts[index], rcond=None)[0] if parts else []
         own = [part for part, share in zip(parts, shares, strict=True) if share > 0.5]
-        for adds in (own, _side_by_side(amounts, one)):
-            if total_of(amounts[[one, *adds]]) == 0:
-                found[one] = adds
+        for adds in (own, _adjacent_parts(amounts, index)):
+            if total_of(amounts[[index, *adds]]) == 0:
+                sums[index] = adds
                 break
         else:
-            parts.append(one)
-    return found
+            parts.append(index)
+    return sums
 
 
-def _needed(amounts: np.ndarray, total: int) -> list[int]:
-    """Return the rows of amounts (A, J) that make up a total, except one without which the sum is exact."""
+def _parts_of_total(amounts: np.ndarray, total: int) -> list[int]:
+    """Return the parts of a total in amounts (A, J), leaving out any series that the sum is exact without."""
     excess = amounts.sum(axis=0) - 2 * amounts[total]  # (J,)
-    apart = np.abs(excess).sum()
+    error = np.abs(excess).sum()
     return [
-        n for n, one in enumerate(amounts) if n != total and np.abs(excess - one).sum() >= _NEARLY * apart
+        n for n, one in enumerate(amounts) if n != total and np.abs(excess - one).sum() >= _NEARLY * error
     ]
 
 
-def _side_by_side(amounts: np.ndarray, one: int) -> list[int]:
-    """Return the rows of amounts (A, J) just before or after one that add up to it; none if they do not.
+def _adjacent_parts(amounts: np.ndarray, one: int) -> list[int]:
+    """Return the series in amounts (A, J) directly before or after ``one`` that add up to it, if any.
 
-    Costs are sums of others also where each is so many times what it is the cost of.
+    This finds total costs even if each cost is a multiple of another column, which defeats least squares.
     """
     for run in ([*range(one - 1, -1, -1)], [*range(one + 1, len(amounts))]):
-        apart = np.abs(np.cumsum(amounts[run], axis=0) - amounts[one]).sum(axis=1)
-        near = np.flatnonzero(apart <= _EXACT_ENOUGH * amounts[one].sum())
+        error = np.abs(np.cumsum(amounts[run], axis=0) - amounts[one]).sum(axis=1)
+        near = np.flatnonzero(error <= _EXACT_ENOUGH * amounts[one].sum())
         if len(near):
             return run[: near[0] + 1]
     return []
 
 
 def products_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
-    """Return the rows of amounts (A, J) that are a whole quantity, a price, and the product of both."""
-    amounts = amounts[:_MULTIPLIED, :_SAMPLE]
-    found = []
+    """Return the index triples in amounts (A, J) of an integer quantity, a price and their product."""
+    amounts = amounts[:_MAX_PRODUCT_COLUMNS, :_SAMPLE]
+    triples = []
     varied = [one for one, row in enumerate(amounts) if len(np.unique(row[row > 0])) > 2]
     for pair in combinations(varied, 2):
         quantity, price = sorted(pair, key=lambda one: np.nanmax(amounts[one]))
         product = amounts[quantity] * amounts[price]
-        telling = (product > 0) & (amounts[quantity] != 1)
-        if telling.sum() > _FEW and not (amounts[quantity, telling] % 1).any():
-            near = np.isclose(amounts[:, telling], product[telling], rtol=_ROUNDED).mean(axis=1)
-            found += [(quantity, price, int(one)) for one in np.flatnonzero(near > 1 - _WRONG)]
-    return found
+        informative = (product > 0) & (amounts[quantity] != 1)
+        if informative.sum() > _FEW_ROWS and not (amounts[quantity, informative] % 1).any():
+            near = np.isclose(amounts[:, informative], product[informative], rtol=_ROUNDED).mean(axis=1)
+            triples += [(quantity, price, int(one)) for one in np.flatnonzero(near > 1 - _MAX_WRONG_SHARE)]
+    return triples
 
 
 def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
-    """Return the rows of amounts (A, J) that are a part, a whole, and their ratio, perhaps in percent."""
-    amounts = amounts[:_MULTIPLIED, :: 1 + amounts.shape[1] // _SAMPLE]
-    found = []
+    """Return the index triples in amounts (A, J) of a part, a whole and their ratio, possibly in percent."""
+    amounts = amounts[:_MAX_PRODUCT_COLUMNS, :: 1 + amounts.shape[1] // _SAMPLE]
+    triples = []
     for part, whole in permutations(range(len(amounts)), 2):
-        some = amounts[:, (amounts[part] > 0) & (amounts[whole] > 0)]
-        ratio = some[part] / some[whole]
+        sampled = amounts[:, (amounts[part] > 0) & (amounts[whole] > 0)]
+        ratio = sampled[part] / sampled[whole]
         # Whole and ratio could swap places, unless units are counted or the whole is fixed.
-        plain = not (some[[part, whole]] % 1).any() or len(np.unique(some[whole])) == 1
-        if len(np.unique(ratio)) > _FEW and np.median(ratio) < 1 and plain:
-            near = np.minimum(np.abs(some - ratio), np.abs(some / 100 - ratio)) < np.minimum(
+        plain = not (sampled[[part, whole]] % 1).any() or len(np.unique(sampled[whole])) == 1
+        if len(np.unique(ratio)) > _FEW_ROWS and np.median(ratio) < 1 and plain:
+            near = np.minimum(np.abs(sampled - ratio), np.abs(sampled / 100 - ratio)) < np.minimum(
                 0.006, 0.1 * ratio.std()
             )
-            shares = np.flatnonzero(near.mean(axis=1) > 1 - _WRONG)
-            found += [(part, whole, int(one)) for one in shares if one not in (part, whole)]
-    return found
+            shares = np.flatnonzero(near.mean(axis=1) > 1 - _MAX_WRONG_SHARE)
+            triples += [(part, whole, int(one)) for one in shares if one not in (part, whole)]
+    return triples
 
 
 def is_multiple(one: np.ndarray, other: np.ndarray) -> bool:
@@ -129,11 +133,11 @@ def is_multiple(one: np.ndarray, other: np.ndarray) -> bool:
     both = np.isfinite(one) & np.isfinite(other)
     one = one[both]
     other = other[both]
-    if len(one) <= _FEW or not np.ptp(one) or not other.any():
+    if len(one) <= _FEW_ROWS or not np.ptp(one) or not other.any():
         return False
     small, large = sorted((one, other), key=np.sum)
     rounded = (np.abs(large / 1000 - small) < 1)[(small >= 1) | (large >= 1000)]
-    if len(rounded) > _FEW and np.ptp(small) > _FEW and rounded.mean() > 1 - _WRONG:
+    if len(rounded) > _FEW_ROWS and np.ptp(small) > _FEW_ROWS and rounded.mean() > 1 - _MAX_WRONG_SHARE:
         return True  # whole kWh beside Wh
-    apart = np.abs(one - other * (one.sum() / other.sum()))
-    return bool(apart.sum() <= _ROUNDED * np.abs(one - one.mean()).sum())
+    error = np.abs(one - other * (one.sum() / other.sum()))
+    return bool(error.sum() <= _ROUNDED * np.abs(one - one.mean()).sum())

@@ -1,6 +1,15 @@
-"""Find the time of each row, and its end: in one column, or in several that form a date together.
+"""Find the start and end time of each row, in one column or in several that form a date together.
 
-J rows.
+Start: a date, seconds since 1970 or since the start of the log, or separate columns for the year, quarter,
+month, week, day, hour and minute. If a row has several timestamps, demand begins at the first. Times of day
+without a date roll over at midnight. If they are unsorted, they are read as a single day, provided that they
+are evenly spaced or selected with ``--time``.
+
+End: two columns that fill each other's gaps, as for finished and failed jobs, are merged into one end time.
+A due, required or shipping date is not an end time, and an order has one only if the heading says so. If rows
+have no amounts and their end column has any other heading, counting the rows is offered as a close call.
+
+Shapes: J rows.
 """
 
 from __future__ import annotations
@@ -19,22 +28,24 @@ from camac_dra.tables.inference.evidence import COMPARED, pairs, rises, usual_ga
 
 _EPOCHS = {"seconds": 1.0, "milliseconds": 1e-3, "microseconds": 1e-6, "nanoseconds": 1e-9}
 _FIRST, _LAST = 9.46e8, 4.1e9  # the years 2000 to 2099 in seconds since 1970
-_FIRST_DAY, _LAST_DAY, _DAY_OF_1970 = 36_526, 73_050, 25_569  # the same as spreadsheets count days
+_FIRST_DAY, _LAST_DAY = 36_526, 73_050  # the same years as spreadsheet serial dates
+_DAY_OF_1970 = 25_569  # as a spreadsheet serial date
 _DIGITS = {6: "%Y%m", 8: "%Y%m%d", 10: "%Y%m%d%H", 12: "%Y%m%d%H%M", 14: "%Y%m%d%H%M%S"}
 _PARTS = {"year": (1900, 2100), "month": (1, 12), "day": (1, 31), "quarter": (1, 4), "week": (0, 53)}
-_PERIODS = (24, 48, 96, 144, 288)  # into which days are divided
-_KNOWN = 0.8  # least share of the rows that have a part of a date
-_MIDNIGHTS = 1 / 12  # largest share of the rows that begin a new day, if no date is written
-_MISTAKEN = 0.02  # largest share of the rows that end before they begin
-_ZONES, _FURTHEST = 900.0, 14 * HOUR  # time zones differ by quarters of an hour, up to this
+_PERIODS = (24, 48, 96, 144, 288)  # common numbers of periods per day
+_MIN_FILLED = 0.8  # share of the rows that must have a part of a date
+_MAX_MIDNIGHT_SHARE = 1 / 12  # largest share of the rows that begin a new day, if no date is written
+_MAX_WRONG_SHARE = 0.02  # largest share of the rows that end before they begin
+_ZONE_GRANULARITY = 900.0  # seconds; time zones differ by multiples of this
+_MAX_ZONE_DIFFERENCE = 14 * HOUR
 _CANDIDATES = 8  # times that are compared with each other
 _SAMPLE = 10_000  # rows in which one time is compared with the month of another
-_CLOSE = 0.15  # points between the best time and one that is nearly as good
+_CLOSE_MARGIN = 0.15  # points between the best time and one that is nearly as good
 
 
 @dataclass(eq=False)
 class When:
-    """One way to read the time of rows, and how well it fits."""
+    """A candidate interpretation of the rows' times, with its score."""
 
     names: list[str]  # of the columns that form it
     times: np.ndarray  # (J,) seconds since 1970 for dates, else in their own unit
@@ -47,63 +58,91 @@ class When:
     end: Sequence[str] = ()  # the columns that have the end
     began: Sequence[str] = ()  # the columns from which durations are measured
     note: str = ""
-    rival: str = ""  # a different time that fits nearly as well, as --time takes it
+    rival: str = ""  # a different time that fits nearly as well, as a value for --time
     utc_offset: float = 0.0  # seconds by which dates are ahead of UTC, unless they are local
 
     def says(self, topic: str) -> bool:
-        """Whether one of the headings has a word of a topic."""
+        """Return whether any of the headings contains a word from a vocabulary topic."""
         return any(says(name, topic) for name in self.names)
 
 
-def find_time(columns: Sequence[Column], told: Sequence[str] = (), *, plain: bool = False) -> When | None:
-    """Return the time that fits best, with the end of each row if there is one; None if there is no time.
+def find_time(
+    columns: Sequence[Column], selection: Sequence[str] = (), *, plain: bool = False
+) -> When | None:
+    """Return the best time candidate, including each row's end if there is one, or None if there is no time.
 
-    ``told`` are the columns that the user named: those of the time, and perhaps those of the end.
-    With ``plain``, numbers are not taken for dates.
+    ``selection`` lists the columns that the user named for the time, and possibly for the end.
+    If ``plain`` is true, numbers are not interpreted as dates.
     """
-    found = list(
-        _candidates([column for column in columns if column.kind is not Kind.NOTHING], told, plain=plain)
+    candidates = list(
+        _candidates([column for column in columns if column.kind is not Kind.NOTHING], selection, plain=plain)
     )
-    for one in found:
-        # The stamps of an export differ only by fractions of a second.
-        different = len(pd.unique(one.times.round() if one.dates else one.times))
-        one.points += (
-            min(1.0, (different - 1) / 20) + np.isfinite(one.times).mean() + 0.02 * np.log(different)
+    for candidate in candidates:
+        # The timestamps of an export differ only by fractions of a second.
+        different = len(pd.unique(candidate.times.round() if candidate.dates else candidate.times))
+        candidate.points += (
+            min(1.0, (different - 1) / 20) + np.isfinite(candidate.times).mean() + 0.02 * np.log(different)
         )
-        one.points += 0.2 * one.says("start") - 0.3 * one.says("end") - 0.6 * one.says("aside")
-    found = sorted(found, key=lambda one: (one.names[0] not in told, -one.points))[:_CANDIDATES]
-    found = [one for one in found if one.names[0] in told or not any(_is_month_of(one, to) for to in found)]
-    later = {one: [other for other in found if _is_later(other, one)] for one in found}
-    able = [one for one in found if not told or one.names[0] in told]
-    if not able:
+        candidate.points += (
+            0.2 * candidate.says("start") - 0.3 * candidate.says("end") - 0.6 * candidate.says("aside")
+        )
+    candidates = sorted(
+        candidates, key=lambda candidate: (candidate.names[0] not in selection, -candidate.points)
+    )[:_CANDIDATES]
+    candidates = [
+        candidate
+        for candidate in candidates
+        if candidate.names[0] in selection or not any(_is_month_of(candidate, to) for to in candidates)
+    ]
+    later = {
+        candidate: [other for other in candidates if _is_later(other, candidate)] for candidate in candidates
+    }
+    eligible = [candidate for candidate in candidates if not selection or candidate.names[0] in selection]
+    if not eligible:
         return None
-    points = {one: one.points + 0.3 * bool(later[one]) + len({*told} & {*one.names}) for one in able}
-    best = max(able, key=lambda one: points[one])
-    close = [one for one in able if points[one] > points[best] - _CLOSE]
-    best = next((one for one in close if best in later[one] or _mostly_before(one, best)), best)
-    rivals = [one for one in able if points[one] > points[best] - _CLOSE and _differs(one, best)]
-    rivals = [one for one in rivals if not (one in later[best] and best.says("start"))]  # submit, then start
-    best.rival = ",".join(rivals[0].names) if rivals and not told else ""
-    return _with_end(best, later[best], told)
+    points = {
+        candidate: candidate.points + 0.3 * bool(later[candidate]) + len({*selection} & {*candidate.names})
+        for candidate in eligible
+    }
+    best = max(eligible, key=lambda candidate: points[candidate])
+    close = [candidate for candidate in eligible if points[candidate] > points[best] - _CLOSE_MARGIN]
+    best = next(
+        (candidate for candidate in close if best in later[candidate] or _mostly_before(candidate, best)),
+        best,
+    )
+    rivals = [
+        candidate
+        for candidate in eligible
+        if points[candidate] > points[best] - _CLOSE_MARGIN and _differs(candidate, best)
+    ]
+    rivals = [
+        candidate for candidate in rivals if not (candidate in later[best] and best.says("start"))
+    ]  # submit, then start
+    best.rival = ",".join(rivals[0].names) if rivals and not selection else ""
+    return _with_end(best, later[best], selection)
 
 
-def _candidates(columns: Sequence[Column], told: Sequence[str], *, plain: bool) -> Iterator[When]:
+def _candidates(columns: Sequence[Column], selection: Sequence[str], *, plain: bool) -> Iterator[When]:
     """Yield every way to read a time; dates come with their time of day, if a column has one."""
-    whole = [*filter(None, (_of_column(one, sure=one.name in told[:1], plain=plain) for one in columns))]
-    whole += _in_parts(columns[:COMPARED])
+    whole = [
+        *filter(
+            None, (_time_in_column(one, selected=one.name in selection[:1], plain=plain) for one in columns)
+        )
+    ]
+    whole += _dates_from_parts(columns[:COMPARED])
     days = [one for one in whole if one.dates and not np.nansum(one.times % DAY)]
     yield from (one for one in whole if one not in days and len(pd.unique(one.times)) > 1)
     for column in columns[:COMPARED]:  # days that are only numbered
         if column.whole and is_about(column.name, "day") and not days:
             counted = When([column.name], column.rows() * DAY, 0.5, dates=False)
-            yield from _with_clocks(counted, [counted], columns[:COMPARED], told)
+            yield from _with_clocks(counted, [counted], columns[:COMPARED], selection)
     for one in days:
-        joined = [*_with_clocks(one, days, columns[:COMPARED], told)]
+        joined = [*_with_clocks(one, days, columns[:COMPARED], selection)]
         yield from joined or [one] * (len(pd.unique(one.times)) > 1)
 
 
-def _of_column(column: Column, *, sure: bool, plain: bool) -> When | None:
-    """Return the time in a single column; with ``sure``, any number is one."""
+def _time_in_column(column: Column, *, selected: bool, plain: bool) -> When | None:
+    """Return the time in a single column, or None. Any numbers are accepted if the user ``selected`` it."""
     if column.kind is Kind.TIME:
         lasts = None if column.until is None else column.rows(column.until - column.values)
         return When(
@@ -111,10 +150,10 @@ def _of_column(column: Column, *, sure: bool, plain: bool) -> When | None:
         )
     if column.kind is Kind.CLOCK and column.filled == 1 and column.distinct > 1:
         midnights = np.diff(column.rows()) < 0
-        if midnights.mean() > _MIDNIGHTS:  # out of order, or lengths of time
-            even = column.distinct == len(column.codes) and usual_gap(column.values)[1] > _KNOWN
+        if midnights.mean() > _MAX_MIDNIGHT_SHARE:  # out of order, or lengths of time
+            even = column.distinct == len(column.codes) and usual_gap(column.values)[1] > _MIN_FILLED
             one_day = When([column.name], column.rows(), 0.5, dates=False, note="times of one day")
-            return one_day if sure or even else None
+            return one_day if selected or even else None
         times = column.rows() + DAY * np.append(0, midnights.cumsum())
         return When([column.name], times, 0.5, dates=False, note="times of day, one day after the other")
     if column.kind is not Kind.NUMBER or column.distinct < 2:
@@ -126,9 +165,9 @@ def _of_column(column: Column, *, sure: bool, plain: bool) -> When | None:
     rows = column.rows()
     ordered = bool((np.diff(rows[np.isfinite(rows)]) >= 0).all())
     dated = None if plain else number_as_date(column)
-    if dated and (sure or named or ordered or not column.says("quantity")):
+    if dated and (selected or named or ordered or not column.says("quantity")):
         return replace(dated, points=dated.points + 0.5 * named + 0.5 * ordered - 2 * is_code(column.name))
-    if sure or (np.nanmin(rows) >= 0 and (named or rises(rows)) and not is_code(column.name)):
+    if selected or (np.nanmin(rows) >= 0 and (named or rises(rows)) and not is_code(column.name)):
         points = 0.9 * named + 0.5 * ordered - 1.0
         return When([column.name], rows, points, dates=False, unit=unit_of_time(column.name))
     return None
@@ -150,7 +189,7 @@ def number_as_date(column: Column) -> When | None:
             return When([column.name], times, 1.5, local=False, note=f"{name} since 1970")
     if _FIRST_DAY <= low <= high <= _LAST_DAY and (column.says("time") or rises(column.rows())):
         times = column.rows(np.round((values - _DAY_OF_1970) * DAY, 1))
-        return When([column.name], times, 1.0, note="days as spreadsheets count them")
+        return When([column.name], times, 1.0, note="spreadsheet serial dates")
     return None
 
 
@@ -158,33 +197,34 @@ def _seconds(dates: pd.Series) -> np.ndarray:
     return ((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1)).to_numpy(float)
 
 
-def _in_parts(columns: Sequence[Column]) -> list[When]:
+def _dates_from_parts(columns: Sequence[Column]) -> list[When]:
     """Return the date formed by a column of years and those of months and days, quarters or weeks."""
-    found = dict[str, tuple[str, np.ndarray]]()  # by part: its column and numbers (J,)
+    by_part = dict[str, tuple[str, np.ndarray]]()  # by part: its column and numbers (J,)
     for part in _PARTS:
-        free = [one for one in columns if one.name not in [name for name, _ in found.values()]]
+        free = [one for one in columns if one.name not in [name for name, _ in by_part.values()]]
         for column in sorted(free, key=lambda one: (not is_about(one.name, part), -one.distinct)):
             if (numbers := _part_of_date(column, part)) is not None:
-                found.setdefault(part, (column.name, numbers))
+                by_part.setdefault(part, (column.name, numbers))
     used = next(
-        (one for one in (["month", "day"], ["month"], ["week"], ["quarter"]) if {*one} <= {*found}), []
+        (one for one in (["month", "day"], ["month"], ["week"], ["quarter"]) if {*one} <= {*by_part}), []
     )
-    if "year" not in found or not used:
+    if "year" not in by_part or not used:
         return []
-    parts = {"month": 1.0, "day": 1.0} | {part: found[part][1] for part in ("year", *used)}
+    parts = {"month": 1.0, "day": 1.0} | {part: by_part[part][1] for part in ("year", *used)}
     weeks = parts.pop("week", None)
     quarters = parts.pop("quarter", None)
     parts |= {} if quarters is None else {"month": 3 * quarters - 2}
     times = _seconds(pd.to_datetime(pd.DataFrame(parts), errors="coerce"))
     if weeks is not None:  # ISO weeks: the first has January 4, and 1970 began on a Thursday
         times = times + (7 * weeks - 4 - (times / DAY + 6) % 7) * DAY
-    names = [found[part][0] for part in ("year", *used)]
-    return [When(names, times, 2.5)] * bool(np.isfinite(times).mean() >= _KNOWN)
+    names = [by_part[part][0] for part in ("year", *used)]
+    return [When(names, times, 2.5)] * bool(np.isfinite(times).mean() >= _MIN_FILLED)
 
 
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
-    """Return the numbers (J,) of a column if they are that part of a date, by their heading or range."""
-    (first, last), named = _PARTS[part], column.says(part)
+    """Return a column's numbers (J,) if its heading or range identifies it as the given part of a date."""
+    first, last = _PARTS[part]
+    named = column.says(part)
     if column.kind is Kind.NAME and part == "month" and column.distinct <= 2 * last:
         months = np.array([month_of(text) or np.nan for text in column.names()])
         if np.isnan(months).sum() > 1:  # one may be a total; more are months of another language
@@ -199,7 +239,7 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
     else:
         return None
     known = np.unique(numbers[np.isfinite(numbers)])
-    if np.isfinite(numbers).mean() < _KNOWN or not first <= known[0] <= known[-1] <= last:
+    if np.isfinite(numbers).mean() < _MIN_FILLED or not first <= known[0] <= known[-1] <= last:
         return None
     complete = len(known) == (np.ptp(known) if part == "year" else last - first) + 1
     plain = part in ("year", "month", "day") and not (column.says("quantity") or is_code(column.name))
@@ -207,9 +247,9 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
 
 
 def _with_clocks(
-    day: When, days: Sequence[When], columns: Sequence[Column], told: Sequence[str]
+    day: When, days: Sequence[When], columns: Sequence[Column], selection: Sequence[str]
 ) -> Iterator[When]:
-    """Yield a date joined with each column that has its time of day, rather than that of other ``days``."""
+    """Yield a date combined with each time-of-day column that belongs to it rather than to other ``days``."""
     place = {column.name: number for number, column in enumerate(columns)}
 
     def distance(column: Column, one: When) -> tuple[bool, float]:
@@ -220,14 +260,14 @@ def _with_clocks(
         one for one in columns if one.whole and is_about(one.name, "minute") and not one.says("length")
     ]
     for column in (one for one in columns if one.name not in day.names):
-        sure = column.name in told and day.names[0] in told
-        if not sure and min(days, key=partial(distance, column)) is not day:
+        selected = column.name in selection and day.names[0] in selection
+        if not selected and min(days, key=partial(distance, column)) is not day:
             continue
-        if (clock := _time_of_day(column, day, sure=sure)) is None:
+        if (clock := _time_of_day(column, day, selected=selected)) is None:
             continue
         names = [*day.names, column.name]
         note = ""
-        if np.nanmax(clock) >= DAY and np.nanmin(clock) > 0:  # hours 1 to 24 are named after their end
+        if np.nanmax(clock) >= DAY and np.nanmin(clock) > 0:  # hours 1 to 24 are labelled by their end
             clock = clock - np.nanmin(clock)
             note = "hour 24 ends at midnight"
         if column.whole and minutes and minutes[0] is not column:
@@ -236,28 +276,28 @@ def _with_clocks(
         yield replace(day, names=names, times=day.times + clock, points=day.points - 0.05, note=note)
 
 
-def _time_of_day(column: Column, day: When, *, sure: bool) -> np.ndarray | None:
+def _time_of_day(column: Column, day: When, *, selected: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) in a column of clocks, hours or periods; None for others."""
-    if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _KNOWN:
+    if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _MIN_FILLED:
         return None
     values = column.rows()
     other = any(map(column.says, ("run", "quantity", "unit of time")))
-    if np.nanmin(values) < 0 or (other and not sure):
+    if np.nanmin(values) < 0 or (other and not selected):
         return None
     if column.whole:
-        return _numbered_time(column, day, sure=sure)
+        return _numbered_time(column, day, selected=selected)
     if column.kind is Kind.NUMBER:  # a spreadsheet's fraction of a day
-        values = np.round(values * DAY) if sure or is_about(column.name, "time") else values * np.nan
+        values = np.round(values * DAY) if selected or is_about(column.name, "time") else values * np.nan
     if not np.isfinite(values).any() or np.nanquantile(values, 0.99) > DAY:
         return None
     short = np.nanmedian(values) < DAY / 5  # as durations mostly are
-    return values if sure or not short or _is_even(day.times, values) else None
+    return values if selected or not short or _is_even(day.times, values) else None
 
 
-def _numbered_time(column: Column, day: When, *, sure: bool) -> np.ndarray | None:
+def _numbered_time(column: Column, day: When, *, selected: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) of hours, of periods of a day, or of numbers such as 1530."""
     values = column.rows()
-    named = sure or column.says("hour")
+    named = selected or column.says("hour")
     high = np.nanquantile(values, 0.995, method="lower")  # some days have 25 hours
     if high > _PERIODS[-1]:
         fits = named and high <= 2400 and np.nanmax(values % 100) < 60
@@ -266,7 +306,7 @@ def _numbered_time(column: Column, day: When, *, sure: bool) -> np.ndarray | Non
     clock = np.where(values <= periods, values * DAY / periods, np.nan)
     complete = column.distinct >= periods
     short = column.says("length") and np.nanmedian(values) < 6
-    if sure or (named and (complete or (periods == 24 and not short))):
+    if selected or (named and (complete or (periods == 24 and not short))):
         return clock
     unnamed = complete and not is_code(column.name) and not column.says("who")
     return clock if (named or unnamed) and _is_even(day.times, clock) else None
@@ -281,7 +321,7 @@ def _is_even(days: np.ndarray, clock: np.ndarray) -> bool:
 
 
 def _gaps(end: When, start: When) -> np.ndarray:
-    """Return how long after one time another comes (J,); with the same date, it may be past midnight."""
+    """Return the time from start to end (J,). If both share a date column, the end may be past midnight."""
     gaps = end.times - start.times
     return gaps % DAY if len(start.names) > 1 and end.names[0] == start.names[0] else gaps
 
@@ -309,7 +349,7 @@ def _is_later(other: When, one: When) -> bool:
     wrapped = len(one.names) > 1 and other.names[0] == one.names[0] and not other.says("end")
     if (
         not gaps.any()
-        or (gaps > DAY - HOUR if wrapped else gaps < 0).mean() > _MISTAKEN
+        or (gaps > DAY - HOUR if wrapped else gaps < 0).mean() > _MAX_WRONG_SHARE
         or not 0 <= np.nanmedian(other.times - one.times) <= span / 2
     ):
         return False
@@ -317,18 +357,22 @@ def _is_later(other: When, one: When) -> bool:
         return False  # any small numbers come before a start
     own_date = np.nansum(other.times % DAY) and not np.nansum(one.times % DAY) and gaps.max() <= DAY
     # Two time zones differ by one amount in summer and one in winter.
-    zones = len(np.unique(gaps)) < 3 and not (gaps % _ZONES).any() and gaps.max() <= _FURTHEST
+    zones = (
+        len(np.unique(gaps)) < 3
+        and not (gaps % _ZONE_GRANULARITY).any()
+        and gaps.max() <= _MAX_ZONE_DIFFERENCE
+    )
     return not own_date and (not zones or other.says("end"))
 
 
 def _mostly_before(one: When, other: When) -> bool:
     """Whether dates come before others in most rows; the rest may have their day and month mixed up."""
-    return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _KNOWN)
+    return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _MIN_FILLED)
 
 
-def _with_end(start: When, later: Sequence[When], told: Sequence[str]) -> When:
-    """Return a time with durations: units are wanted from it on, for as long as the row ran."""
-    ends = [one for one in later if one.names[-1] in told] or [
+def _with_end(start: When, later: Sequence[When], selection: Sequence[str]) -> When:
+    """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
+    ends = [one for one in later if one.names[-1] in selection] or [
         one for one in later if not one.says("aside") and (one.says("end") or not start.says("purchase"))
     ]
     if not ends:
@@ -336,17 +380,17 @@ def _with_end(start: When, later: Sequence[When], told: Sequence[str]) -> When:
     end = max(ends, key=lambda one: (one.says("end"), np.nanmedian(_gaps(one, start))))
     starts = [one for one in later if one is not end and (one.says("start") or one.says("launch"))]
     ran = next((one for one in starts if _is_later(end, one)), start)
-    end = reduce(_completed, (one for one in ends if one is not ran), end)
+    end = reduce(_merge_ends, (one for one in ends if one is not ran), end)
     lasts = np.where(np.isnan(ran.times), 0.0, _gaps(end, ran))  # a job that never started holds nothing
     lasts = np.where(np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(lasts < 0, np.nan, lasts))
     return replace(start, lasts=lasts, end=end.names, began=ran.names)
 
 
-def _completed(end: When, other: When) -> When:
+def _merge_ends(end: When, other: When) -> When:
     """Return an end with gaps filled from another: finished and failed jobs may have a column each."""
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
-    either = other.says("end") or (own & others).sum() <= _MISTAKEN * min(own.sum(), others.sum())
+    either = other.says("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())
     if not (either and (own & ~others).any() and (others & ~own).any()):
         return end
     names = list(dict.fromkeys([*end.names, *other.names]))
@@ -354,7 +398,7 @@ def _completed(end: When, other: When) -> When:
 
 
 def _differs(one: When, other: When) -> bool:
-    """Whether two times would give different demand, not only shift it a little."""
+    """Return whether two time candidates give different demand, beyond a small shift."""
     if one.dates != other.dates:
         return True
     apart = np.abs(one.times - other.times)

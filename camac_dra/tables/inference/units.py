@@ -1,4 +1,4 @@
-"""The unit of a resource: held, such as GPUs, or used up, such as kWh, GPU-hours and money."""
+"""Infer the unit of each resource: held (such as GPUs) or consumed (such as kWh, GPU-hours and money)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _USED_UP = {
     "credits",
     "su",
     "sus",
-}  # beside the vocabulary's
+}  # in addition to the vocabulary's "consumed" topic
 POWER = "kW"
 UNITS = "units"  # the resource of a table whose columns are agents
 
@@ -52,13 +52,13 @@ class Unit:
 
     name: str
     measure: Measure = Measure.UNKNOWN
-    level: str = ""  # such as kW or GPUs; empty: there is none
-    level_seconds: float = 0.0  # for which one of the level is held to use up an amount of 1
+    level: str = ""  # the corresponding level, such as kW or GPUs, if any
+    level_seconds: float = 0.0  # how long a level of 1 takes to consume an amount of 1
     period: float | None = None  # seconds, if the heading names its own, as "kWh per day" does
 
     @property
     def is_consumed(self) -> bool:
-        """Whether amounts count per some period: the heading's own, or else the step."""
+        """Whether amounts are measured per period: the one in the heading, or else the step."""
         return self.measure in (Measure.USED_UP, Measure.MONEY)
 
     @property
@@ -110,7 +110,7 @@ def _with_cell_unit(column: Column) -> str:
 
 
 def _unit(name: str, headings: Sequence[str], measure: Measure) -> Unit:
-    """Return the unit that the first telling heading names, unless the rows' form fixes the ``measure``."""
+    """Return the unit of the first heading that names one, unless it conflicts with the rows' ``measure``."""
     named = (_by_heading(name, heading) for heading in headings)
     unit = next((one for one in named if one.measure is not Measure.UNKNOWN), Unit(name))
     agrees = unit.adds_up if measure is Measure.USED_UP else unit.period is not None
@@ -135,7 +135,7 @@ def _by_heading(name: str, heading: str) -> Unit:
 
 def _by_quantity(name: str, heading: str) -> Unit:
     """Return the unit of a heading without a period."""
-    if says(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are no money
+    if says(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)
     if energy := _kilowatt_hours(heading):
         return Unit(name, Measure.USED_UP, POWER, energy * HOUR)
@@ -150,7 +150,7 @@ def _by_quantity(name: str, heading: str) -> Unit:
 
 
 def _kilowatt_hours(heading: str) -> float:
-    """Return the kWh in the unit of energy that a heading names; 0 if it names none."""
+    """Return the size in kWh of the energy unit in a heading, or 0 if it has no such unit."""
     if found := _PREFIXED_ENERGY.search(heading):
         return _KILOWATT_HOURS[found[0][0].lower()]
     return 1e-3 * ("wh" in words(heading))

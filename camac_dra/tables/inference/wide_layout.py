@@ -1,6 +1,8 @@
-"""Tables with times above their columns: a row for each customer and day, a column for each half hour.
+"""Unpivot tables whose headings are times, such as a row per customer and day with a column per half hour.
 
-J rows, C columns with a time.
+The headings may be dates, times of day, numbered hours, months, years, or weeks such as ``W0`` to ``W51``.
+
+Shapes: J rows, C time columns.
 """
 
 from __future__ import annotations
@@ -20,15 +22,15 @@ from camac_dra.tables.inference.steps import FEWEST
 from camac_dra.tables.inference.time_columns import number_as_date
 from camac_dra.tables.table import Table
 
-_FEWEST = 4  # columns with a time
+_MIN_TIME_COLUMNS = 4  # columns with a time
 _YEARS = 1900, 2100
-_A_DAY = (48, 96, 144, 288, 1440)  # steps that are numbered
+_STEPS_PER_DAY = (48, 96, 144, 288, 1440)  # steps that are numbered
 _WEEKS = r"(?i)^(?:w|wk|week|cw|kw|woche|semaine|semana)[ _.-]?(?P<week>[0-5]?\d)$"
 _HOURS = r"(?i)^(?:h|he|hr|hour|stunde)?[ _]?(?P<h>\d{1,4})$"
 
 
 def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
-    """Return a table with a row for each time that stands above a column; others stay as they are."""
+    """Unpivot a table whose headings are times into one row per time; return other tables unchanged."""
     headings = respelt(pa.array([column.name for column in table.columns]))
     clocks = [(column.values % DAY > 0.0).any() for column in table.columns if column.kind is Kind.TIME]
     dates = read_moments(headings, day_first=day_first)
@@ -37,19 +39,19 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     others = others if weeks is None else (Kind.NUMBER, weeks)
     kind, values = others or (Kind.TIME, dates.seconds)  # (C,)
     across = np.isfinite(values) & [column.kind is Kind.NUMBER for column in table.columns]
-    if across.sum() < _FEWEST:
+    if across.sum() < _MIN_TIME_COLUMNS:
         return table
     rows = len(table.lines)
-    many = int(across.sum())
+    num_times = int(across.sum())
     times = [column for column, is_time in zip(table.columns, across, strict=True) if is_time]
-    beside = [  # what stands beside the times describes the row, unless it is an amount itself
-        replace(column, codes=np.repeat(column.codes, many), kind=_kind_beside(column))
+    beside = [  # the other columns describe the row, unless they are amounts themselves
+        replace(column, codes=np.repeat(column.codes, num_times), kind=_kind_beside(column))
         for column, is_time in zip(table.columns, across, strict=True)
         if not is_time and (column.whole or column.kind is not Kind.NUMBER)
     ]
-    above = np.tile(np.arange(many, dtype=np.int32), rows)
+    above = np.tile(np.arange(num_times, dtype=np.int32), rows)
     times_above = Column(
-        "headings", above, headings.filter(pa.array(across)), kind, _begins(values[across], kind)
+        "headings", above, headings.filter(pa.array(across)), kind, _step_starts(values[across], kind)
     )
     if kind is Kind.TIME:
         times_above.unclear = dates.unclear and read_moments(times_above.texts).unclear
@@ -58,9 +60,10 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     elif kind is Kind.NAME:
         times_above.name = "month"
     elif kind is Kind.CLOCK and any(one.kind is Kind.NAME and one.distinct == rows for one in table.columns):
-        times_above.name, times_above.kind = "time", Kind.NUMBER  # of one day, with a row for each name
+        times_above.name = "time"  # a single day, with a row for each name
+        times_above.kind = Kind.NUMBER
     columns = [*beside, times_above, _stacked(times)]
-    return replace(table, columns=columns, lines=np.repeat(table.lines, many))
+    return replace(table, columns=columns, lines=np.repeat(table.lines, num_times))
 
 
 def _stacked(columns: Sequence[Column]) -> Column:
@@ -78,21 +81,22 @@ def _stacked(columns: Sequence[Column]) -> Column:
 
 
 def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind, np.ndarray] | None:
-    """Return times of day, years or months in headings (C,), NaN for others; None if there are none.
+    """Parse headings (C,) as times of day, years or months, with NaN for the rest; None if none is a time.
 
-    Where rows have a time of day already, names that are ``numbered`` from 1 to 24 are no hours; where
-    they are ``dated``, numbers such as 2024 are no years.
+    ``numbered`` means that the rows already have a time of day, so headings from 1 to 24 are not hours.
+    ``dated`` means that they have a date, so headings such as 2024 are not years.
     """
     hours = floats(parts(headings, _HOURS)["h"])
-    if (
-        not numbered and np.isfinite(hours).sum() in (24, 25) and np.nanmax(hours) <= 25
-    ):  # HE01 to HE24; 25 when clocks go back
+    # HE01 to HE24, and HE25 when clocks go back.
+    if not numbered and np.isfinite(hours).sum() in (24, 25) and np.nanmax(hours) <= 25:
         return Kind.CLOCK, np.where(hours <= 24, hours * HOUR, np.nan)
     counted = hours[np.isfinite(hours)]
-    in_turn = len(counted) >= _FEWEST and counted.max() - counted.min() == len(counted) - 1
-    if in_turn and not dated and _YEARS[0] <= counted.min() <= counted.max() <= _YEARS[1]:
+    consecutive = len(counted) >= _MIN_TIME_COLUMNS and counted.max() - counted.min() == len(counted) - 1
+    if consecutive and not dated and _YEARS[0] <= counted.min() <= counted.max() <= _YEARS[1]:
         return Kind.NUMBER, hours
-    if not numbered and in_turn and len(counted) in _A_DAY and counted.min() <= 1:  # half hours, or minutes
+    if (
+        not numbered and consecutive and len(counted) in _STEPS_PER_DAY and counted.min() <= 1
+    ):  # half hours, or minutes
         return Kind.CLOCK, (hours - counted.min()) * DAY / len(counted)
     months = np.array([month_of(name) or np.nan for name in headings.to_pylist()])
     if len({*months[np.isfinite(months)]}) == 12 and not dated:
@@ -102,9 +106,9 @@ def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind,
 
 
 def _weeks_of(table: Table, headings: pa.Array) -> np.ndarray | None:
-    """Return the weeks in headings (C,) such as W0 to W51, NaN for others; None if there are none.
+    """Parse headings (C,) such as W0 to W51 as weeks, with NaN for the rest; None if they are not weeks.
 
-    Beside a column of times, they are rather wards or workers.
+    If the table has a time column, such headings are more likely wards or workers.
     """
     weeks = floats(parts(headings, _WEEKS)["week"])
     numbers = weeks[np.isfinite(weeks)]
@@ -115,8 +119,8 @@ def _weeks_of(table: Table, headings: pa.Array) -> np.ndarray | None:
     return weeks if len(numbers) >= FEWEST and (np.diff(numbers) == 1).all() and not timed else None
 
 
-def _begins(values: np.ndarray, kind: Kind) -> np.ndarray:
-    """Return when steps begin whose times of day (C,) may be those of their ends."""
+def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
+    """Return the start of each step, given times of day (C,) that may label the steps by their end."""
     if kind is not Kind.CLOCK:
         return values
     if values.min() == 0 and abs(values.argmin() - values.argmax()) == 1:  # 0:00 after 23:30
@@ -125,6 +129,6 @@ def _begins(values: np.ndarray, kind: Kind) -> np.ndarray:
 
 
 def _kind_beside(column: Column) -> Kind:
-    """Return what whole numbers are beside times above columns: days, or who."""
+    """Return the kind of a column that is not unpivoted: integers are names, unless they are dates."""
     is_date = column.whole and (number_as_date(column) or any(map(column.says, ("year", "month", "day"))))
     return Kind.NAME if column.whole and not is_date else column.kind

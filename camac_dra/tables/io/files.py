@@ -1,4 +1,4 @@
-"""From a file as people save it to cells of text, without any idea of what they mean."""
+"""Read a file in any supported format into cells of text, without interpreting them."""
 
 from __future__ import annotations
 
@@ -21,8 +21,10 @@ from camac_dra.utils.tabular.limits import MOST_BYTES, check_size
 from camac_dra.utils.tabular.text import TextFile, head_of, unpacked, with_line_feeds
 from camac_dra.utils.tabular.workbook import is_workbook, sheet_names
 
-_BEGIN, _TITLE = 2**24, 20  # bytes and lines in which one must not have too many columns
-_ODD_LINES = 0.2  # of all lines, that may have another number of cells
+# The number of columns is checked on the start of the file, before parsing.
+_HEAD_BYTES = 2**24
+_HEAD_LINES = 20
+_MAX_RAGGED_SHARE = 0.2  # of the lines, with the wrong number of cells
 
 
 @dataclass
@@ -30,12 +32,12 @@ class Cells:
     """The cells of a table, column by column.
 
     Attributes:
-        names: of the columns, all different.
-        columns: texts (J,), as codes and their different texts.
-        separator: what stands between cells; a comma where numbers have a decimal point anyway.
-        notes: what was understood, in sentences.
-        roles: columns by what they say, where the format defines it: time, agent, resource, amount, length.
-        place_of: where in the file a row is, counted from 0, for messages.
+        names: the unique column names.
+        columns: the dictionary-encoded texts (J,) of each column.
+        separator: the cell delimiter; a comma for typed formats, whose numbers have a decimal point.
+        notes: messages for the user about how the file was read.
+        roles: column names by role (time, agent, resource, amount, length), if the format defines them.
+        place_of: maps a zero-based row index to its location in the file, for messages.
     """
 
     names: list[str]
@@ -47,25 +49,25 @@ class Cells:
 
 
 def read_cells(path: Path, sheet: str | None = None) -> Cells:
-    """Return the cells of a file; of a workbook, those of a ``sheet``, or of the first that has any.
+    """Return the cells of a file. For a workbook, read ``sheet``, or else the first non-empty sheet.
 
     Raises:
-        TraceError: it cannot be read, is larger than allowed, or is no table.
+        TraceError: the file is unreadable, too large, or not a table.
     """
     name = str(path)
     if sheet is None and next(unpacked(path, MOST_BYTES), b"").startswith(b"PAR1"):
-        return _typed(formats.from_parquet(name, b"".join(unpacked(path, MOST_BYTES))))
+        return _cells_from_arrow(formats.from_parquet(name, b"".join(unpacked(path, MOST_BYTES))))
     file = TextFile(path, MOST_BYTES, sheet, hint="--sheet NAME takes one of")
     text = b"".join(with_line_feeds(file.chunks()))
     notes = file.notes
     if re.match(rb'\s*(\{\s*[{"}]|\[\s*[\[{"\]])', text):  # unlike [2024-03-01 10:00]
-        return _typed(formats.from_json(name, text))
+        return _cells_from_arrow(formats.from_json(name, text))
     if (jobs := formats.from_workload(name, text)) is not None:
         unit = "seconds:" if "requested_time" in jobs.column_names else ""  # as the workload format defines
-        return _typed(jobs, {"time": f"{unit}submit_time", "agent": "user"})
+        return _cells_from_arrow(jobs, {"time": f"{unit}submit_time", "agent": "user"})
     if (readings := formats.from_nem12(name, text)) is not None:
-        return _typed(readings)
-    for line in text[:_BEGIN].split(b"\n", _TITLE)[:_TITLE]:
+        return _cells_from_arrow(readings)
+    for line in text[:_HEAD_BYTES].split(b"\n", _HEAD_LINES)[:_HEAD_LINES]:
         check_size(name, 1, 1 + max(map(line.count, (b",", b";", b"\t", b"|"))))
     text = _without_open_quote(text, notes)
     layout = find_layout(head_of(text))
@@ -77,26 +79,26 @@ def read_cells(path: Path, sheet: str | None = None) -> Cells:
         rule = "must be a table with names above its columns, such as timestamp,team,amount, and rows below"
         raise TraceError(f"{path}, line 1: {rule}, {found}")
     check_size(name, text.count(b"\n"), len(layout.names))
-    return _parted(path, text, layout, notes)
+    return _parse_delimited(path, text, layout, notes)
 
 
 def sheets_of(path: Path) -> list[str]:
-    """Return the names of the sheets of a workbook; none for other files.
+    """Return the sheet names of a workbook, or an empty list for other files.
 
     Raises:
-        TraceError: as `read_cells`.
+        TraceError: see `read_cells`.
     """
     raw = b"".join(unpacked(path, MOST_BYTES)) if path.suffix.lower().startswith(".xls") else b""
     return sheet_names(str(path), raw, MOST_BYTES) if is_workbook(raw) else []
 
 
-def _typed(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:
-    """Return the cells of a format that has types of its own."""
+def _cells_from_arrow(table: pa.Table, roles: Mapping[str, str] | None = None) -> Cells:
+    """Wrap a table from a typed format, such as Parquet or JSON, as `Cells`."""
     return Cells(list(table.column_names), table.columns, roles=dict(roles or {}))
 
 
 def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
-    """Return a text without a quotation mark that is never closed, which would swallow all later rows."""
+    """Remove an unclosed quotation mark, which would otherwise swallow all later rows."""
     if text.count(b'"') % 2 == 0:
         return text
     last = text.replace(b'""', b"  ").rfind(b'"')
@@ -108,8 +110,8 @@ def _without_open_quote(text: bytes, notes: list[str]) -> bytes:
     return text[:last] + text[last + 1 :]
 
 
-def _evened(text: bytes, layout: Layout) -> bytes:
-    """Return lines with empty cells added or removed at their end, so that each has one for each heading."""
+def _pad_lines(text: bytes, layout: Layout) -> bytes:
+    """Add or remove trailing empty cells, so that each line has one cell per heading."""
     sign = layout.separator.encode()
     width = len(layout.names)
 
@@ -121,16 +123,18 @@ def _evened(text: bytes, layout: Layout) -> bytes:
     return b"\n".join(map(even, text.split(b"\n")))
 
 
-def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened: bool = False) -> Cells:
-    """Return the cells of a text with separators."""
+def _parse_delimited(
+    path: Path, text: bytes, layout: Layout, notes: list[str], *, padded: bool = False
+) -> Cells:
+    """Parse delimited text into cells, skipping lines with the wrong number of cells."""
     begin = 0
     width = len(layout.names)
-    odd = list[None]()
+    ragged = list[None]()
     for _ in range(layout.line - 1):
         begin = text.index(b"\n", begin) + 1
 
     def skip(row: pa_csv.InvalidRow) -> str:
-        odd.append(None)
+        ragged.append(None)
         return "skip"
 
     try:
@@ -149,7 +153,7 @@ def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened
         raise TraceError(f"{path}: must be a table of cells, got: {error}") from None
 
     def lines(*, whole: bool) -> Iterator[int]:
-        """Yield the lines that have, or have not, as many cells as there are names."""
+        """Yield the numbers of the well-formed lines if ``whole`` is true, or else of the ragged ones."""
         stream = io.BytesIO(text)
         stream.seek(begin)
         reader = csv.reader(map(bytes.decode, stream), delimiter=layout.separator)
@@ -161,17 +165,18 @@ def _parted(path: Path, text: bytes, layout: Layout, notes: list[str], *, evened
     def place_of(row: int) -> str:
         return next((f"line {line}" for line in islice(lines(whole=True), row, None)), f"row {row + 1}")
 
-    if len(odd) > 2 and not evened and not layout.several_lines:
-        return _parted(path, text[:begin] + _evened(text[begin:], layout), layout, notes, evened=True)
-    if odd:
-        said = f"{len(odd):,} {'line does' if len(odd) == 1 else 'lines do'} not have {width} cells"
-        said += next((f", such as line {line}" for line in lines(whole=False)), "")
-        if len(odd) > _ODD_LINES * (len(table) + len(odd)):
-            raise TraceError(f"{path}: must have as many cells in each line as names, got: {said}")
-        notes.append(f"{said}: left out.")
+    if len(ragged) > 2 and not padded and not layout.several_lines:
+        return _parse_delimited(
+            path, text[:begin] + _pad_lines(text[begin:], layout), layout, notes, padded=True
+        )
+    if ragged:
+        problem = f"{len(ragged):,} {'line does' if len(ragged) == 1 else 'lines do'} not have {width} cells"
+        problem += next((f", such as line {line}" for line in lines(whole=False)), "")
+        if len(ragged) > _MAX_RAGGED_SHARE * (len(table) + len(ragged)):
+            raise TraceError(f"{path}: each line must have one cell per heading, got: {problem}")
+        notes.append(f"{problem}: left out.")
     cells = Cells(layout.names, table.columns, layout.separator, [*notes, *layout.notes], place_of=place_of)
-    if len(table) == text.count(b"\n", begin) + (
-        not text.endswith(b"\n")
-    ):  # the text need not stay in memory
+    # With one row per line, locations can be computed, so the text need not stay in memory.
+    if len(table) == text.count(b"\n", begin) + (not text.endswith(b"\n")):
         cells.place_of = lambda row: f"line {layout.line + row}"
     return cells

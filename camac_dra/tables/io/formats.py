@@ -19,8 +19,8 @@ from camac_dra.tables.cells.timestamps import is_moment
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.limits import check_size
 
-_MOST_JSON = 2**26  # bytes, which take many times as much in memory
-# Of the Standard Workload Format: Feitelson's Parallel Workloads Archive.
+_MAX_JSON_BYTES = 2**26  # parsed JSON takes many times as much memory
+# The fields of the Standard Workload Format, from Feitelson's Parallel Workloads Archive.
 _SWF = """job submit_time wait_time run_time allocated_processors average_cpu_time used_memory
     requested_processors requested_time requested_memory status user group executable queue partition
     preceding_job think_time"""
@@ -29,9 +29,9 @@ _SWF_LINE = rb"^\s*\d+(\s+-?[\d.]+){17}\s*$"
 _SWF_PARTIAL = (2, 3, 4)  # statuses of the parts of a preempted job
 _YEAR_2100 = 4_102_444_800  # seconds since 1970
 _ZONED_YEARS = np.datetime64("0002"), np.datetime64("9999")  # beyond them, local dates may overflow
-# Of Grid Engine's accounting files: the fields that count, by their places.
+# The fields that are read from Grid Engine's accounting files, by position.
 _GRID_ENGINE = {3: "user", 8: "submit_time", 13: "run_time", 34: "slots"}
-# A task of a parallel job runs on the job's slots. Its pe_taskid is such as 1.node7, and not NONE.
+# A task of a parallel job runs on the job's slots. Its pe_taskid looks like 1.node7 instead of NONE.
 _GRID_ENGINE_TASK = rb"(?m)^(?:[^:\n]*:){41}\d+\.[a-zA-Z].*"
 _PBS_RECORD = (
     rb"\d\d/\d\d/\d{4} \d\d:\d\d:\d\d;[A-Za-z];[^;\n]+;(?:[\w.]+[=:]|\r?\n)"  # time;kind;job;key=value
@@ -42,35 +42,35 @@ def from_parquet(name: str, raw: bytes) -> pa.Table:
     """Return the columns of a Parquet file, as texts.
 
     Raises:
-        TraceError: it is damaged or too large.
+        TraceError: the file is damaged or too large.
     """
     try:
         facts = parquet.read_metadata(pa.BufferReader(raw))
         check_size(name, facts.num_rows, facts.num_columns)
         words = [one.name for one in facts.schema.to_arrow_schema() if pa.types.is_string(one.type)]
-        # Texts that are stored once stay so: unpacked, each row could have a long one.
+        # Keep strings dictionary-encoded: decoding could copy a long string into every row.
         table = _as_texts(
             parquet.ParquetFile(pa.BufferReader(raw), read_dictionary=words).read(use_threads=False)
         )
     except (pa.ArrowException, OSError) as error:
-        raise TraceError(f"{name}: must be a whole Parquet file, got: {error}") from None
+        raise TraceError(f"{name}: must be a valid Parquet file, got: {error}") from None
     if not table.num_columns:
         raise TraceError(f"{name}: must have columns of numbers, times or texts, got none")
     return table
 
 
 def _as_texts(table: pa.Table) -> pa.Table:
-    """Return columns of any type as codes and different texts; lists and the like are left out."""
-    found = {}
+    """Convert columns of any type to dictionary-encoded text, dropping nested columns such as lists."""
+    encoded = {}
     for name, column in zip(table.column_names, table.columns, strict=True):
         if not pa.types.is_nested(column.type):
             column = column.cast(pa.string()) if pa.types.is_null(column.type) else column
             column = column.dictionary_encode().unify_dictionaries().combine_chunks()
-            found[name] = pa.DictionaryArray.from_arrays(column.indices, _spelt(column.dictionary))
-    return pa.table(found)
+            encoded[name] = pa.DictionaryArray.from_arrays(column.indices, _to_strings(column.dictionary))
+    return pa.table(encoded)
 
 
-def _spelt(values: pa.Array) -> pa.Array:
+def _to_strings(values: pa.Array) -> pa.Array:
     """Return values of any type as texts."""
     kind = values.type
     if pa.types.is_timestamp(kind):
@@ -100,7 +100,7 @@ def _iso_texts(stamps: pa.Array) -> pa.Array:
 
 
 def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
-    """Return the offsets (T,) from UTC in the zone of a type, at times (T,) in UTC."""
+    """Return the UTC offsets (T,), in minutes, of a timestamp type's zone at the UTC times (T,)."""
     times = pd.DatetimeIndex(utc.clip(*_ZONED_YEARS))
     try:
         zone = kind.to_pandas_dtype().tz
@@ -111,22 +111,22 @@ def _offset_minutes(utc: np.ndarray, kind: pa.TimestampType) -> np.ndarray:
 
 
 def from_json(name: str, text: bytes) -> pa.Table:
-    """Return the records in a JSON file, or in one for each line, as texts.
+    """Return the records of a JSON or JSON Lines file, as texts.
 
-    Of an answer of Prometheus, each value is a record with its time and labels.
+    In a Prometheus response, each sample becomes a record with its time and labels.
 
     Raises:
-        TraceError: it is damaged or too large, or has no records.
+        TraceError: the file is damaged, is too large, or has no records.
     """
-    if len(text) > _MOST_JSON:
-        raise TraceError(f"{name}: must have at most {_MOST_JSON:,} bytes of JSON, got {len(text):,}")
+    if len(text) > _MAX_JSON_BYTES:
+        raise TraceError(f"{name}: must have at most {_MAX_JSON_BYTES:,} bytes of JSON, got {len(text):,}")
     try:
         lines = text.splitlines()
         several = len(lines) > 1 and lines[0].rstrip().endswith(b"}") and lines[0].startswith(b"{")
-        found: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
-        records = [*_series(found)] or _records(found)
+        document: Any = [json.loads(line) for line in lines if line.strip()] if several else json.loads(text)
+        records = [*_prometheus_records(document)] or _find_records(document)
     except (ValueError, TypeError, RecursionError) as error:
-        raise TraceError(f"{name}: must be whole JSON, got: {error}") from None
+        raise TraceError(f"{name}: must be valid JSON, got: {error}") from None
     if not any(records):
         raise TraceError(f"{name}: must have a list of records with names and values, got none")
     names = dict.fromkeys(key for record in records for key in record)
@@ -136,9 +136,9 @@ def from_json(name: str, text: bytes) -> pa.Table:
     )
 
 
-def _series(found: Any) -> Iterator[dict[str, Any]]:
-    """Yield the values of what Prometheus answers to a query."""
-    data = found.get("data") if isinstance(found, Mapping) else None
+def _prometheus_records(document: Any) -> Iterator[dict[str, Any]]:
+    """Yield a record for each sample in a Prometheus query response."""
+    data = document.get("data") if isinstance(document, Mapping) else None
     result = data.get("result") if isinstance(data, Mapping) else None
     for one in result if isinstance(result, list) else ():
         if isinstance(one, Mapping) and isinstance(one.get("metric"), Mapping):
@@ -146,22 +146,22 @@ def _series(found: Any) -> Iterator[dict[str, Any]]:
                 yield {"time": time, **one["metric"], "value": value}
 
 
-def _records(found: Any, depth: int = 3) -> Sequence[Mapping[str, Any]]:
-    """Return the longest list of records at the top, or some levels below it."""
-    if isinstance(found, list) and found and all(isinstance(row, Mapping) for row in found):
-        return found
-    if not isinstance(found, Mapping) or not depth:
+def _find_records(document: Any, depth: int = 3) -> Sequence[Mapping[str, Any]]:
+    """Return the longest list of records in a JSON document, searching up to ``depth`` levels down."""
+    if isinstance(document, list) and document and all(isinstance(row, Mapping) for row in document):
+        return document
+    if not isinstance(document, Mapping) or not depth:
         return []
-    return max((_records(below, depth - 1) for below in found.values()), key=len, default=[])
+    return max((_find_records(below, depth - 1) for below in document.values()), key=len, default=[])
 
 
 def _text(value: Any) -> str:
     text = "" if value is None or isinstance(value, list | dict) else str(value)
-    return text if text.isascii() else text.encode(errors="replace").decode()  # half of an emoji
+    return text if text.isascii() else text.encode(errors="replace").decode()  # a lone surrogate
 
 
 def from_workload(name: str, text: bytes) -> pa.Table | None:
-    """Return the jobs in a file of the Standard Workload Format, Grid Engine or PBS; None for others."""
+    """Return the jobs in a Standard Workload Format, Grid Engine or PBS log, or None for other files."""
     if re.match(_PBS_RECORD, text):
         return _from_pbs(name, text)
     commented = re.match(rb"\s*;", text) and re.search(_SWF_LINE, text[: 2**20], re.MULTILINE)
@@ -203,14 +203,14 @@ def _one_row_per_job(lines: pd.DataFrame) -> pd.DataFrame:
 
 
 def _utc_dates(seconds: pd.Series) -> pd.Series:
-    """Return seconds since 1970 in ISO 8601; as plain numbers, those before 2000 would not pass for dates."""
+    """Format Unix times in ISO 8601, because plain numbers from before 2000 are not recognized as dates."""
     known = seconds.between(0, _YEAR_2100)
     stamps = (seconds.where(known, 0) * 1000).round().to_numpy(np.int64).astype("datetime64[ms]")
     return pd.Series(np.datetime_as_string(stamps, timezone="UTC"), seconds.index).where(known)
 
 
 def _from_grid_engine(text: bytes) -> pa.Table | None:
-    """Return the jobs in a file of Grid Engine's accounting(5), as texts; None if it is none."""
+    """Return the jobs in a Grid Engine accounting(5) file as texts, or None for other files."""
     if not re.match(rb"(#.*\n)*[^:\n]+(:[^:\n]*){7}:\d{9,}:\d+:\d+(:[^:\n]*){24}", text):
         return None
     records = re.sub(rb"(?m)^#.*", b"", text)  # elsewhere, a # is part of the name of a job
@@ -222,15 +222,15 @@ def _from_grid_engine(text: bytes) -> pa.Table | None:
 
 
 def _from_pbs(name: str, text: bytes) -> pa.Table:
-    """Return the jobs that ended in an accounting file of Torque or PBS, as texts.
+    """Return the finished jobs in a Torque or PBS accounting file, as texts.
 
     Raises:
-        TraceError: there are none, or none says how many processors it had.
+        TraceError: no finished job has a processor count.
     """
     jobs = []
     arrays = set(re.findall(rb";E;(\d+)\[\d+\]", text))
     for record in re.finditer(rb"(?m)^[^;\n]+;E;([^;\n]+);(.*)", text):
-        if record[1].partition(b"[]")[0] in arrays:  # the array as a whole, beside its subjobs
+        if record[1].partition(b"[]")[0] in arrays:  # skip the summary record of an array with subjobs
             continue
         job = dict(pair.partition("=")[::2] for pair in record[2].decode().split())
         start = job.get("start", "")
@@ -248,12 +248,12 @@ def _from_pbs(name: str, text: bytes) -> pa.Table:
 
 
 def from_nem12(name: str, text: bytes) -> pa.Table | None:
-    """Return the readings in a file of NEM12, in which Australian meters are read; None if it is none.
+    """Return the readings in a NEM12 file (Australian meter data), or None for other files.
 
-    A line 200 names a meter, its register and the minutes of a reading; lines 300 have its readings of a day.
+    A 200 record gives the meter, its register and the interval in minutes. Each 300 record holds one day.
 
     Raises:
-        TraceError: a line is damaged.
+        TraceError: a record is damaged.
     """
     if not re.match(rb"(100,NEM12.*\n)?200,([^,\n]*,){7}\d+[,\n]", text):
         return None
@@ -264,22 +264,24 @@ def from_nem12(name: str, text: bytes) -> pa.Table | None:
         cells = line.split(",")
         try:
             if cells[0] == "200":
-                meter, minutes = f"{cells[1]} {cells[4]}", int(cells[8])
+                meter = f"{cells[1]} {cells[4]}"
+                minutes = int(cells[8])
             elif cells[0] == "300":
                 after = pd.to_timedelta(np.arange(1440 // minutes) * minutes, unit="min")
-                times, readings = pd.Timestamp(cells[1]) + after, cells[2 : 2 + len(after)]
+                times = pd.Timestamp(cells[1]) + after
+                readings = cells[2 : 2 + len(after)]
                 parts.append(pd.DataFrame({"time": times, "meter": meter, "energy": readings}))
         except (ValueError, IndexError, ZeroDivisionError) as error:
-            raise TraceError(f"{name}, line {number}: must be a whole line of NEM12, got: {error}") from None
+            raise TraceError(f"{name}, line {number}: must be a valid NEM12 record, got: {error}") from None
     return _as_texts(pa.Table.from_pandas(pd.concat(parts), preserve_index=False)) if parts else None
 
 
 def with_tabs(text: str) -> str:
-    """Return a text whose columns are aligned with spaces as tab-separated text.
+    """Convert space-aligned columns to tab-separated text.
 
-    A line of dashes below the names of columns, as ``sacct`` draws it, says where these begin.
-    Where a command was run again and again, such as ``kubectl top``, and the time stands above each of its
-    outputs, rows begin with their time.
+    A line of dashes below the headings, as ``sacct`` prints it, marks where the columns start. If the text is
+    the repeated output of a command such as ``kubectl top``, with a timestamp above each run, that timestamp
+    is prepended to each row.
     """
     lines = [line for line in text.splitlines() if line.strip()]
     if len(lines) > 1 and re.fullmatch(r"\s*-+(\s+-+)+\s*", lines[1]):
@@ -287,7 +289,7 @@ def with_tabs(text: str) -> str:
         spans = list(zip(starts, [*starts[1:], None], strict=True))
         return "\n".join("\t".join(line[a:b].strip() for a, b in spans) for line in [lines[0], *lines[2:]])
     times = {number for number, line in enumerate(lines) if is_moment(line.strip())}
-    apart = r"\s{2,}" if sum("  " in line.strip() for line in lines) > len(lines) / 2 else r"\s+"
+    delimiter = r"\s{2,}" if sum("  " in line.strip() for line in lines) > len(lines) / 2 else r"\s+"
     rows = list[str]()
     time = ""
     head = None
@@ -295,7 +297,7 @@ def with_tabs(text: str) -> str:
         if number in times:
             time = line.strip()
             continue
-        row = re.sub(apart, "\t", line.strip())
+        row = re.sub(delimiter, "\t", line.strip())
         if times and head is None:
             head = row
             rows.append(f"time\t{row}")

@@ -1,6 +1,6 @@
-"""Give each step of the demand its price: the mean over that step, on the same clock.
+"""Align prices with the demand: each step gets its mean price, after converting to the same time zone.
 
-T steps, R resources with a price, P prices in a series.
+Shapes: T steps, R priced resources, P prices in a series.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from camac_dra.tables.prices.tariffs import WEEK, WEEKDAYS
 from camac_dra.tables.prices.time_zones import dates_of, offset_name, seconds_of, wall_clock
 from camac_dra.utils.errors import TraceError
 
-MAX_GAP = DAY  # seconds in a row without a price that are filled
-MAX_MISSING = 0.1  # share of the demand's time without a price that is filled
+MAX_GAP = DAY  # the longest gap in the prices that is filled, in seconds
+MAX_MISSING = 0.1  # the largest share of the demand's time that is filled
 _MONDAY = 4 * DAY  # the first one of 1970
-_DIGITS = 8  # of the highest price; the rest is rounding error
+_DIGITS = 8  # significant digits of the highest price; the rest is rounding error
 _TINY = 1e-6  # of a step
 
 
@@ -30,10 +30,10 @@ _TINY = 1e-6  # of a step
 class Prices:
     """The price of resources in each step of the demand."""
 
-    times: list[str]  # (T,) as the demand has them
+    times: list[str]  # (T,) the demand's timestamps
     resources: list[str]
     values: np.ndarray  # (T, R) zero or more, in the table's own unit
-    notes: list[str]  # how the table was read, in lines to show
+    notes: list[str]  # lines for the user about how the table was read
 
     def trace(self) -> pd.DataFrame:
         """Return the rows of a price trace."""
@@ -48,45 +48,45 @@ class Prices:
 
 @dataclass(frozen=True)
 class _Steps:
-    """The steps of the demand, on the clock of the prices."""
+    """The steps of the demand, in the time zone of the prices."""
 
     starts: np.ndarray  # (T,)
     length: float
 
 
 def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> Prices:
-    """Return the prices in the steps of the demand; ``zone`` is that of times without an offset from UTC.
+    """Return the price in each step of the demand. ``zone`` applies to times without a UTC offset.
 
-    Finer prices are averaged and coarser ones hold. A day or a week repeats, and the same dates of another
-    year stand in for a period that the prices do not touch. Negative prices count as 0.
+    Finer prices are averaged, and coarser ones hold until the next. A single day or week repeats. If the
+    prices do not overlap the demand, the same dates of another year are used. Negative prices count as 0.
 
     Raises:
-        TraceError: the times cannot be matched, too much of the demand has no price, or none is above 0.
+        TraceError: the times cannot be matched, too much of the demand has no price, or no price is above 0.
     """
     notes = list(table.notes)
     steps = _steps_of(demand, table, notes)
     if demand.dated:
-        table, steps = _on_one_clock(table, steps, demand.utc_offset, zone, notes)
+        table, steps = _to_common_zone(table, steps, demand.utc_offset, zone, notes)
     lines = []
-    found = dict[str, np.ndarray]()
+    by_resource = dict[str, np.ndarray]()
     for series in table.series:
         values, summary = _align(table, series, steps, demand, notes)
-        found |= dict.fromkeys(series.resources, values)
+        by_resource |= dict.fromkeys(series.resources, values)
         owner = f" of {few(series.resources)}" * (len(demand.resources) > 1)
         lines.append(
             f"{'price':10}{series.name!r}{owner} by {few(map(repr, table.time_columns), ' and ')}: {summary}"
         )
-    if not any(values.any() for values in found.values()):
+    if not any(values.any() for values in by_resource.values()):
         raise TraceError(
             f"{table.name}: must have a price above 0 in the time of the demand, got only zero or negative "
-            "prices: is --price_column another column?"
+            "prices. Choose another column with --price_column"
         )
-    if free := [name for name in demand.resources if name not in found]:
+    if free := [name for name in demand.resources if name not in by_resource]:
         notes.append(f"These resources have no price, and cost nothing: {few(free)}.")
-    if not any(np.ptp(values) for values in found.values()):
+    if not any(np.ptp(values) for values in by_resource.values()):
         notes.append("The price is the same in every step, so waiting saves nothing.")
     lines += [f"{'':10}{note}" for note in dict.fromkeys(notes)]
-    return Prices(demand.times, list(found), np.stack(list(found.values()), axis=1), lines)
+    return Prices(demand.times, list(by_resource), np.stack(list(by_resource.values()), axis=1), lines)
 
 
 def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
@@ -115,10 +115,10 @@ def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
     return _Steps(_MONDAY + numbers * demand.step_seconds / length, demand.step_seconds)
 
 
-def _on_one_clock(
+def _to_common_zone(
     table: PriceTable, steps: _Steps, offset: float | None, zone: str | None, notes: list[str]
 ) -> tuple[PriceTable, _Steps]:
-    """Return prices and steps on one clock; the steps are ``offset`` seconds ahead of UTC, or local."""
+    """Convert prices and steps to one time zone. ``offset`` is the steps' UTC offset, or None if local."""
     own = table.utc_offset
     repeats_locally = zone is not None and _dated_cycle(table.series[0]) is not None
     if own is not None and offset is not None and not repeats_locally:
@@ -198,7 +198,7 @@ def _align(
 
 
 def _dated_cycle(series: PriceSeries) -> float | None:
-    """Return a day or a week if that is all that dated prices span, perhaps with one closing row."""
+    """Return the length of a day or a week if the dated prices span exactly that, ignoring a closing row."""
     first = series.starts[0]
     last = series.starts[-1] - first
     span = series.ends.max() - first
@@ -213,7 +213,7 @@ def _dated_cycle(series: PriceSeries) -> float | None:
 
 
 def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
-    """Return prices in seconds since ``origin``; one that outlasts the cycle also stands at its beginning."""
+    """Return one cycle of prices, timed from ``origin``. A price that outlasts the cycle wraps around."""
     inside = series.starts - origin < cycle
     starts = series.starts[inside] - origin
     ends = series.ends[inside] - origin
@@ -230,7 +230,7 @@ def _one_cycle(series: PriceSeries, cycle: float, origin: float) -> PriceSeries:
 
 
 def _in_another_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _Steps:
-    """Return the steps in the nearest year in which the prices cover them; unchanged if there is none."""
+    """Shift the steps to the nearest year in which the prices cover them, if there is such a year."""
     dates = dates_of(steps.starts)
     year = dates[0].year
     first, last = dates_of(series.starts[[0, -1]]).year
@@ -247,7 +247,7 @@ def _in_another_year(series: PriceSeries, steps: _Steps, notes: list[str]) -> _S
 
 
 def _integrals(series: PriceSeries, values: np.ndarray, steps: _Steps, cycle: float | None) -> np.ndarray:
-    """Return the integral (T,) over each step of ``values`` (P,), which hold when the prices do."""
+    """Integrate ``values`` (P,), one per price interval, over each step (T,)."""
     low = 0.0 if cycle else steps.starts.min()
     high = cycle or steps.starts.max() + steps.length
     inside = (series.ends > low) & (series.starts < high)
@@ -277,14 +277,14 @@ def _longest_gap(covered: np.ndarray) -> tuple[int, int]:
 
 
 def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str, notes: list[str]) -> None:
-    """Note the steps (T,) that lack a price, or refuse them if they are too many to fill."""
+    """Add notes about the steps (T,) without a price, or raise `TraceError` if there are too many to fill."""
     missing = 1.0 - covered.mean()
     first, length = _longest_gap(covered)
-    start = _shown(demand.times[first if length else int(covered.argmin())])
+    start = _format_time(demand.times[first if length else int(covered.argmin())])
     if missing > MAX_MISSING + _TINY or length * (demand.step_seconds or 0.0) > MAX_GAP:
         run = f", with {length:,} steps in a row from {start}" * (0 < length < len(covered))
         raise TraceError(
-            f"{name}: must cover the demand, {' to '.join(map(_shown, demand.period))}, got prices for "
+            f"{name}: must cover the demand, {' to '.join(map(_format_time, demand.period))}, got prices for "
             f"{period}: {missing:.0%} of the demand's time has none{run}. At most a day in a row and "
             f"{MAX_MISSING:.0%} in all are filled: export prices for the demand's dates, or for one whole "
             "day or week"
@@ -295,7 +295,7 @@ def _check_coverage(covered: np.ndarray, demand: Demand, name: str, period: str,
             f"most {length:,} in a row, from {start}."
         )
     if partly := int(((covered > _TINY) & (covered < 1.0 - _TINY)).sum()):
-        notes.append(f"Steps with prices for only a part get the mean of that part: {partly:,}.")
+        notes.append(f"Steps that are only partly priced get the mean of the priced part: {partly:,}.")
 
 
 def _period(table: PriceTable, series: PriceSeries) -> str:
@@ -309,6 +309,6 @@ def _period(table: PriceTable, series: PriceSeries) -> str:
     return " to ".join(day + clock for day, clock in zip(days, dates_of(ends).strftime("%H:%M"), strict=True))
 
 
-def _shown(time: str) -> str:
-    """Return a time of the demand as its summary shows it."""
+def _format_time(time: str) -> str:
+    """Format a timestamp of the demand in the style of the summary."""
     return time.removesuffix(":00").replace("T", " ")

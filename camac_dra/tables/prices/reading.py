@@ -1,6 +1,6 @@
 """Read a table of time and price: a tariff, a spot price or a carbon intensity.
 
-J rows, P prices in a series.
+Shapes: J rows, P prices in a series.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ _PRICE = re.compile(
 )
 _CURRENCY = re.compile(r"eur|usd|gbp|chf|ct|cents?|[$€£]")
 _FORECAST = re.compile(r"forecast\w*|predict\w*|prognos\w*|expected|estimated?")
-_SHEETS = 5  # of a workbook that are tried
-_REGULAR = 0.6  # least share of the rows that come one step apart, in a table that has a step
-_FEWEST = 8  # rows that can show a step
-_LATE = 1.5  # steps until the next row, above which there is a gap
-_REPEATED = 0.02  # largest share of dated rows that share their time with another price
+_MAX_SHEETS = 5  # workbook sheets to try
+_REGULAR = 0.6  # a table is regular if this share of its rows is one step apart
+_MIN_ROWS = 8  # rows needed to detect a step
+_GAP_STEPS = 1.5  # rows more than this many steps apart leave a gap
+_MAX_REPEATED_SHARE = 0.02  # largest share of dated rows that share their time with another price
 
 
 @dataclass(frozen=True)
 class PriceOptions:
-    """A table of prices, and the options that say how to read it."""
+    """The path of a price table, and the options for reading it."""
 
     file: str
     column: str | None = None  # by name or number
     time: str | None = None  # as `Columns.time`
-    decimal: str | None = None  # used only if the table leaves it open
+    decimal: str | None = None  # used only if the table is ambiguous
 
 
 @dataclass(frozen=True)
@@ -75,7 +75,7 @@ class PriceTable:
 
 @dataclass(frozen=True)
 class _Times:
-    """The times of the rows that have one; see `PriceTable`."""
+    """The times of a price table's rows, excluding rows without a time; see `PriceTable`."""
 
     names: list[str]
     rows: np.ndarray  # (P,)
@@ -90,13 +90,13 @@ def read_prices(options: PriceOptions, resources: Sequence[str]) -> PriceTable:
     """Return the prices of ``resources`` in a table of any common form.
 
     Raises:
-        TraceError: the file is no table, has no time or no price, or leaves open which price is meant.
+        TraceError: the file is not a table, has no time or price column, or the price column is ambiguous.
     """
     path = Path(options.file)
     try:
         return _read(read_cells(path), options, resources)
     except TraceError:
-        for sheet in sheets_of(path)[1:_SHEETS]:  # the first may be a cover
+        for sheet in sheets_of(path)[1:_MAX_SHEETS]:  # the first may be a cover
             with suppress(TraceError):
                 return _read(read_cells(path, sheet), options, resources)
         raise
@@ -123,7 +123,7 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str]) -> Pric
         table.leave_out(own & np.isnan(column.rows()), "no price in", column, most=1.0)
         series.append(_series(table, times, column, owners, own))
     if unused := [one.name for one in numbers if all(one.name != used.name for used in series)]:
-        table.notes.append(f"Not used: {few(unused)}. --price_column COLUMN takes another.")
+        table.notes.append(f"Not used: {few(unused)}. --price_column COLUMN selects another column.")
     return PriceTable(
         table.name, series, times.names, times.dated, times.cycle, times.utc_offset, table.notes
     )
@@ -142,15 +142,15 @@ def _long_table(cells: Cells, options: PriceOptions) -> Table:
 
 
 def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _Times:
-    """Return the dates in some ``columns``, or else the times of a tariff, or else plain numbers."""
-    told = Told.of(replace(table, roles={}), Columns(time=options.time)).time
-    columns = [table.column(name) for name in told] or columns
-    when = find_time(columns, told)
+    """Find the times in ``columns``: dates if possible, then a daily or weekly cycle, then plain numbers."""
+    selection = Told.of(replace(table, roles={}), Columns(time=options.time)).time
+    columns = [table.column(name) for name in selection] or columns
+    when = find_time(columns, selection)
     if when is not None and when.dates:
         for name in when.names:
             table.refuse_unclear(table.column(name))
         if when.rival:
-            table.notes.append(f"The time may also be {when.rival!r}: say which with --price_time.")
+            table.notes.append(f"The time may also be {when.rival!r}: choose one with --price_time.")
         table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))
         rows = np.flatnonzero(np.isfinite(when.times))
         lasts = None if when.lasts is None else when.lasts[rows]
@@ -162,7 +162,7 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
     if when is None:
         raise TraceError(
             f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
-            f"different times, got {few(repr(one.name) for one in table.columns)}: say --price_time COLUMN, "
+            f"different times, got {few(repr(one.name) for one in table.columns)}. Pass --price_time COLUMN, "
             "or write times of day on the 24-hour clock, as in 07:00-22:00"
         )
     rows = np.flatnonzero(np.isfinite(when.times))
@@ -170,7 +170,7 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
 
 
 def _price_rank(column: Column) -> int:
-    """Return how clearly a heading names a price: 0 not at all, 4 by that word alone."""
+    """Score how clearly a heading names a price, from 0 (not at all) to 4 (it is just "price")."""
     own = words(column.name)
     if any(map(_FORECAST.fullmatch, own)):
         return 0
@@ -181,17 +181,19 @@ def _price_rank(column: Column) -> int:
 
 def _best(table: Table, numbers: Sequence[Column]) -> Column:
     """Return the only column that can be the price."""
-    able = [one for one in numbers if _price_rank(one) or not (is_code(one.name) or is_calendar(one.name))]
-    able = able or list(numbers)
-    if not able:
+    candidates = [
+        one for one in numbers if _price_rank(one) or not (is_code(one.name) or is_calendar(one.name))
+    ]
+    candidates = candidates or list(numbers)
+    if not candidates:
         got = few(f"{one.name!r} ({one.kind.value})" for one in table.columns)
         raise TraceError(f"{table.name}: must have a column of numbers with the price, got {got}")
-    highest = max(map(_price_rank, able))
-    best = [one for one in able if _price_rank(one) == highest]
+    highest = max(map(_price_rank, candidates))
+    best = [one for one in candidates if _price_rank(one) == highest]
     if len(best) > 1:
         raise TraceError(
             f"{table.name}: the price may be {few((repr(one.name) for one in best), ' or ')}: "
-            "say which with --price_column COLUMN"
+            "choose one with --price_column COLUMN"
         )
     return best[0]
 
@@ -199,7 +201,7 @@ def _best(table: Table, numbers: Sequence[Column]) -> Column:
 def _assign(
     table: Table, numbers: Sequence[Column], resources: Sequence[str]
 ) -> list[tuple[Column, list[str], np.ndarray]]:
-    """Return each column of prices with the resources that it is for, and their rows (J,)."""
+    """Return each price column with the resources that it applies to, and a mask (J,) of its rows."""
     for column in (one for one in table.columns if one.kind is Kind.NAME):
         codes = {name.casefold(): code for code, name in enumerate(column.names())}
         if named := [name for name in resources if name.casefold() in codes]:
@@ -224,7 +226,7 @@ def _mentions(heading: str, resource: str) -> bool:
 def _series(
     table: Table, times: _Times, column: Column, resources: list[str], own: np.ndarray
 ) -> PriceSeries:
-    """Return the prices in some rows (J,) of a column; the time of an empty cell is a gap."""
+    """Build a price series from the selected rows (J,) of a column. An empty cell leaves a gap."""
     order = np.flatnonzero(own[times.rows])
     order = order[np.argsort(times.starts[order], kind="stable")]
     starts = times.starts[order]
@@ -236,40 +238,40 @@ def _series(
     different, place = np.unique(starts, return_inverse=True)
     lasts = _durations(different, times.cycle, dated=times.dated)[place]
     if times.lasts is not None:
-        given = times.lasts[order]
-        lasts = np.where(np.isfinite(given) & (given > 0.0), given, lasts)
+        explicit = times.lasts[order]
+        lasts = np.where(np.isfinite(explicit) & (explicit > 0.0), explicit, lasts)
     return PriceSeries(column.name, resources, starts[known], (starts + lasts)[known], values[known])
 
 
 def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.ndarray) -> None:
-    """Refuse several prices (P,) for one time, except for a few, as on the night when clocks go back."""
-    again = np.flatnonzero((np.diff(times.starts[order]) == 0.0) & (np.diff(values) != 0.0))
-    if not len(again):
+    """Reject conflicting prices (P,) for the same time. A few are allowed, as when clocks go back."""
+    conflicts = np.flatnonzero((np.diff(times.starts[order]) == 0.0) & (np.diff(values) != 0.0))
+    if not len(conflicts):
         return
-    first, second = (int(table.lines[row]) for row in times.rows[order[again[0] : again[0] + 2]])
+    first, second = (int(table.lines[row]) for row in times.rows[order[conflicts[0] : conflicts[0] + 2]])
     example = (
-        f"{values[again[0]]:g} in {table.place_of(first)} and {values[again[0] + 1]:g} in "
+        f"{values[conflicts[0]]:g} in {table.place_of(first)} and {values[conflicts[0] + 1]:g} in "
         f"{table.place_of(second)}"
     )
-    if not times.dated or len(again) > max(1.0, _REPEATED * len(values)):
+    if not times.dated or len(conflicts) > max(1.0, _MAX_REPEATED_SHARE * len(values)):
         raise TraceError(
             f"{table.name}: must have one price for each time in {few(map(repr, times.names), ' and ')}, got "
             f"{example}: keep the rows of one region, season or product"
         )
-    table.notes.append(f"Prices with the same time are averaged: {len(again):,}, such as {example}.")
+    table.notes.append(f"Prices with the same time are averaged: {len(conflicts):,}, such as {example}.")
 
 
 def _durations(starts: np.ndarray, cycle: float | None, *, dated: bool) -> np.ndarray:
     """Return how long the prices at different times (P,) hold: until the next, unless rows are missing."""
-    apart = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
-    if not len(apart):
+    intervals = np.diff(starts if cycle is None else np.append(starts, starts[0] + cycle))
+    if not len(intervals):
         return np.array([DAY if dated else 1.0])
-    usual = float(np.median(apart))
-    regular = len(apart) >= _FEWEST and np.isclose(apart, usual, rtol=0.1).mean() >= _REGULAR
+    usual = float(np.median(intervals))
+    regular = len(intervals) >= _MIN_ROWS and np.isclose(intervals, usual, rtol=0.1).mean() >= _REGULAR
     if regular and (cycle is None or usual <= HOUR):
-        nearby = pd.Series(apart).rolling(7, center=True, min_periods=1).median().to_numpy()
+        nearby = pd.Series(intervals).rolling(7, center=True, min_periods=1).median().to_numpy()
         step = np.maximum(nearby, usual)  # a market may go from hours to quarters of an hour
-        apart = np.where(apart > _LATE * step, step, apart)
+        intervals = np.where(intervals > _GAP_STEPS * step, step, intervals)
     elif dated:  # rows come when the price changes, but not after weeks if they usually take hours
-        apart = np.where(apart > max(WEEK, 10.0 * usual), usual, apart)
-    return apart if cycle is not None else np.append(apart, np.median(apart[-3:]))
+        intervals = np.where(intervals > max(WEEK, 10.0 * usual), usual, intervals)
+    return intervals if cycle is not None else np.append(intervals, np.median(intervals[-3:]))

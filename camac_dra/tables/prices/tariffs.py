@@ -1,6 +1,6 @@
-"""Times without dates, as tariffs have them: hours, times of day and days of the week.
+"""Parse the undated times of tariffs: hours, times of day and days of the week.
 
-J rows, D different cells of a column, P prices in a cycle.
+Shapes: J rows, D distinct cells in a column, P prices in a cycle.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ def weekdays_of(text: str) -> list[int]:
 
 
 def with_weekdays_in_rows(table: Table) -> Table:
-    """Return a table with a row for each day that heads a column; other tables stay as they are."""
+    """Unpivot a table whose headings are weekdays into one row per day; return other tables unchanged."""
     daily = [one for one in table.columns if one.kind is Kind.NUMBER and weekdays_of(one.name)]
     if len(daily) < 2 or sorted(day for one in daily for day in weekdays_of(one.name)) != list(range(7)):
         return table
@@ -119,7 +119,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:
-    """Refuse rows (J,) with a number but no time: the price before would hold in their place."""
+    """Reject rows (J,) with a number but no valid time, which would silently keep the previous price."""
     numbers = [np.isfinite(one.rows()) for one in table.columns if one.kind is Kind.NUMBER]
     rows = np.flatnonzero(unread & np.any(numbers, axis=0))
     if len(rows):
@@ -130,7 +130,7 @@ def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> 
 
 
 def _days_named(name: str) -> list[int]:
-    """Return the days of one word."""
+    """Return the weekdays that one word names, such as "Mon" or "weekend"."""
     if group := _GROUPS.get(name.replace(" ", "").removesuffix("s")):
         return list(group)
     for language in zip(*map(str.split, _DAY_NAMES), strict=True):
@@ -141,7 +141,7 @@ def _days_named(name: str) -> list[int]:
 
 
 def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column | None, list[list[int]]]:
-    """Return the column of weekdays, and the days of each different cell (D + 1,); the last is empty."""
+    """Return the weekday column, and the days named by each distinct cell plus the empty cell (D + 1,)."""
     for column in columns:
         if column.kind is Kind.NAME and column.distinct <= WEEK / 60.0:
             days = [weekdays_of(text) for text in column.names()]
@@ -151,7 +151,7 @@ def _find_weekdays(columns: Sequence[Column], notes: list[str]) -> tuple[Column 
             first = np.nanmin(column.values)
             if first <= 1 and np.ptp(column.values) == 6:
                 notes.append(
-                    f"Day {first:g} in {column.name!r} is assumed to be Monday. If not, write names."
+                    f"Day {first:g} in {column.name!r} is assumed to be Monday. If not, use day names."
                 )
                 return column, [*([int(value - first)] for value in column.values), []]
     return None, []
@@ -189,7 +189,7 @@ def _ends(column: Column) -> np.ndarray:
 
 
 def _numbered_week(columns: Sequence[Column]) -> Cycle | None:
-    """Return the week of a column that counts its 168 hours."""
+    """Return a weekly cycle if some column numbers the 168 hours of a week, or else None."""
     for column in columns:
         counts = column.whole and column.distinct == 168 and np.ptp(column.values) == 167
         if counts and column.values.min() <= 1 and (column.says("hour") or column.says("week")):

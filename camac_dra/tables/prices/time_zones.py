@@ -1,4 +1,4 @@
-"""Time zones: check a name, and move times from one clock to another. Times are seconds since 1970."""
+"""Validate time zone names, and convert times between zones. Times are seconds since 1970."""
 
 from __future__ import annotations
 
@@ -25,35 +25,35 @@ def check_zone(name: str) -> None:
 
 
 def seconds_of(dates: pd.DatetimeIndex) -> np.ndarray:
-    """Return dates without a zone as seconds."""
+    """Convert naive datetimes to seconds since 1970."""
     return np.asarray((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1), float)
 
 
 def dates_of(seconds: np.ndarray) -> pd.DatetimeIndex:
-    """Return seconds as dates without a zone."""
+    """Convert seconds since 1970 to naive datetimes."""
     return pd.DatetimeIndex(np.rint(seconds * 1e3).astype("int64").astype("datetime64[ms]"))
 
 
 def wall_clock(utc: np.ndarray, zone: str) -> np.ndarray:
-    """Return the local times in a zone at times in UTC."""
+    """Convert UTC times to local times in a zone."""
     return seconds_of(dates_of(utc).tz_localize("UTC").tz_convert(ZoneInfo(zone)).tz_localize(None))
 
 
 def offset_name(offset: float) -> str:
-    """Return seconds ahead of UTC as UTC or UTC+01:00."""
+    """Format a UTC offset in seconds as UTC or UTC+01:00."""
     hours, minutes = divmod(round(abs(offset) / 60), 60)
     return f"UTC{'-' if offset < 0 else '+'}{hours:02}:{minutes:02}" if offset else "UTC"
 
 
 def fixed_zone(offset: float | None) -> str | None:
-    """Return the zone that is always so many seconds ahead of UTC; None if there is no such zone."""
+    """Return the IANA zone with a fixed UTC offset of ``offset`` seconds, or None if none exists."""
     if offset is None or offset % HOUR or not -12 * HOUR <= offset <= 14 * HOUR:
         return None
     return f"Etc/GMT{-round(offset / HOUR):+}" if offset else "UTC"  # these names reverse the sign
 
 
 def in_zone(demand: Demand, zone: str) -> Demand:
-    """Return demand at the offset that a zone has at its first step; local times stay as they are."""
+    """Shift demand to the UTC offset that a zone has at the first step. Local times are not changed."""
     if demand.utc_offset is None:
         return demand
     utc = seconds_of(pd.DatetimeIndex(demand.times)) - demand.utc_offset

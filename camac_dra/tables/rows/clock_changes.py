@@ -1,6 +1,9 @@
-"""Daylight saving time in tables of local times: one hour comes twice, and one is missing.
+"""Correct local times for daylight saving time, which repeats one hour and skips another.
 
-J rows, T steps, N agents, R resources.
+A repeated hour gets the mean of both occurrences, and a skipped hour the mean of its neighbours, whether
+steps are labelled by their start or their end.
+
+Shapes: J rows, T steps, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -12,17 +15,17 @@ from zoneinfo import ZoneInfo, available_timezones
 import numpy as np
 import pandas as pd
 
-_ODD = 0.01  # largest share of steps with a missing or a second row at which clock changes are looked for
+_MAX_IRREGULAR_SHARE = 0.01  # of the steps, with a missing or duplicate row; above it, nothing is corrected
 _CHANGES = (-3600.0, -1800.0, 1800.0, 3600.0)  # seconds; half an hour on Lord Howe Island
-_BACK = "Clocks went back on {}: the hour from {} comes twice, and counts with the mean of both."
-_FORWARD = "Clocks went forward on {}: the hour from {} is missing, and counts with its neighbours' mean."
+_BACK = "Clocks went back on {}: the hour from {} occurs twice, and gets the mean of both."
+_FORWARD = "Clocks went forward on {}: the hour from {} is missing, and gets the mean of its neighbours."
 
 
 def as_if_clocks_had_not_changed(times: np.ndarray) -> np.ndarray | None:
-    """Return times (J,) in seconds as they would be if clocks had never changed; None where they did not.
+    """Remove daylight saving shifts from times (J,) in seconds; return None if there are no such shifts.
 
-    Where steps are days, or some hours, those of a summer begin an hour beside those of a winter. Steps that
-    fit into an hour stay in place: there, `even_out_clock_changes` is right.
+    Steps of several hours or days start an hour apart in summer and winter. Steps that divide an hour stay
+    aligned, and are handled by `even_out_clock_changes`.
     """
     seen = np.unique(times)
     gaps = np.diff(seen)
@@ -30,9 +33,9 @@ def as_if_clocks_had_not_changed(times: np.ndarray) -> np.ndarray | None:
     step = float(different[number.argmax()]) if len(gaps) else 0.0
     if step <= 0.0 or len(different) < 2:
         return None
-    beside = gaps - step * np.maximum(1.0, np.floor(gaps / step + 1 / 3))  # (a gap may have several steps)
-    ahead = np.append(0.0, beside.cumsum())  # of what clocks showed at first
-    if not np.isin(beside[beside != 0.0], _CHANGES).all() or len(np.unique(ahead)) != 2:
+    shifts = gaps - step * np.maximum(1.0, np.floor(gaps / step + 1 / 3))  # a gap may span several steps
+    ahead = np.append(0.0, shifts.cumsum())  # relative to the first timestamp
+    if not np.isin(shifts[shifts != 0.0], _CHANGES).all() or len(np.unique(ahead)) != 2:
         return None
     return times - ahead[np.searchsorted(seen, times)]
 
@@ -40,23 +43,24 @@ def as_if_clocks_had_not_changed(times: np.ndarray) -> np.ndarray | None:
 def even_out_clock_changes(
     times: list[str], seconds: float | None, rows: np.ndarray, amounts: np.ndarray
 ) -> list[str]:
-    """Give the nights on which clocks changed as much demand as others have; return notes that say so.
+    """Repair the demand in repeated and skipped hours, and return notes about the repairs.
 
-    An hour that comes twice keeps the mean of both, and one that is missing gets that of the hours around it:
-    days keep 24 hours, and each step its time of day.
+    A repeated hour gets the mean of both occurrences, and a skipped hour the mean of the hours around it.
+    Every day thus keeps 24 hours, and every step its time of day.
 
     Args:
-        times: (T,) local, a step each.
-        seconds: length of a step; None where the steps are not times.
-        rows: (T, N, R) how many rows of the table name this cell; set to 1 where clocks changed.
-        amounts: (T, N, R), changed in place.
+        times: (T,) the local time of each step.
+        seconds: the step length, or None if it is unknown.
+        rows: (T, N, R) the number of table rows in each cell; set to 1 in the repaired steps.
+        amounts: (T, N, R) the demand, changed in place.
     """
     if seconds is None or seconds > 3600:
         return []
-    named, hour = pd.DatetimeIndex(times), round(3600 / seconds)  # (T,), steps
-    starts = (named, named - pd.Timedelta(seconds=seconds))  # steps may be named after their end
-    found = [(local, *_changes(local, hour, rows)) for local in starts]
-    local, twice, missing = max(found, key=lambda one: len(one[1]) + len(one[2]))
+    named = pd.DatetimeIndex(times)  # (T,)
+    hour = round(3600 / seconds)  # steps
+    starts = (named, named - pd.Timedelta(seconds=seconds))  # steps may be labelled by their end
+    candidates = [(local, *_find_clock_changes(local, hour, rows)) for local in starts]
+    local, twice, missing = max(candidates, key=lambda one: len(one[1]) + len(one[2]))
     around = amounts[np.maximum(missing - hour, 0)] + amounts[np.minimum(missing + hour, len(times) - 1)]
     whole = (amounts == np.rint(amounts)).all(axis=(0, 1))  # (R,)
     notes = []
@@ -70,8 +74,8 @@ def even_out_clock_changes(
 
 
 @cache
-def _zones_with_summers(year: int) -> list[str]:
-    """Return the time zones in which clocks differ between some months from a year on."""
+def _dst_zones(year: int) -> list[str]:
+    """Return the time zones whose UTC offset changes within two years from the start of ``year``."""
     months = [datetime(year + month // 12, 1 + month % 12, 15) for month in range(24)]
     return [
         name
@@ -80,26 +84,28 @@ def _zones_with_summers(year: int) -> list[str]:
     ]
 
 
-def _changes(local: pd.DatetimeIndex, hour: int, rows: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-    """Return the steps that come twice, and those that are missing, because clocks changed.
+def _find_clock_changes(
+    local: pd.DatetimeIndex, hour: int, rows: np.ndarray
+) -> tuple[np.ndarray, np.ndarray]:
+    """Return the steps that are repeated, and those that are skipped, because of daylight saving time.
 
-    A table does not say its time zone. But everybody has two rows then, or nobody any; hardly any other step
-    is like that; and there is a time zone in which clocks changed at that hour. The one that explains most
-    counts.
+    Tables do not state their time zone. A clock change is assumed if the agents have two rows or no row in a
+    step, hardly any other step is irregular, and some time zone changed its clocks at that hour. The zone
+    that explains the most steps wins.
     """
     twice = missing = np.zeros(0, int)
-    most = rows.max(axis=(1, 2))  # (T,)
-    odd = most != 1  # (T,)
-    if not odd.any() or odd.sum() > 2 * hour + _ODD * len(local):
+    max_rows = rows.max(axis=(1, 2))  # (T,)
+    odd = max_rows != 1  # (T,)
+    if not odd.any() or odd.sum() > 2 * hour + _MAX_IRREGULAR_SHARE * len(local):
         return twice, missing
-    doubled = (most == 2) & (2 * (rows == 2).sum(axis=(1, 2)) >= (rows > 0).sum(axis=(1, 2)))  # (T,)
+    doubled = (max_rows == 2) & (2 * (rows == 2).sum(axis=(1, 2)) >= (rows > 0).sum(axis=(1, 2)))  # (T,)
     nights = local.normalize()
-    near = np.flatnonzero(nights.isin(nights[odd]))  # steps of the nights that may be meant
+    near = np.flatnonzero(nights.isin(nights[odd]))  # steps of the candidate days
     local = local[near]
     nights = nights[near]
-    most = most[near]
+    max_rows = max_rows[near]
     doubled = doubled[near]
-    for zone in _zones_with_summers(int(local[0].year)) if len(local) else ():
+    for zone in _dst_zones(int(local[0].year)) if len(local) else ():
         changed = np.asarray(local.tz_localize(zone, ambiguous="NaT", nonexistent="NaT").isna())
         if not changed.any():
             continue
@@ -107,7 +113,7 @@ def _changes(local: pd.DatetimeIndex, hour: int, rows: np.ndarray) -> tuple[np.n
         never = np.asarray(local.tz_localize(zone, ambiguous=once, nonexistent="NaT").isna())
         again = changed & ~never
         again &= ~nights.isin(nights[again & ~doubled])  # all of the hour, or none
-        never &= ~nights.isin(nights[never & (most > 0)])
+        never &= ~nights.isin(nights[never & (max_rows > 0)])
         if (again | never).sum() > len(twice) + len(missing):
             twice = near[again]
             missing = near[never]

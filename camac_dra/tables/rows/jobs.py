@@ -1,6 +1,6 @@
-"""The jobs in a table, each with its own times rather than added up in steps.
+"""The individual jobs of a table, with their exact times rather than aggregated into steps.
 
-J jobs or rows, A columns of amounts.
+Shapes: J jobs or rows, A amount columns.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ class JobLog:
 
 
 def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: float, step: float) -> JobLog:
-    """Return the rows that hold units for some time.
+    """Build a job log from the rows that hold units for a positive duration.
 
     Args:
-        rows: with their durations.
-        cells: for each column of amounts, the index of the rows' agent and resource; -1: left out.
-        unit: seconds in one unit of the times.
-        step: in the unit of the times.
+        rows: the usable rows, with their durations.
+        cells: for each amount column, the agent and resource index of each row; -1 excludes a row.
+        unit: the time unit of the rows, in seconds.
+        step: the step length, in that time unit.
     """
     lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
     limits = lasts

@@ -1,6 +1,10 @@
-"""Empty cells in a table with a column for each agent or resource: missing readings, or no demand.
+"""Decide whether the empty cells of a wide table are missing readings or zero demand.
 
-T steps, N agents, R resources.
+Missing readings are interpolated from the same time of the nearest days. Empty cells mean 0 instead if
+over a fifth of the column is empty, if its smallest number is 1, if they fall at times that are usually
+empty or low, or if they form a run of three or more at the start or end of the column.
+
+Shapes: T steps, N agents, R resources.
 """
 
 from __future__ import annotations
@@ -11,23 +15,24 @@ from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.inference.steps import Grid
 
 _SPARSE = 0.2  # share of empty cells above which a column leaves 0 blank, or was not in use
-_AT_AN_END = 2  # readings that may be missing before the first or after the last; with more, nobody was there
+_MAX_MISSING_AT_EDGE = 2  # missing readings at either end; a longer run means that the agent was absent
 
 
 def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[str]:
     """Estimate missing readings in amounts (T, N, R), given the number of readings (T, N, R); return notes.
 
-    Steps without any reading are left as they are: they are gaps of the whole table.
+    Steps without any reading are gaps in the whole table, and are not changed.
     """
     read = number.sum(axis=(1, 2)) > 0  # (T,)
     empty = (number == 0) & (amounts == 0) & read[:, None, None]
     filled = 0
     for agent, resource in np.argwhere(empty.any(axis=0)):
-        values, known = amounts[:, agent, resource], number[:, agent, resource] > 0  # (T,)
+        values = amounts[:, agent, resource]  # (T,)
+        known = number[:, agent, resource] > 0  # (T,)
         blank = empty[:, agent, resource]
-        # Counts that go down to 1 but never to 0 have a blank in its place.
+        # Counts that go down to 1 but never to 0 use a blank for 0.
         if blank.sum() <= _SPARSE * read.sum() and known.any() and values[known].min() != 1:
-            missing = blank & grid.gaps(~known, values) & _is_there(known)
+            missing = blank & grid.gaps(~known, values) & _active_steps(known)
             _interpolate(values, known, missing, round(DAY / (grid.seconds or DAY)))
             filled += int(missing.sum())
     cells = int(read.sum()) * amounts[0].size
@@ -41,11 +46,11 @@ def fill_missing(grid: Grid, amounts: np.ndarray, number: np.ndarray) -> list[st
     ]
 
 
-def _is_there(known: np.ndarray) -> np.ndarray:
-    """Return the steps (T,) in which a pod or a meter exists, given those with a reading (T,)."""
+def _active_steps(known: np.ndarray) -> np.ndarray:
+    """Return the steps (T,) during which a pod or meter exists, given the steps that have a reading (T,)."""
     before = ~np.logical_or.accumulate(known)
     after = ~np.logical_or.accumulate(known[::-1])[::-1]
-    return ~(before & (before.sum() > _AT_AN_END) | after & (after.sum() > _AT_AN_END))
+    return ~(before & (before.sum() > _MAX_MISSING_AT_EDGE) | after & (after.sum() > _MAX_MISSING_AT_EDGE))
 
 
 def _interpolate(values: np.ndarray, known: np.ndarray, missing: np.ndarray, per_day: int) -> None:
@@ -54,8 +59,8 @@ def _interpolate(values: np.ndarray, known: np.ndarray, missing: np.ndarray, per
     period = max(1, per_day)
     values[missing] = np.interp(steps[missing], steps[known], values[known])
     for phase in np.unique(steps[missing] % period):
-        own = steps[phase::period]
-        if known[own].any():
-            wanted = own[missing[own]]
-            given = own[known[own]]
-            values[wanted] = np.interp(wanted, given, values[given])
+        same_phase = steps[phase::period]
+        if known[same_phase].any():
+            wanted = same_phase[missing[same_phase]]
+            sources = same_phase[known[same_phase]]
+            values[wanted] = np.interp(wanted, sources, values[sources])

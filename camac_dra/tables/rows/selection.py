@@ -1,6 +1,6 @@
-"""The rows of a table that can be used, and what is said of the others.
+"""Select the usable rows of a table, and report the others.
 
-J rows, A columns of amounts.
+Shapes: J rows, A amount columns.
 """
 
 from __future__ import annotations
@@ -23,111 +23,110 @@ from camac_dra.tables.rows.counters import increases, is_counter
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
-_FEW_SIZES = 20  # different amounts, or columns, that are few
-_ALIKE = 0.1  # by which lengths may differ
-_MISTAKEN = 0.01  # largest share of rows that may have a wrong time
-_CHANGED = 0.2  # of the cells, that are empty at least where only changes are written
-_NIGHTS = 3  # when clocks may have gone back
-_MANY = 50  # columns of amounts, from which on each is an agent's own
-_FAR, _SURE = 0.25, 100  # of the time that the others take, where there are so many rows, or else more
+_FEW_SIZES = 20  # up to this many distinct amounts, or columns, count as few
+_RELATIVE_TOLERANCE = 0.1  # for durations and totals that count as equal
+_MAX_WRONG_SHARE = 0.01  # largest share of rows that may have a wrong time
+_CHANGE_LOG_SHARE = 0.2  # minimum share of empty or zero cells in a table that only records changes
+_MAX_CLOCK_CHANGE_DAYS = 3  # duplicates on up to this many days may be due to clocks going back
+_MANY_COLUMNS = 50  # with more amount columns, each is taken to belong to a different agent
+_OUTLIER_GAP = 0.25  # the gap that makes a time an outlier, as a share of the span of the other rows
+_OUTLIER_ROWS = 100  # with fewer rows, that gap must be proportionally larger
 
 
 @dataclass
 class Rows:
-    """Who wants how much of what, and when."""
+    """The time, agent, resource and amounts of each usable row."""
 
     times: np.ndarray  # (J,)
     who: np.ndarray  # (J,) codes
     what: np.ndarray  # (J,) codes
-    amounts: np.ndarray  # (J, A) NaN where there is none
-    # (J,) how long units are held, as times are; inf: there is no end yet, NaN: nobody knows. None: nothing
-    # says so.
+    amounts: np.ndarray  # (J, A) NaN if missing
+    # (J,) durations in the unit of the times: inf if still running, NaN if unknown. None: no column has them.
     lasts: np.ndarray | None
-    end: Sequence[str]  # the columns that say so
+    end: Sequence[str]  # the columns that give the end or duration
     counted: bool = False  # whether amounts are the increases of counters
     sessions: bool = False  # whether amounts are energy that is used up while the rows last
-    limits: np.ndarray | None = None  # (J,) requested times, as times are; None: no column has them
+    limits: np.ndarray | None = None  # (J,) time limits in the unit of the times; None: no column has them
     limit_column: str | None = None
 
     def series(self) -> np.ndarray:
-        """Return a number for each agent and what it asks for (J,)."""
+        """Return an index (J,) for each row's pair of agent and resource."""
         resources = int(self.what.max(initial=0)) + 1
         return self.who if resources == 1 else self.who.astype(np.int64) * resources + self.what
 
     @property
     def written_on_change(self) -> bool:
-        """Whether each row has the amounts of a few columns only, those that changed."""
-        return self.amounts.shape[1] > _FEW_SIZES and np.isfinite(self.amounts).mean() < 1 - _CHANGED
+        """Whether each row fills only the few columns whose amounts changed."""
+        return self.amounts.shape[1] > _FEW_SIZES and np.isfinite(self.amounts).mean() < 1 - _CHANGE_LOG_SHARE
 
-    def only(self, these: np.ndarray) -> Rows:
-        """Return the rows that a mask (J,) selects; if these are all, they are not copied."""
-        if these.all():
+    def only(self, mask: np.ndarray) -> Rows:
+        """Return the rows selected by a mask (J,), without copying if it selects all of them."""
+        if mask.all():
             return self
         return replace(
             self,
-            times=self.times[these],
-            who=self.who[these],
-            what=self.what[these],
-            amounts=self.amounts[these],
-            lasts=None if self.lasts is None else self.lasts[these],
-            limits=None if self.limits is None else self.limits[these],
+            times=self.times[mask],
+            who=self.who[mask],
+            what=self.what[mask],
+            amounts=self.amounts[mask],
+            lasts=None if self.lasts is None else self.lasts[mask],
+            limits=None if self.limits is None else self.limits[mask],
         )
 
 
 def usable_rows(roles: Roles, table: Table) -> Rows:
-    """Return the rows that have a time, names and an amount; those below 0 are left out.
+    """Return the rows that have a time, an agent, a resource and a non-negative amount.
 
     Raises:
-        TraceError: many rows are of no use, or it is unclear what a cell means.
+        TraceError: too many rows are unusable, or a cell is ambiguous.
     """
     when = roles.when
-    good = np.isfinite(roles.when.times)
+    usable = np.isfinite(roles.when.times)
     times = table.column(when.names[0])
     table.refuse_unclear(times)
     for name in (times.name, *when.end):
         table.refuse_mixed(table.column(name))
-    table.leave_out(~good, "no time in", times, option="--time COLUMN")
+    table.leave_out(~usable, "no time in", times, option="--time COLUMN")
     for role, column in (("agent", roles.who), ("resource", roles.what)):
         if column is not None:
             table.leave_out(
-                (column.codes < 0) & good, "no", column, option=f"--{role} COLUMN or --{role} none"
+                (column.codes < 0) & usable, "no", column, option=f"--{role} COLUMN or --{role} none"
             )
-            good &= column.codes >= 0
+            usable &= column.codes >= 0
     amounts = _amounts(roles, table)
-    who, what = (one.codes if one else np.zeros(len(good), np.int32) for one in (roles.who, roles.what))
-    empty = good & np.all([one.codes < 0 for one in roles.amounts], axis=0)
-    nothing = "nothing in" if len(roles.amounts) == 1 else "no amount in any column, including"
-    table.leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
-    good &= np.isfinite(amounts).any(axis=1)
-    far = np.zeros(len(good), bool)
-    far[good] = _far_away(when.times[good])
+    who, what = (one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.who, roles.what))
+    empty = usable & np.all([one.codes < 0 for one in roles.amounts], axis=0)
+    nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
+    table.leave_out(empty, nothing, roles.amounts[0], maxima=1.0)  # many tables leave 0 blank
+    usable &= np.isfinite(amounts).any(axis=1)
+    far = np.zeros(len(usable), bool)
+    far[usable] = _time_outliers(when.times[usable])
     table.leave_out(far, "a time far from all others in", times)
-    good &= ~far
-    table.leave_out(
-        summed := good & _sum_up(when, good), "a time that covers many others, as a sum has, in", times
-    )
+    usable &= ~far
+    table.leave_out(summed := usable & _summary_rows(when, usable), "the time span of a total in", times)
     rows = Rows(when.times, who, what, amounts, *durations(roles, table.columns), sessions=roles.sessions)
     if rows.lasts is not None and (limit := time_limit(roles, table.columns, rows.lasts, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
-    rows = rows.only(good & ~summed)
+    rows = rows.only(usable & ~summed)
     if roles.how == "held" and rows.lasts is None:
         raise TraceError(
-            f"{table.name}: --amount held: needs an end or a duration, got none: say --time START,END"
+            f"{table.name}: --amount held: needs an end or a duration, got none. Pass --time START,END"
         )
-    jobs = not roles.readings and any(
-        one.says("held") for one in roles.amounts
-    )  # those of an array are alike
-    if when.dates and not jobs and (again := _said_again(rows)).any():
-        table.notes.append(f"{again.sum():,} of {len(again):,} rows repeat others: they count once.")
-        rows = rows.only(~again)
+    # The jobs of an array are identical, but are not duplicates.
+    jobs = not roles.readings and any(one.says("held") for one in roles.amounts)
+    if when.dates and not jobs and (duplicates := _duplicate_rows(rows)).any():
+        table.notes.append(
+            f"{duplicates.sum():,} of {len(duplicates):,} rows repeat others: they count once."
+        )
+        rows = rows.only(~duplicates)
     if roles.how in ("", "increase"):
         _take_increases(roles, rows, table.notes)
     return rows.only(np.isfinite(rows.amounts).any(axis=1))
 
 
 def _amounts(roles: Roles, table: Table) -> np.ndarray:
-    """Return the amounts (J, A), with NaN for cells that are no number, negative or absurdly large."""
+    """Return the amounts (J, A), with NaN for cells that are non-numeric, negative or absurdly large."""
     amounts = np.empty((len(table.lines), len(roles.amounts)))
     of_agents = roles.who is None and not measure_different_things(roles.amounts)
     for place, column in enumerate(roles.amounts):
@@ -158,27 +157,28 @@ def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
                 counters.setdefault(place, []).append(name)
     totals = np.nansum(rows.amounts, axis=0)  # (A,)
     plain = np.delete(totals, list(counters))
-    again = [
-        place for place in counters if len(totals) <= _MANY and np.isclose(plain, totals[place], _ALIKE).any()
+    duplicates = [
+        place
+        for place in counters
+        if len(totals) <= _MANY_COLUMNS and np.isclose(plain, totals[place], _RELATIVE_TOLERANCE).any()
     ]
-    for place in reversed(again):
-        roles.unused[roles.amounts.pop(place).name] = "counts what another column says"
-    rows.amounts, rows.counted = (
-        np.delete(rows.amounts, again, axis=1) if again else rows.amounts,
-        len(counters) > len(again),
-    )
-    if names := [repr(name) for place in counters if place not in again for name in counters[place]]:
+    for place in reversed(duplicates):
+        roles.unused[roles.amounts.pop(place).name] = "running total of another column"
+    if duplicates:
+        rows.amounts = np.delete(rows.amounts, duplicates, axis=1)
+    rows.counted = len(counters) > len(duplicates)
+    if names := [repr(name) for place in counters if place not in duplicates for name in counters[place]]:
         notes.append(
             f"{few(names)} {'counts' if len(names) == 1 else 'count'} up: the increase is the demand."
         )
 
 
 def held_until_changed(rows: Rows) -> np.ndarray | None:
-    """Return how long each amount holds (J,), inf for the last ones, where rows come as amounts change.
+    """Return how long each amount holds (J,) if the rows report changes of state, or else None.
 
-    A door reports 1 and then 0.
+    A door sensor, for example, reports 1 and then 0. The last row of each series holds for ever (inf).
     """
-    if rows.amounts.shape[1] != 1 or not (rows.amounts[:LOOKED_AT] == 0).mean() > _CHANGED:
+    if rows.amounts.shape[1] != 1 or not (rows.amounts[:LOOKED_AT] == 0).mean() > _CHANGE_LOG_SHARE:
         return None
     order = np.lexsort((rows.times, rows.series()))
     if not hardly_repeat(rows.amounts[order, 0], rows.series()[order]):
@@ -189,64 +189,62 @@ def held_until_changed(rows: Rows) -> np.ndarray | None:
     return lasts
 
 
-def _said_again(rows: Rows) -> np.ndarray:
-    """Return which rows (J,) say again what another one of the same time says, as one for each remark does.
+def _duplicate_rows(rows: Rows) -> np.ndarray:
+    """Flag the rows (J,) that duplicate another row with the same time, as in a table with a row per remark.
 
-    Requests of equal size are no such rows: of these, some differ.
+    Independent requests of equal size are not flagged, because some simultaneous requests differ.
     """
-    again = np.zeros(len(rows.times), bool)
+    duplicates = np.zeros(len(rows.times), bool)
     order = np.lexsort((rows.series(), rows.times))
     same = repeats(rows.times[order]) & repeats(rows.series()[order])
     later = order[1:][same]  # rows, each after one of the same time
-    if len(np.unique(rows.times[later] // DAY)) <= _NIGHTS:
-        return again
+    if len(np.unique(rows.times[later] // DAY)) <= _MAX_CLOCK_CHANGE_DAYS:
+        return duplicates
     amounts = np.nan_to_num(rows.amounts[later])
     alike = (amounts == np.nan_to_num(rows.amounts[order[:-1][same]])).all(axis=1)
-    if len(np.unique(amounts, axis=0)) > _FEW_SIZES and alike.mean() > 1 - _MISTAKEN:
-        again[later[alike]] = True
-    return again
+    if len(np.unique(amounts, axis=0)) > _FEW_SIZES and alike.mean() > 1 - _MAX_WRONG_SHARE:
+        duplicates[later[alike]] = True
+    return duplicates
 
 
-def _far_away(times: np.ndarray) -> np.ndarray:
-    """Return which of times (J,) are so far from nearly all others that they are mistakes, such as 2042."""
+def _time_outliers(times: np.ndarray) -> np.ndarray:
+    """Flag the times (J,) that are so far from the rest that they must be typos, such as 2042."""
     if len(times) < FEWEST:
         return np.zeros(len(times), bool)
     ordered = np.sort(times)
-    few = max(1, int(_MISTAKEN * len(times)))
-    far = _FAR * max(1.0, _SURE / len(times)) * (ordered[-1 - few] - ordered[few])
-    before = np.flatnonzero(np.diff(ordered[: few + 1]) > far)
-    after = np.flatnonzero(np.diff(ordered[-1 - few :]) > far)
+    trimmed = max(1, int(_MAX_WRONG_SHARE * len(times)))
+    far = _OUTLIER_GAP * max(1.0, _OUTLIER_ROWS / len(times)) * (ordered[-1 - trimmed] - ordered[trimmed])
+    before = np.flatnonzero(np.diff(ordered[: trimmed + 1]) > far)
+    after = np.flatnonzero(np.diff(ordered[-1 - trimmed :]) > far)
     first = ordered[before[-1] + 1] if len(before) else ordered[0]
-    last = ordered[-1 - few + after[0]] if len(after) else ordered[-1]
+    last = ordered[-1 - trimmed + after[0]] if len(after) else ordered[-1]
     return (times < first) | (times > last)
 
 
-def _sum_up(when: When, good: np.ndarray) -> np.ndarray:
-    """Return which rows (J,) last for most of the time of a table in which all others last equally long."""
-    if when.lasts is None or not good.any():
-        return np.zeros(len(good), bool)
-    usual = np.median(np.nan_to_num(when.lasts[good], posinf=0.0))
-    span = np.ptp(when.times[good])
-    alike = np.abs(when.lasts[good] - usual) <= _ALIKE * usual
+def _summary_rows(when: When, usable: np.ndarray) -> np.ndarray:
+    """Flag the rows (J,) that span most of a table whose other rows all have the same duration."""
+    if when.lasts is None or not usable.any():
+        return np.zeros(len(usable), bool)
+    usual = np.median(np.nan_to_num(when.lasts[usable], posinf=0.0))
+    span = np.ptp(when.times[usable])
+    alike = np.abs(when.lasts[usable] - usual) <= _RELATIVE_TOLERANCE * usual
     return (
         (when.lasts > span / 2)
         & np.isfinite(when.lasts)
-        & (alike.mean() > 1 - _MISTAKEN)
+        & (alike.mean() > 1 - _MAX_WRONG_SHARE)
         & (usual < span / 4)
     )
 
 
 def largest(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, float]]:
-    """Return the largest number that a column has, by who asks and what is asked for.
+    """Return the maximum of a quota column, by agent and resource.
 
     Raises:
-        TraceError: the column has no numbers, or does not say whose they are, or of what.
+        TraceError: the column is not numeric, or the table does not identify its agents or resources.
     """
     kinds = roles.what.names() if roles.what else [one.name for one in roles.amounts]
     if roles.who is None or column.kind is not Kind.NUMBER or not (roles.what or len(kinds) == 1):
-        rule = (
-            "must be a file, or a column of numbers beside one that says who asks, and one that says for what"
-        )
+        rule = "must be a file, or a column of numbers in a table with an agent and a resource column"
         raise TraceError(f"{table.name}: --quotas {rule}, got {column.name!r}")
     table.refuse_unclear(column)
     what = roles.what.codes if roles.what else 0
@@ -255,11 +253,11 @@ def largest(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, f
     if odd := next((text for text, value in cells if "%" in text or not value >= 0.0), None):
         raise TraceError(f"{table.name}: --quotas must have 0 units or more in {column.name!r}, got {odd!r}")
     quotas = rows[(rows >= 0).all(axis=1)].groupby(["who", "what"])["has"]
-    most = quotas.max()
-    if (quotas.min() < most).any():
+    maxima = quotas.max()
+    if (quotas.min() < maxima).any():
         table.notes.append(f"{column.name!r} varies within a team: its largest value is the quota.")
     names = roles.who.names()
-    found = dict[str, dict[str, float]]()
-    for one, kind, has in most.reset_index().itertuples(index=False):
-        found.setdefault(names[one], {})[kinds[kind]] = float(has)
-    return found
+    by_agent = dict[str, dict[str, float]]()
+    for one, kind, has in maxima.reset_index().itertuples(index=False):
+        by_agent.setdefault(names[one], {})[kinds[kind]] = float(has)
+    return by_agent
