@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells import headings, numbers, timestamps
-from camac_dra.tables.cells.texts import share, some
+from camac_dra.tables.cells.texts import share, sample_texts
 from camac_dra.tables.io.files import Cells
 
 _MAJORITY = 0.8  # share of the cells that determines a column's type
@@ -112,16 +112,16 @@ class Column:
         return list(pc.replace_substring_regex(self.texts, r"^(\d+)\.0+$", r"\1").to_pylist())
 
 
-def of_numbers(name: str, rows: np.ndarray) -> Column:
+def numeric_column(name: str, rows: np.ndarray) -> Column:
     """Build a column from computed values (J,); NaN becomes an empty cell."""
     codes, values = pd.factorize(rows)
     return Column(name, codes, pa.array(values.astype(str)), Kind.NUMBER, values)
 
 
-def measure_different_things(columns: Sequence[Column]) -> bool:
+def are_different_metrics(columns: Sequence[Column]) -> bool:
     """Return whether columns are different metrics of one agent, judging by their headings or units."""
     units = {re.sub(r"^.*?(B|Wh?|%|)$", r"\1", str(one.texts[-1])) for one in columns if one.unit is not None}
-    return len(units - {""}) > 1 or headings.are_measures([one.name for one in columns])
+    return len(units - {""}) > 1 or headings.are_metrics([one.name for one in columns])
 
 
 def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str]]]:
@@ -143,7 +143,7 @@ def look_at(cells: Cells, decimal: str | None = None, *, day_first: bool | None 
     """Parse all columns. The ``decimal`` separator and ``day_first`` are inferred if they are None."""
     named = _without_headings([_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_without(column, _NO_VALUE) for column in named]
-    numeric = [one for one in columns if numbers.are_numbers(some(one.texts, one.codes)) > _MAJORITY]
+    numeric = [one for one in columns if numbers.numeric_share(sample_texts(one.texts, one.codes)) > _MAJORITY]
     usual = decimal or numbers.decimal_sign([one.texts for one in numeric], cells.separator)
     for column, as_names in zip(columns, named, strict=True):
         if not column.distinct:
@@ -215,7 +215,7 @@ def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
     """
     unclear = numbers.may_be_thousands(column.texts)
     decimal = override or (unclear and numbers.own_decimal_sign(column.texts)) or usual
-    found = numbers.read_numbers(numbers.respelt(column.name, column.texts), decimal)
+    found = numbers.read_numbers(numbers.normalize_notation(column.name, column.texts), decimal)
     if found is None:
         return False
     column.kind = Kind.NUMBER
@@ -226,14 +226,14 @@ def _read_numbers(column: Column, override: str | None, usual: str) -> bool:
 
 def _read_times(column: Column, *, day_first: bool | None) -> None:
     """Parse a column in place as timestamps, times of day or durations, if most of its cells match."""
-    texts = timestamps.respelt(column.texts)
+    texts = timestamps.normalize_notation(column.texts)
     ends = None
-    usual = some(texts, column.codes)
-    if timestamps.are_moments(usual) <= _MAJORITY and (parted := timestamps.from_to(texts)):
+    usual = sample_texts(texts, column.codes)
+    if timestamps.timestamp_share(usual) <= _MAJORITY and (parted := timestamps.split_ranges(texts)):
         texts, ends = parted
         usual = texts
-    if timestamps.are_moments(usual) > _MAJORITY:
-        found = timestamps.read_moments(texts, day_first=day_first)
+    if timestamps.timestamp_share(usual) > _MAJORITY:
+        found = timestamps.parse_timestamps(texts, day_first=day_first)
         if np.isnan(found.seconds).mean() > 0.5:  # such as 2018-19, a financial year
             return
         column.kind = Kind.TIME
@@ -241,14 +241,14 @@ def _read_times(column: Column, *, day_first: bool | None) -> None:
         column.local = found.local
         column.unclear = found.unclear
         column.utc_offset = found.utc_offset
-        if ends is not None and timestamps.are_moments(ends) > _MAJORITY:
-            column.until = timestamps.read_moments(ends, day_first=day_first).seconds
-    elif timestamps.are_lengths(usual) > _MAJORITY:
+        if ends is not None and timestamps.timestamp_share(ends) > _MAJORITY:
+            column.until = timestamps.parse_timestamps(ends, day_first=day_first).seconds
+    elif timestamps.clock_share(usual) > _MAJORITY:
         column.kind = Kind.CLOCK
-        column.values = timestamps.read_lengths(texts)
-    elif timestamps.are_spelt_lengths(usual) > _MAJORITY:
+        column.values = timestamps.parse_durations(texts)
+    elif timestamps.duration_share(usual) > _MAJORITY:
         column.kind = Kind.LENGTH
-        column.values = timestamps.read_lengths(column.texts, spelt=True)
+        column.values = timestamps.parse_durations(column.texts, spelt=True)
 
 
 def _merge_similar_names(column: Column) -> None:

@@ -13,7 +13,7 @@ from camac_dra.utils.errors import TraceError
 NONE = "none"  # for --agent and --resource: no column has that role
 ROWS = "rows"  # for --amount: each row counts as 1
 FREE = "free"  # as in --amount free:spaces: the demand is the capacity minus the column
-HOW = ("sum", "mean", "increase", "held", FREE)  # aggregations, as in --amount mean:cpu
+AGGREGATIONS = ("sum", "mean", "increase", "held", FREE)  # aggregations, as in --amount mean:cpu
 _OPTIONS = {
     "agent": "--agent",
     "resource": "--resource",
@@ -48,7 +48,7 @@ class Columns:
 
 
 @dataclass(frozen=True)
-class Told:
+class RoleOverrides:
     """The column roles that are fixed by the user's options or by the file format."""
 
     time: Sequence[str] = ()
@@ -61,14 +61,14 @@ class Told:
     unit: str = ""  # of the time, one of UNITS
 
     @classmethod
-    def of(cls, table: Table, columns: Columns) -> Told:
+    def of(cls, table: Table, columns: Columns) -> RoleOverrides:
         """Resolve the options against the columns of a table.
 
         Raises:
             TraceError: an option names an unknown column, or --amount names a non-numeric one.
         """
         values = {**table.roles, **{role: text for role, text in vars(columns).items() if text}}
-        how, values["amount"] = _split_prefix(values.get("amount", ""), HOW)
+        how, values["amount"] = _split_prefix(values.get("amount", ""), AGGREGATIONS)
         _, values["time"] = _split_prefix(values.get("time", ""), ORDERS)
         unit, values["time"] = _split_prefix(values["time"], [*UNITS, *(one[:-1] for one in UNITS)])
         time, amounts = (_resolve_columns(table, values[role], f"--{role}") for role in ("time", "amount"))

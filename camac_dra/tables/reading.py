@@ -21,24 +21,24 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from camac_dra.tables.cells.headings import is_sum, named_by, says
+from camac_dra.tables.cells.headings import is_sum, split_headings, says
 from camac_dra.tables.cells.texts import few
-from camac_dra.tables.columns import Column, Kind, joined, measure_different_things
+from camac_dra.tables.columns import Column, Kind, joined, are_different_metrics
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.agent_columns import names_agents
 from camac_dra.tables.inference.evidence import combined
-from camac_dra.tables.inference.roles import Roles, give_out
-from camac_dra.tables.inference.steps import FEWEST, LASTING, Form, Grid
+from camac_dra.tables.inference.roles import Roles, infer_roles
+from camac_dra.tables.inference.steps import MIN_STEPS, LASTING, Form, Grid
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.inference.units import is_energy, units_of
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
 from camac_dra.tables.io.files import read_cells, sheets_of
-from camac_dra.tables.options import ROWS, Columns, Told, day_first
+from camac_dra.tables.options import ROWS, Columns, RoleOverrides, day_first
 from camac_dra.tables.row_forms import steps_of
 from camac_dra.tables.rows.clock_changes import even_out_clock_changes
 from camac_dra.tables.rows.jobs import job_log
 from camac_dra.tables.rows.missing import fill_missing
-from camac_dra.tables.rows.selection import Rows, largest, usable_rows
+from camac_dra.tables.rows.selection import Rows, read_quota_column, usable_rows
 from camac_dra.tables.slurm import cut_note
 from camac_dra.tables.step_length import StepChoice, with_step
 from camac_dra.tables.summary import summary
@@ -95,18 +95,18 @@ def _table_of(path: str | Path, columns: Columns) -> Table:
     return table
 
 
-def _roles_of(table: Table, told: Told) -> Roles:
+def _roles_of(table: Table, overrides: RoleOverrides) -> Roles:
     """Return the roles of the columns.
 
     Raises:
         TraceError: there are too many agents, or the only amounts were cut short.
     """
-    if told.agent is None:
+    if overrides.agent is None:
         _check_agents(
             table.name, [one for one in table.columns if one.kind is Kind.NAME and names_agents(one)]
         )
-    roles = give_out(table, told)
-    if table.cut_amounts and roles.counts_rows and not told.amounts:
+    roles = infer_roles(table, overrides)
+    if table.cut_amounts and roles.counts_rows and not overrides.amounts:
         raise TraceError(
             f"{table.name}: must not have truncated cells, got: {cut_note(table.cut_amounts[0])}"
         )
@@ -115,10 +115,10 @@ def _roles_of(table: Table, told: Told) -> Roles:
 
 def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     table = _table_of(path, columns)
-    told = Told.of(table, columns)
-    roles = _roles_of(table, told)
-    quotas, parts = _apply_kind_and_quota(roles, table, told)
-    roles.sessions = choice.made and _are_sessions(roles, told)
+    overrides = RoleOverrides.of(table, columns)
+    roles = _roles_of(table, overrides)
+    quotas, parts = _apply_kind_and_quota(roles, table, overrides)
+    roles.sessions = choice.made and _are_sessions(roles, overrides)
     rows = usable_rows(roles, table)
     grid = steps_of(rows, roles, choice, table.notes)
     agents, resources, places = _cells_of(roles, rows)
@@ -133,13 +133,13 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     if roles.what is not None:
         resources, amounts = _without_sum(resources, amounts.swapaxes(1, 2), table.notes)
         amounts = amounts.swapaxes(1, 2)
-    if grid.form is Form.JOBS and not told.amounts:
+    if grid.form is Form.JOBS and not overrides.amounts:
         _offer_held_rows(roles, table, rows.end)
     times = grid.times(len(amounts))
     if grid.dates and roles.when.local and grid.form is Form.STEPS:
         table.notes += even_out_clock_changes(times, grid.seconds, number, amounts)
     table.notes += _row_count_notes(grid, number) + _truncation_notes(grid, rows, len(times))
-    if ignored := [repr(name) for name in told.time if name in roles.unused]:
+    if ignored := [repr(name) for name in overrides.time if name in roles.unused]:
         table.notes.append(
             f"--time: {few(ignored)} is not used: it is neither a time of day nor a usable end."
         )
@@ -166,11 +166,11 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     return demand
 
 
-def _are_sessions(roles: Roles, told: Told) -> bool:
+def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
     """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
     energy = all(map(is_energy, roles.amounts))
     ends = roles.ends or any(says(name, "end") for name in roles.when.end)
-    used_up = not told.how or (told.how == "sum" and roles.ends)
+    used_up = not overrides.how or (overrides.how == "sum" and roles.ends)
     return energy and used_up and (ends or roles.when.says("start") or not roles.readings)
 
 
@@ -193,15 +193,15 @@ def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
 
 
 def _apply_kind_and_quota(
-    roles: Roles, table: Table, told: Told
+    roles: Roles, table: Table, overrides: RoleOverrides
 ) -> tuple[dict[str, dict[str, float]], dict[str, tuple[str, str]]]:
     """Split agents by kind of work; return the quotas, and the team and kind of each new agent."""
-    kind = table.column(told.kind) if told.kind else None
+    kind = table.column(overrides.kind) if overrides.kind else None
     parts = dict[str, tuple[str, str]]()
     if kind is not None:
         roles.unused.pop(kind.name, None)
         roles.who = roles.who or kind
-    quotas = largest(roles, table, table.column(told.quota)) if told.quota else {}
+    quotas = read_quota_column(roles, table, table.column(overrides.quota)) if overrides.quota else {}
     if roles.who is not None and kind is not None and roles.who is not kind:
         roles.who, parts = joined(roles.who, kind)
     _check_agents(table.name, [roles.who] if roles.who else [])
@@ -219,11 +219,11 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
 
 def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, stepped: bool) -> None:
     """Raise `TraceError` if there are too few steps or too many cells; ``stepped``: --step made the steps."""
-    if shape[0] < FEWEST:
+    if shape[0] < MIN_STEPS:
         got = f"got {shape[0]} in {few(map(repr, roles.when.names), ' and ')}"
         advice = "is there another --time COLUMN? If each row is a step, add a column that numbers the rows"
         advice = "try a shorter --step" if stepped else advice
-        raise TraceError(f"{name}: must have at least {FEWEST} steps of time, {got}: {advice}")
+        raise TraceError(f"{name}: must have at least {MIN_STEPS} steps of time, {got}: {advice}")
     if math.prod(shape) > _MAX_CELLS:
         size = " x ".join(f"{one:,}" for one in shape)
         advice = "name a column with fewer agents with --agent COLUMN, or pass --agent none"
@@ -241,8 +241,8 @@ def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tupl
     """Return the agents, the resources, and each row's (J,) agent and resource index per amount column."""
     names = [column.name for column in roles.amounts]
     if roles.who is None and roles.what is None:
-        agents, resources, places = named_by(names)
-        if len(resources) == 1 and measure_different_things(roles.amounts):
+        agents, resources, places = split_headings(names)
+        if len(resources) == 1 and are_different_metrics(roles.amounts):
             return ["all"], names, [(0, n) for n in range(len(names))]
         return agents, resources, places
     who, agents = _sorted_names(roles.who, rows.who) if roles.who else (rows.who, ["all"])

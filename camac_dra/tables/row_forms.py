@@ -15,7 +15,7 @@ from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import LASTING, Form, Grid, find_grid, numbered_months
 from camac_dra.tables.inference.units import adds_up
 from camac_dra.tables.options import ROWS
-from camac_dra.tables.rows.clock_changes import as_if_clocks_had_not_changed
+from camac_dra.tables.rows.clock_changes import remove_clock_shifts
 from camac_dra.tables.rows.selection import Rows, held_until_changed
 from camac_dra.tables.step_length import StepChoice, set_step
 from camac_dra.utils import shell
@@ -104,7 +104,7 @@ def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
         rows.times = months - months.min()
         rows.lasts = None
         dates = False
-    elif dates and (steady := as_if_clocks_had_not_changed(rows.times)) is not None:
+    elif dates and (steady := remove_clock_shifts(rows.times)) is not None:
         notes.append("Clocks changed for daylight saving: times are shifted to keep the steps even.")
         rows.times = steady
     readings = roles.how == "mean" or (roles.readings and roles.how != "held")

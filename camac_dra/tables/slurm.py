@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 
 from camac_dra.tables.cells.numbers import SLURM_MEMORY
 from camac_dra.tables.cells.texts import share
-from camac_dra.tables.columns import Column, Kind, of_numbers
+from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.io.files import Cells
 
 _EACH = {"n": ("node", r"(?i)(req|alloc|n)?nodes"), "c": ("core", r"(?i)(req|alloc|n)?cpus")}
@@ -62,4 +62,4 @@ def memory_of_jobs(column: Column, columns: Sequence[Column], notes: list[str]) 
             notes.append(f"{column.name!r} is for each {unit}, but no column counts {unit}s: 1 is assumed.")
     if (factor == 1).all():
         return column
-    return replace(of_numbers(column.name, column.rows() * factor), unit=column.unit)
+    return replace(numeric_column(column.name, column.rows() * factor), unit=column.unit)

@@ -14,7 +14,7 @@ import numpy as np
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.roles import Roles
-from camac_dra.tables.inference.steps import FEWEST, LASTING, USUAL, Form, Grid, spoken
+from camac_dra.tables.inference.steps import MIN_STEPS, LASTING, STEP_LENGTHS, Form, Grid, spoken
 from camac_dra.tables.inference.units import Measure
 from camac_dra.tables.rows.selection import Rows
 from camac_dra.utils.errors import TraceError
@@ -101,9 +101,9 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
     current = grid.step * unit
     longest = min(current, _session_step(grid, rows, unit))
     if grid.form is Form.JOBS and deadlines:
-        longest = max(min(deadlines) / _DEADLINE_STEPS, USUAL[-1])
+        longest = max(min(deadlines) / _DEADLINE_STEPS, STEP_LENGTHS[-1])
     finest = unit * np.ptp(rows.times) / _max_steps(grid.form, roles)
-    steps = [current, *(one for one in USUAL if finest <= one < current)]
+    steps = [current, *(one for one in STEP_LENGTHS if finest <= one < current)]
     resolving = [one for one in steps if one <= longest]
     if not resolving:
         affected = "results for pausable work" if grid.form is Form.JOBS else "peaks"
@@ -149,8 +149,8 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
         )
     parts = round(seconds / demand.step_seconds)
     steps, rest = divmod(len(demand.times), parts)
-    if steps < FEWEST:
-        raise TraceError(f"--step: must leave at least {FEWEST} steps, got {steps} of {_in_words(seconds)}")
+    if steps < MIN_STEPS:
+        raise TraceError(f"--step: must leave at least {MIN_STEPS} steps, got {steps} of {_in_words(seconds)}")
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
             f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. "

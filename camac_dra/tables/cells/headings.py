@@ -153,7 +153,7 @@ def unit_time(name: str) -> tuple[str, float] | None:
     return f"{found[1].removesuffix('s')}s", unit_of_time(found[2].lower())
 
 
-def are_measures(names: Sequence[str]) -> bool:
+def are_metrics(names: Sequence[str]) -> bool:
     """Return whether columns are different metrics of one agent, such as CPUs and memory, rather than agents.
 
     They are if their units differ, as in "Energy (kWh)" and "Cost ($)", or if they name different quantities.
@@ -165,7 +165,7 @@ def are_measures(names: Sequence[str]) -> bool:
     return sum(map(bool, named_quantities)) > len(names) / 2 and len({*named_quantities}) > 1
 
 
-def came_of(name: str, others: Iterable[str]) -> bool:
+def is_grant_for(name: str, others: Iterable[str]) -> bool:
     """Return whether a heading names the grant for a request in ``others``, as AllocCPUS does for ReqCPUS."""
     rest = [word for word in words(name) if not _has_topic(word, "got")]
     return len(rest) < len(words(name)) and any(
@@ -174,7 +174,7 @@ def came_of(name: str, others: Iterable[str]) -> bool:
     )
 
 
-def named_by(columns: list[str]) -> tuple[list[str], list[str], list[tuple[int, int]]]:
+def split_headings(columns: list[str]) -> tuple[list[str], list[str], list[tuple[int, int]]]:
     """Return the agents and resources in the headings, and the (agent, resource) indices of each column.
 
     Headings are split only if every agent has a column for every resource, and all resources are quantities:

@@ -14,7 +14,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.texts import floats, parts, share, some
+from camac_dra.tables.cells.texts import floats, parts, share, sample_texts
 from camac_dra.utils.tabular.decimals import DIGITS, OTHER, sign_shown_by, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
@@ -32,7 +32,7 @@ _SAMPLED_COLUMNS = 100  # columns sampled to detect the decimal separator
 _MIN_VOTES = 3  # texts needed as evidence for a decimal or thousands separator
 
 
-def are_numbers(texts: pa.Array) -> float:
+def numeric_share(texts: pa.Array) -> float:
     """Return the share of texts that are numbers, perhaps with a unit."""
     return share(texts, _NUMBER)
 
@@ -49,7 +49,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
     for texts in columns[:: 1 + len(columns) // _SAMPLED_COLUMNS]:
         low = 0  # texts below 1000
         high = Counter[str]()  # by separator: texts whose only separator could mark thousands
-        for text in some(texts).to_pylist():
+        for text in sample_texts(texts).to_pylist():
             if shown := sign_shown_by(text):
                 votes[shown] += 1
             elif found := re.search(r"[.,]", text):
@@ -66,7 +66,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 def own_decimal_sign(texts: pa.Array) -> str:
     """Return the decimal separator that several texts of a column show unambiguously, or ""."""
-    votes = Counter(filter(None, map(sign_shown_by, some(texts).to_pylist())))
+    votes = Counter(filter(None, map(sign_shown_by, sample_texts(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")
 
 
@@ -76,7 +76,7 @@ def may_be_thousands(texts: pa.Array) -> str:
     return str(found[0]) if len(found) else ""
 
 
-def respelt(heading: str, texts: pa.Array) -> pa.Array:
+def normalize_notation(heading: str, texts: pa.Array) -> pa.Array:
     """Normalize the notation: 2.50- becomes -2.50, and Slurm's 4G, a power of 1024, becomes 4Gi."""
     if pc.any(pc.ends_with(texts, "-")).as_py():
         texts = pc.replace_substring_regex(texts, r"^(\d[\d.,]*)-$", r"-\1")

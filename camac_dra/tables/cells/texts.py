@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 _SAMPLE_SIZE = 500  # texts sampled to detect a column's type
 
 
-def some(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
+def sample_texts(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
     """Sample up to 500 texts across a column, weighted by frequency if the rows' ``codes`` (J,) are given."""
     rows = np.arange(len(texts)) if codes is None else codes[codes >= 0]
     if len(rows) > _SAMPLE_SIZE:  # golden-ratio spacing avoids aliasing with periodic rows
@@ -29,7 +29,7 @@ def some(texts: pa.Array, codes: np.ndarray | None = None) -> pa.Array:
 def share(texts: pa.Array, pattern: str) -> float:
     """Return the share of sampled texts that match a pattern, or 0 if there are no texts."""
     fits = re.compile(pattern).search
-    found = [fits(text) is not None for text in some(texts).to_pylist()]
+    found = [fits(text) is not None for text in sample_texts(texts).to_pylist()]
     return sum(found) / max(1, len(found))
 
 

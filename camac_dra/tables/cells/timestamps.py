@@ -113,7 +113,7 @@ def month_of(text: str) -> int | None:
 
 
 @dataclass(frozen=True)
-class Moments:
+class ParsedTimestamps:
     """The timestamps parsed from a column."""
 
     seconds: np.ndarray  # (D,) since 1970, in local time
@@ -122,7 +122,7 @@ class Moments:
     utc_offset: float = 0.0  # seconds ahead of UTC; only meaningful if `local` is false
 
 
-def respelt(texts: pa.Array) -> pa.Array:
+def normalize_notation(texts: pa.Array) -> pa.Array:
     """Rewrite rare date notations in a common one, such as 2024M03 as 2024-03."""
     for form, common in _REWRITES:
         if share(texts, form) > 0.5:
@@ -130,27 +130,27 @@ def respelt(texts: pa.Array) -> pa.Array:
     return texts
 
 
-def are_moments(texts: pa.Array) -> float:
+def timestamp_share(texts: pa.Array) -> float:
     """Return the share of texts that are dates, perhaps with a time of day."""
     return share(texts, _MOMENT)
 
 
-def is_moment(text: str) -> bool:
+def is_timestamp_text(text: str) -> bool:
     """Whether a text is a date, perhaps with a time of day."""
     return bool(re.search(_MOMENT, text) or re.search(_YEAR_LAST, text))
 
 
-def are_lengths(texts: pa.Array) -> float:
+def clock_share(texts: pa.Array) -> float:
     """Return the share of texts that are a time of day, or a duration in the same notation."""
     return share(texts, _LENGTH)
 
 
-def are_spelt_lengths(texts: pa.Array) -> float:
+def duration_share(texts: pa.Array) -> float:
     """Return the share of texts that are a duration with units, such as 5m30s."""
     return share(texts, _SPELT_LENGTH)
 
 
-def from_to(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
+def split_ranges(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
     """Split time ranges into their starts and ends; return None if the texts are not ranges."""
     if share(texts, _BETWEEN) <= 0.8:
         return None
@@ -158,7 +158,7 @@ def from_to(texts: pa.Array) -> tuple[pa.Array, pa.Array] | None:
     return pa.array(found["start"], pa.string()), pa.array(found["end"], pa.string())
 
 
-def read_lengths(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
+def parse_durations(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
     """Parse times of day and durations into seconds (D,)."""
     found = parts(texts, _SPELT_LENGTH if spelt else _LENGTH)
     days = np.nan_to_num(floats(found["days"])) * DAY
@@ -172,16 +172,16 @@ def read_lengths(texts: pa.Array, *, spelt: bool = False) -> np.ndarray:
     return days + _clock(found) / np.where(short & in_minutes, 60.0, 1.0)
 
 
-def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
+def parse_timestamps(texts: pa.Array, *, day_first: bool | None = None) -> ParsedTimestamps:
     """Parse timestamps (D,). If they have UTC offsets, all are converted to the offset of the first.
 
     ``day_first`` decides how 01/02/2024 is read; if it is None, the order is inferred from the other dates.
     """
     if share(texts, _ISO) == 1.0 and (stamps := _parse_iso(texts, None)) is not None:
-        return Moments(stamps)
+        return ParsedTimestamps(stamps)
     if share(texts, _ISO_OFFSET) == 1.0 and (stamps := _parse_iso(texts, "UTC")) is not None:
         offset = _offset_seconds(str(texts[0])[19:].lstrip(".0123456789"))
-        return Moments(stamps + offset, local=False, utc_offset=offset)
+        return ParsedTimestamps(stamps + offset, local=False, utc_offset=offset)
     found = parts(texts, _MOMENT)
     place, different = pd.factorize(found["day"])
     clock = np.where(found["h"] == "", 0.0, _clock(found))
@@ -191,9 +191,9 @@ def read_moments(texts: pa.Array, *, day_first: bool | None = None) -> Moments:
     seconds = days[place] + clock
     has_offset = np.isfinite(ahead)
     if not has_offset.any():
-        return Moments(seconds, unclear=unclear)
+        return ParsedTimestamps(seconds, unclear=unclear)
     offset = float(ahead[has_offset.argmax()])
-    return Moments(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
+    return ParsedTimestamps(seconds - ahead + offset, local=False, unclear=unclear, utc_offset=offset)
 
 
 def in_both_orders(texts: pa.Array) -> tuple[str, str] | None:

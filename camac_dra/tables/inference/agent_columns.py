@@ -20,8 +20,8 @@ import pyarrow.compute as pc
 from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, says, words
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.inference.evidence import COMPARED, Sample, are_ranges, pairs, settles
-from camac_dra.tables.options import Told
+from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample, are_ranges, pairs, determines
+from camac_dra.tables.options import RoleOverrides
 
 # Scores. A column is a candidate if its score is above 0.
 _CLOSE_MARGIN = 0.2  # a runner-up within this margin of the best score makes a close call
@@ -92,15 +92,15 @@ _SPANS = r"^\d+-\d+( \d+(-\d+)?)*$|^\d+( \d+(-\d+)?)+$|\[\d+[-,]\d"  # of nodes:
 _UNITS = re.compile(r"(?i)[kmg]?wh?|m3|l|kg|[kmgt]i?b|therms?|hours?|hrs|%")
 
 
-class Askers:
+class AgentColumns:
     """Scores the columns of a sample as candidates for the agent and resource roles."""
 
-    def __init__(self, sample: Sample, told: Told) -> None:
+    def __init__(self, sample: Sample, overrides: RoleOverrides) -> None:
         self.sample = sample
-        self._overrides = told
-        self._names = [column for column in sample.columns if column.kind is Kind.NAME][:COMPARED]
+        self._overrides = overrides
+        self._names = [column for column in sample.columns if column.kind is Kind.NAME][:MAX_COMPARED]
         self._names += [
-            one for one in sample.columns[:COMPARED] if _may_be_code(one) and one.name not in told.amounts
+            one for one in sample.columns[:MAX_COMPARED] if _may_be_code(one) and one.name not in overrides.amounts
         ]
         self._scores = {column: _agent_score(column) for column in self._names}
         candidates = [one for one in self._names if 1 < one.distinct <= 0.5 * len(sample.times)]
@@ -110,7 +110,7 @@ class Askers:
     def who(self) -> tuple[Column | None, Column | None]:
         """Return the best agent column, and the runner-up if it is a close call."""
         candidates = [
-            one for one in self._names if one.name != self._overrides.resource and not self.only_what(one)
+            one for one in self._names if one.name != self._overrides.resource and not self.lists_resources(one)
         ]
         return _best({one: self._scores[one] + self._relation_score(one) for one in candidates})
 
@@ -118,7 +118,7 @@ class Askers:
         """Return the best resource column, and the runner-up if it is a close call."""
         return _best({one: self._resource_score(one, who) for one in self._names if one is not who})
 
-    def only_what(self, column: Column) -> bool:
+    def lists_resources(self, column: Column) -> bool:
         """Whether a column plainly lists units or resources, such as kWh and m3, or CPU and memory."""
         if column.kind is not Kind.NAME or not 1 < column.distinct <= _MAX_RESOURCES or names_agents(column):
             return False
@@ -144,7 +144,7 @@ class Askers:
         if number and (_looks_like_counts(column) or (self.key is not None and not is_code(column.name))):
             return _EXCLUDED
         if names_agents(column):
-            return _KEY_OWNER_BONUS * any(settles(one, column) for one in key)
+            return _KEY_OWNER_BONUS * any(determines(one, column) for one in key)
         return -_LABEL_PENALTY * self._is_label(column)
 
     def _is_label(self, column: Column) -> bool:
@@ -159,7 +159,7 @@ class Askers:
         sticky = self.sample.is_sticky(column)
         if (sticky and self.key == []) or ((sticky or column.distinct > 2) and sample.is_calendar(column)):
             return True
-        numbers = [one for one in sample.columns[:COMPARED] if one.kind is Kind.NUMBER]
+        numbers = [one for one in sample.columns[:MAX_COMPARED] if one.kind is Kind.NUMBER]
         numbers = [one for one in numbers if not (one.whole and one.distinct > 0.9 * len(one.codes))]
         return column.distinct <= _MAX_RANGE_LABELS and any(are_ranges(one, column) for one in numbers)
 
@@ -171,7 +171,7 @@ class Askers:
             return _EXCLUDED
         if np.count_nonzero(_rows_per_value(column) > 1) < 2:  # any others are typing errors
             return _SINGLE_NAME_SCORE if who and re.search("(?i)res+ource(?!.?group)", name) else _EXCLUDED
-        plain = self.only_what(column)
+        plain = self.lists_resources(column)
         if (
             column.filled < _MIN_RESOURCE_FILLED
             or _is_flag(column)
@@ -193,7 +193,7 @@ class Askers:
         score -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.says, ("about", "person", "length")))
         if who is not None and who.distinct > 1:
             score += _SHARED_KEY_BONUS * (who in key and column in key)
-            score -= _AGENT_PROPERTY_PENALTY * (settles(column, who) or settles(who, column))
+            score -= _AGENT_PROPERTY_PENALTY * (determines(column, who) or determines(who, column))
         return score - _PENALTY_PER_RESOURCE * column.distinct - _LONG_RESOURCE_PENALTY * _is_long(column)
 
 

@@ -27,14 +27,14 @@ from itertools import permutations, product
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import are_measures, came_of, is_count, named_by, quantities, says, words
+from camac_dra.tables.cells.headings import are_metrics, is_grant_for, is_count, split_headings, quantities, says, words
 from camac_dra.tables.columns import Column
-from camac_dra.tables.inference.evidence import COMPARED, Sample
+from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample
 from camac_dra.tables.inference.ranks import (
     CALENDAR,
     CAPACITY,
     CONTEXT,
-    DOUBT,
+    DOUBT_PENALTY,
     DURATION,
     LIKELY,
     MONEY,
@@ -92,7 +92,7 @@ class Amounts:
         if (
             who is None
             and 0 < len(numbers) < _MAX_SUM_COLUMNS
-            and len(named_by([one.name for one in numbers])[1]) > 1
+            and len(split_headings([one.name for one in numbers])[1]) > 1
         ):
             self._confirm([one for one, rank in self.ranks.items() if rank.points >= LIKELY or rank == ZERO])
 
@@ -131,7 +131,7 @@ class Amounts:
             return chosen, others  # both together would count the same twice
         if not self.wide and len(chosen) > _MAX_RESOURCES:
             plainest = [max(chosen, key=_plainness)]  # many measures overlap; products do not
-            return (plainest, chosen) if are_measures([one.name for one in chosen]) else (chosen, plainest)
+            return (plainest, chosen) if are_metrics([one.name for one in chosen]) else (chosen, plainest)
         if others:
             return chosen, [one for one in self.ranks if one in chosen or one in others]
         if not self.wide:
@@ -144,8 +144,8 @@ class Amounts:
         """Return a column that includes a chosen one by heading and values, as "total" does "total ICU"."""
         return [
             whole
-            for whole in self._at_least(UNKNOWN.points)[:COMPARED]
-            for part in chosen[:COMPARED]
+            for whole in self._at_least(UNKNOWN.points)[:MAX_COMPARED]
+            for part in chosen[:MAX_COMPARED]
             if whole not in chosen
             and set() < {*words(whole.name)} < {*words(part.name)}
             and not (part.rows() > whole.rows()).any()
@@ -198,7 +198,7 @@ class Amounts:
     def _compare_factors(self) -> None:
         """Identify quantity and price by their product, and demand and capacity by their ratio."""
         candidates = [one for one in self._at_least(CONTEXT.points) if self.ranks[one].why != DURATION.why][
-            :COMPARED
+            :MAX_COMPARED
         ]
         if len(candidates) < 3:
             return
@@ -269,7 +269,7 @@ class Amounts:
 
     def _drop_means(self) -> None:
         """Drop a column that is called an average, and is the mean of the others' filled cells."""
-        likely = self._at_least(UNKNOWN.points - DOUBT)
+        likely = self._at_least(UNKNOWN.points - DOUBT_PENALTY)
         for mean in [one for one in likely if one.says("statistic")][
             : 2 * (2 < len(likely) < _MAX_SUM_COLUMNS)
         ]:
@@ -279,7 +279,7 @@ class Amounts:
 
     def _drop_conversions(self) -> None:
         """Drop columns with an unknown heading that are a named quantity in another unit."""
-        if len(self.ranks) <= COMPARED:
+        if len(self.ranks) <= MAX_COMPARED:
             for column, named in product(self._with_rank(UNKNOWN), self._with_rank(QUANTITY)):
                 if named not in self._confirmed and is_multiple(column.rows(), named.rows()):
                     self.ranks[column] = _DUPLICATE
@@ -300,7 +300,7 @@ class Amounts:
             heading = by_heading(column)
             if rank == ZERO:
                 return heading == UNKNOWN and len(agents) > 1
-            doubted = heading == UNKNOWN and rank.points == UNKNOWN.points - DOUBT
+            doubted = heading == UNKNOWN and rank.points == UNKNOWN.points - DOUBT_PENALTY
             alike = many or (bool(shared) and shared <= {*words(column.name)})  # zone_a, zone_b, zone_h
             misnamed = alike and rank == heading and rank not in (CONTEXT, CALENDAR)
             return (doubted or misnamed) and min(sizes) / 3 <= np.nanmean(column.rows()) <= 3 * max(sizes)
@@ -309,7 +309,7 @@ class Amounts:
 
     def _without_repeats(self, chosen: Sequence[Column]) -> list[Column]:
         """Drop columns that repeat another one, or that hold the grants for another column's requests."""
-        if len(chosen) > COMPARED:
+        if len(chosen) > MAX_COMPARED:
             return list(chosen)
         names = [one.name for one in chosen]
         left = list[Column]()
@@ -323,7 +323,7 @@ class Amounts:
                 related = [one for one in related if _names_gpus(one) or not one.says("held")]
             duplicates = any(_heading(one) == _heading(column) for one in left)
             duplicates = duplicates or any(_are_statistics(column, one) for one in left)
-            if came_of(column.name, names):
+            if is_grant_for(column.name, names):
                 self.ranks[column] = _GRANTED
             elif duplicates or any(is_multiple(column.rows(), one.rows()) for one in related):
                 self.ranks[column] = _DUPLICATE
@@ -393,7 +393,7 @@ def _variants(columns: Sequence[Column]) -> list[Column]:
     A second version has about the same mean as the first, and the same heading plus a common affix.
     """
     added = dict[str, list[Column]]()
-    for one, other in permutations(columns if len(columns) <= COMPARED else (), 2):
+    for one, other in permutations(columns if len(columns) <= MAX_COMPARED else (), 2):
         short = one.name.casefold()
         long = other.name.casefold()
         longer = short in long and {*words(one.name)} < {*words(other.name)}

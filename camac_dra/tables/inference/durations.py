@@ -30,7 +30,7 @@ _SLURM_LENGTH = "Elapsed|CPUTime|Timelimit"  # sacct(1): [DD-[HH:]]MM:SS
 _RAW_LIMIT = "timelimitraw"  # sacct(1): in minutes
 
 
-def durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
+def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray | None, Sequence[str]]:
     """Return each row's duration (J,) in the unit of the times, and the names of the source columns.
 
     The durations are None for consumed amounts, unless the rows are sessions or the user named an end.

@@ -16,9 +16,9 @@ import pandas as pd
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind
 
-MOST = 1e15  # a larger number is a mistake or a code
-LOOKED_AT = 50_000  # approximate size of a sample
-COMPARED = 60  # columns that are compared with each other
+MAX_AMOUNT = 1e15  # a larger number is a mistake or a code
+SAMPLE_ROWS = 50_000  # approximate size of a sample
+MAX_COMPARED = 60  # columns that are compared with each other
 _WINDOWS = 10  # stretches of time from which a sample is taken
 _FEW_ROWS = 8  # this many rows or fewer are inconclusive
 _MANY_ROWS = 100  # rows needed to estimate how often values repeat
@@ -45,14 +45,14 @@ def pairs(*codes: np.ndarray) -> int:
     return int(combined(*codes).max(initial=-1)) + 1
 
 
-def follows(codes: np.ndarray, key: np.ndarray) -> bool:
+def is_determined_by(codes: np.ndarray, key: np.ndarray) -> bool:
     """Return whether the key (J,) determines the codes (J,), with enough repeats to rule out chance."""
     repeated_keys = len(key) - (keys := pairs(key))
     by_chance = ((np.bincount(codes + 1) / len(codes)) ** 2).sum()
     return bool(by_chance**repeated_keys < _SIGNIFICANCE) and pairs(key, codes) == keys
 
 
-def settles(one: Column, other: Column) -> bool:
+def determines(one: Column, other: Column) -> bool:
     """Return whether the first column determines the second, as a customer determines a postcode."""
     if not 1 < other.distinct <= one.distinct < 0.5 * len(one.codes):
         return False
@@ -61,11 +61,11 @@ def settles(one: Column, other: Column) -> bool:
 
 def rises(values: np.ndarray) -> bool:
     """Whether values (J,) never fall, and mostly rise."""
-    steps = np.diff(values[np.isfinite(values)][:LOOKED_AT])
+    steps = np.diff(values[np.isfinite(values)][:SAMPLE_ROWS])
     return len(steps) > _FEW_ROWS and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
 
 
-def vary(lasts: np.ndarray | None) -> bool:
+def durations_vary(lasts: np.ndarray | None) -> bool:
     """Whether durations (J,) differ, as those of jobs do and those of metering periods do not."""
     if lasts is None or not np.isfinite(lasts).any():
         return False
@@ -132,9 +132,9 @@ class Sample:
     ) -> Sample:
         """Draw a sample that includes either all or none of the rows of each timestamp."""
         rows = np.argsort(times, kind="stable")[: np.isfinite(times).sum()]
-        if len(rows) > LOOKED_AT:
+        if len(rows) > SAMPLE_ROWS:
             ordered = times[rows]
-            size = LOOKED_AT // _WINDOWS
+            size = SAMPLE_ROWS // _WINDOWS
             begins = np.linspace(0, len(rows) - size, _WINDOWS).astype(int)
             first = np.searchsorted(ordered, ordered[begins])
             last = np.searchsorted(ordered, ordered[begins + size - 1], "right")
@@ -170,7 +170,7 @@ class Sample:
     @cached_property
     def _num_distinct_rows(self) -> int:
         """Number of rows that differ in their time or one of their numbers or names."""
-        repeated = [one.codes for one in self.columns[:COMPARED] if one.kind is not Kind.TIME]
+        repeated = [one.codes for one in self.columns[:MAX_COMPARED] if one.kind is not Kind.TIME]
         different = pairs(self.instants, *repeated)
         return different if different >= len(self.times) / 2 else len(self.times)
 
@@ -214,7 +214,7 @@ class Sample:
         if not self.dates or column.distinct < 2:
             return False
         parts = [part for part in self._calendar if column.distinct <= part.max() - part.min() + 1]
-        return self.is_daily(column) or any(follows(column.codes, part) for part in parts)
+        return self.is_daily(column) or any(is_determined_by(column.codes, part) for part in parts)
 
     def is_part_of_date(self, column: Column) -> bool:
         """Whether numbers are the year, month, day or hour of their rows, in whatever language."""
@@ -228,7 +228,7 @@ class Sample:
 
     def is_daily(self, column: Column) -> bool:
         """Whether a column is the same all day long, although rows have a time of day."""
-        return self.dates and bool((self.times % DAY).any()) and follows(column.codes, self._days)
+        return self.dates and bool((self.times % DAY).any()) and is_determined_by(column.codes, self._days)
 
     @cached_property
     def _days(self) -> np.ndarray:

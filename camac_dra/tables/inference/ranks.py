@@ -14,10 +14,10 @@ import numpy as np
 from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, is_count, unit_of_time, words
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.inference.evidence import COMPARED, MOST, Sample, follows, rises, settles
+from camac_dra.tables.inference.evidence import MAX_COMPARED, MAX_AMOUNT, Sample, is_determined_by, rises, determines
 from camac_dra.tables.inference.time_columns import number_as_date
 
-DOUBT = 1.25  # penalty for values that do not look like demand
+DOUBT_PENALTY = 1.25  # penalty for values that do not look like demand
 _MAX_NEGATIVE_SHARE = 0.2  # largest share of negative amounts
 _FEW_VALUES = 8  # different values that may agree by chance
 _MAX_STATES = 30  # distinct values in a status column
@@ -58,15 +58,15 @@ def rank_of(column: Column, sample: Sample, who: Column | None, *, readings: boo
     if rank.why == DURATION.why and rises(column.rows()):
         return Rank(0.1, "a counter")
     if rank == WORKED and unit_of_time(column.name) == HOUR and not (sample.times % DAY).any():
-        return Rank(VALUE.points - DOUBT, rank.why)  # a timesheet
+        return Rank(VALUE.points - DOUBT_PENALTY, rank.why)  # a timesheet
     held = rank == QUANTITY and column.says("held") and "per" not in words(column.name)
     if held and (sample.has_durations or not readings):
         return HELD if sample.has_durations and not readings else rank  # jobs may all be of one size
-    if rank.points < UNKNOWN.points or (readings and len(sample.columns) > COMPARED):
+    if rank.points < UNKNOWN.points or (readings and len(sample.columns) > MAX_COMPARED):
         return rank
     why = _doubt(column, sample, who, readings=readings, named=rank != UNKNOWN)
     why = why or (_doubt_if_unnamed(column, sample, readings=readings) if rank == UNKNOWN else "")
-    return Rank(rank.points - DOUBT, why) if why else rank
+    return Rank(rank.points - DOUBT_PENALTY, why) if why else rank
 
 
 def by_heading(column: Column) -> Rank:
@@ -121,13 +121,13 @@ def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: 
         return NEGATIVE
     if not (values > 0).any() and not alone:
         return ZERO
-    if column.filled < 0.05 and not readings and len(sample.columns) < COMPARED:
+    if column.filled < 0.05 and not readings and len(sample.columns) < MAX_COMPARED:
         return Rank(0.0, "mostly empty")
     if column.unit is not None:
         return None
     named = column.says("quantity") or column.says("value")
     serial = column.distinct == 1 and column.values[0] > 1e6 and not (named or column.says("length"))
-    if column.padded or serial or np.nanmin(values) > MOST:
+    if column.padded or serial or np.nanmin(values) > MAX_AMOUNT:
         return Rank(0.0, "a code")
     if not (named or alone) and sample.is_part_of_date(column):
         return CALENDAR
@@ -174,9 +174,9 @@ def _doubt(column: Column, sample: Sample, who: Column | None, *, readings: bool
     values = column.rows()
     if column.distinct == 1:
         return "the same everywhere"
-    if who is not None and settles(who, column) and (column.unit is None or column.says("total")):
+    if who is not None and determines(who, column) and (column.unit is None or column.says("total")):
         return "a code" if column.whole and not named else "the same in all rows of one agent"
-    if who is not None and follows(column.codes, sample.instants):
+    if who is not None and is_determined_by(column.codes, sample.instants):
         return "the same for all agents at each time"
     if not readings:
         return "mostly empty or 0" if (values > 0).mean() < 0.5 else ""
@@ -191,9 +191,9 @@ def _doubt_if_unnamed(column: Column, sample: Sample, *, readings: bool) -> str:
         return "yes or no"
     if sample.is_calendar(column):
         return CALENDAR.why
-    for names in (one for one in sample.columns[:COMPARED] if one.kind is Kind.NAME):
-        if settles(names, column) or (
-            column.whole and names.distinct > _FEW_VALUES and settles(column, names)
+    for names in (one for one in sample.columns[:MAX_COMPARED] if one.kind is Kind.NAME):
+        if determines(names, column) or (
+            column.whole and names.distinct > _FEW_VALUES and determines(column, names)
         ):
             return "a code"
     if readings:

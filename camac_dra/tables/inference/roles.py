@@ -20,8 +20,8 @@ import pyarrow as pa
 
 from camac_dra.tables.cells.headings import is_about, says
 from camac_dra.tables.cells.texts import share
-from camac_dra.tables.columns import Column, Kind, of_numbers
-from camac_dra.tables.inference.agent_columns import Askers
+from camac_dra.tables.columns import Column, Kind, numeric_column
+from camac_dra.tables.inference.agent_columns import AgentColumns
 from camac_dra.tables.inference.amounts import Amounts
 from camac_dra.tables.inference.evidence import (
     Sample,
@@ -30,7 +30,7 @@ from camac_dra.tables.inference.evidence import (
     hardly_repeat,
     pairs,
     rises,
-    vary,
+    durations_vary,
 )
 from camac_dra.tables.inference.ranks import (
     CAPACITY,
@@ -43,9 +43,9 @@ from camac_dra.tables.inference.ranks import (
     by_heading,
     rank_of,
 )
-from camac_dra.tables.inference.steps import FEWEST
-from camac_dra.tables.inference.time_columns import When, find_time
-from camac_dra.tables.options import FREE, ROWS, UNITS, Told
+from camac_dra.tables.inference.steps import MIN_STEPS
+from camac_dra.tables.inference.time_columns import TimeCandidate, find_time
+from camac_dra.tables.options import FREE, ROWS, UNITS, RoleOverrides
 from camac_dra.tables.table import Table
 from camac_dra.utils import shell
 from camac_dra.utils.errors import TraceError
@@ -62,7 +62,7 @@ _UNSURE_MARGIN = 0.2  # a confidence this close to 0.5 makes readings or events 
 class Roles:
     """The role of each column, and the reasons why other columns are not used."""
 
-    when: When
+    when: TimeCandidate
     who: Column | None = None  # None: each column of amounts is an agent, or there is only one
     what: Column | None = None  # None: each column of amounts is a resource, or there is only one
     amounts: list[Column] = field(default_factory=list)
@@ -75,67 +75,67 @@ class Roles:
     close: dict[str, tuple[str, str]] = field(default_factory=dict)  # by option: best value and runner-up
 
 
-def give_out(table: Table, told: Told) -> Roles:
+def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     """Infer the roles that the user has not set.
 
     Raises:
         TraceError: no column has usable times, or the apparent amount column is often negative.
     """
-    when = _in_unit(_time_of(table, told), told.unit, table)
+    when = _in_unit(_time_of(table, overrides), overrides.unit, table)
     roles = Roles(when, close={"time": (",".join(when.names), when.rival)} if when.rival else {})
-    roles.how = "" if told.how == FREE else told.how
-    roles.ends = any(name in told.time and name not in when.names for name in when.end)
-    taken = {*when.names, *when.end, *told.others}
+    roles.how = "" if overrides.how == FREE else overrides.how
+    roles.ends = any(name in overrides.time and name not in when.names for name in when.end)
+    taken = {*when.names, *when.end, *overrides.others}
     sample = Sample.of(
         [one for one in table.columns if one.name not in taken], when.times, when.lasts, dates=when.dates
     )
-    candidates = Askers(sample, told)
-    _choose_agent_and_resource(roles, candidates, told)
+    candidates = AgentColumns(sample, overrides)
+    _choose_agent_and_resource(roles, candidates, overrides)
     numbers = [
         one for one in sample.columns if one.kind is Kind.NUMBER and one not in (roles.who, roles.what)
     ]
     numbers = [
         one
         for one in numbers
-        if one not in (candidates.key or ()) and one.name in (told.amounts or [one.name])
+        if one not in (candidates.key or ()) and one.name in (overrides.amounts or [one.name])
     ]
     confidence = _readings_confidence(sample, roles, numbers, keyed=candidates.key is not None)
-    roles.readings = confidence > 0.5 or told.how == FREE
+    roles.readings = confidence > 0.5 or overrides.how == FREE
     amounts = Amounts(sample, numbers, roles.who, readings=roles.readings)
-    names = _choose_amounts(roles, amounts, told, sample)
-    if told.amounts and not (names or roles.how or roles.ends):
+    names = _choose_amounts(roles, amounts, overrides, sample)
+    if overrides.amounts and not (names or roles.how or roles.ends):
         roles.how = "sum"  # --amount rows counts requests; held:rows holds them
-    if roles.what and told.resource is None and not names and not candidates.only_what(roles.what):
+    if roles.what and overrides.resource is None and not names and not candidates.lists_resources(roles.what):
         _drop_resource(roles)  # the kind of an event is not a resource
     gauges = bool(names) and all(says(name, "gauge") and not says(name, "held") for name in names)
     unsure = abs(confidence - 0.5) < _UNSURE_MARGIN or (
         gauges and not roles.readings and not sample.has_durations
     )
-    if unsure and not told.how and not all(says(name, "consumed") for name in names):
+    if unsure and not overrides.how and not all(says(name, "consumed") for name in names):
         ways = [f"{how}:{','.join(names)}" for how in ("mean", "sum")]
         roles.close.setdefault("amount", (ways[not roles.readings], ways[roles.readings]))
-    return _apply_to_table(roles, table, told, names, amounts)
+    return _apply_to_table(roles, table, overrides, names, amounts)
 
 
-def _apply_to_table(roles: Roles, table: Table, told: Told, names: Sequence[str], amounts: Amounts) -> Roles:
+def _apply_to_table(roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts) -> Roles:
     """Replace the sample's columns in ``roles`` with the full ones, and record why the others are unused."""
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
     roles.who = roles.who and table.column(roles.who.name)
     roles.what = roles.what and table.column(roles.what.name)
-    roles.amounts = [table.column(name) for name in names] or [_implicit_amounts(table, rest, told, amounts)]
+    roles.amounts = [table.column(name) for name in names] or [_implicit_amounts(table, rest, overrides, amounts)]
     roles.counts_rows = not names and roles.amounts[0].distinct == 1
     roles.readings &= bool(names)
     roles.unused = {one.name: _unused_reason(one) for one in rest} | {
         one.name: rank.why for one, rank in amounts.ranks.items()
     }
     first = roles.amounts[0]
-    if told.how == FREE or (not told.amounts and roles.unused.get(first.name) == SPARE.why):
-        _take_from_capacity(roles, table, required=told.how == FREE)
-    elif not told.amounts and roles.readings and by_heading(first) == UNKNOWN:
+    if overrides.how == FREE or (not overrides.amounts and roles.unused.get(first.name) == SPARE.why):
+        _take_from_capacity(roles, table, required=overrides.how == FREE)
+    elif not overrides.amounts and roles.readings and by_heading(first) == UNKNOWN:
         limit = _capacity_of(roles, table)
         if limit is not None and limit.says("limit"):  # nothing says whether units are in use or free
             roles.close.setdefault("amount", (first.name, f"{FREE}:{first.name}"))
-    if not told.amounts:
+    if not overrides.amounts:
         _take_metered(roles)
     for column in filter(None, (roles.who, roles.what, *roles.amounts)):
         roles.unused.pop(column.name, None)
@@ -155,17 +155,17 @@ def _shortened(option: str, table: Table) -> str:
     return ",".join(numbers[name] for name in names)
 
 
-def _time_of(table: Table, told: Told) -> When:
+def _time_of(table: Table, overrides: RoleOverrides) -> TimeCandidate:
     """Find the time of the rows. Row numbers are not accepted in place of dates that cannot be parsed."""
-    taken = {told.agent, told.resource, *told.amounts, *told.others}
+    taken = {overrides.agent, overrides.resource, *overrides.amounts, *overrides.others}
     when = find_time(
-        [column for column in table.columns if column.name not in taken], told.time, plain=bool(told.unit)
+        [column for column in table.columns if column.name not in taken], overrides.time, plain=bool(overrides.unit)
     )
     unparsed = next(filter(_has_unparsed_times, table.columns), None)
-    if when is not None and (when.dates or told.time or unparsed is None):
+    if when is not None and (when.dates or overrides.time or unparsed is None):
         return when
-    if told.time and (unparsed is None or unparsed.name not in told.time):
-        got = f"{told.time[0]!r} ({table.column(told.time[0]).kind.value})"
+    if overrides.time and (unparsed is None or unparsed.name not in overrides.time):
+        got = f"{overrides.time[0]!r} ({table.column(overrides.time[0]).kind.value})"
         rule = "must be a column of different times or numbers that no other option names"
         raise TraceError(f"{table.name}: --time {rule}, got {got}")
     if unparsed is not None:
@@ -178,7 +178,7 @@ def _time_of(table: Table, told: Told) -> When:
     raise TraceError(f"{table.name}: must have a column of times, got {kinds}: name it with --time COLUMN")
 
 
-def _in_unit(when: When, unit: str, table: Table) -> When:
+def _in_unit(when: TimeCandidate, unit: str, table: Table) -> TimeCandidate:
     """Apply the time unit that the user named, if any, to numeric times."""
     if unit == "seconds" and when.dates and table.roles:  # a format whose seconds were turned into dates
         return when
@@ -192,18 +192,18 @@ def _has_unparsed_times(column: Column) -> bool:
     """Return whether a column is named like a time and has digits, but is in no known notation."""
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
     return (
-        column.kind is Kind.NAME and named and column.distinct >= FEWEST and share(column.texts, r"\d") > 0.9
+        column.kind is Kind.NAME and named and column.distinct >= MIN_STEPS and share(column.texts, r"\d") > 0.9
     )
 
 
-def _choose_agent_and_resource(roles: Roles, candidates: Askers, told: Told) -> None:
+def _choose_agent_and_resource(roles: Roles, candidates: AgentColumns, overrides: RoleOverrides) -> None:
     """Set the columns of agents and resources, and note close calls."""
     by_name = {column.name: column for column in candidates.sample.columns}
-    roles.who, other = candidates.who() if told.agent is None else (by_name.get(told.agent), None)
+    roles.who, other = candidates.who() if overrides.agent is None else (by_name.get(overrides.agent), None)
     if roles.who and other:
         roles.close["agent"] = roles.who.name, other.name
     roles.what, other = (
-        candidates.what(roles.who) if told.resource is None else (by_name.get(told.resource), None)
+        candidates.what(roles.who) if overrides.resource is None else (by_name.get(overrides.resource), None)
     )
     if roles.what and other:
         roles.close["resource"] = roles.what.name, other.name
@@ -223,7 +223,7 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.who, roles.what) if one)
     )
-    if vary(sample.lasts):  # a later time that is not called an end may say when a reading was fetched
+    if durations_vary(sample.lasts):  # a later time that is not called an end may say when a reading was fetched
         when = roles.when
         ends = roles.ends or not when.end or when.says("start") or any(says(one, "end") for one in when.end)
         return float(
@@ -266,19 +266,19 @@ def _levels_confidence(
     return float(max(np.median([*slow.values()]), np.median([slow[one] for one in best])))
 
 
-def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) -> list[str]:
+def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sample: Sample) -> list[str]:
     """Return the names of the columns of amounts, or none if rows are counted; note a close call."""
-    columns = told.amounts or [one.name for one in amounts.several()[0] if one.says("held")]
-    if told.resource is None and len(columns) > 1:
+    columns = overrides.amounts or [one.name for one in amounts.several()[0] if one.says("held")]
+    if overrides.resource is None and len(columns) > 1:
         _drop_resource(roles)  # columns such as CPUs and memory are the resources
-    if told.amounts:
+    if overrides.amounts:
         return [
-            name for name in told.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
+            name for name in overrides.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
         ]
     best, other = amounts.one() if roles.what else amounts.several()
     names = [one.name for one in best]
     others = [one.name for one in other]
-    if vary(sample.lasts) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
+    if durations_vary(sample.lasts) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
         roles.close["amount"] = ROWS, names[0]  # measured afterwards, so not what a job asked for
         return []
     if sample.are_periods and amounts.top <= MONEY.points:  # bills, whose columns may overlap
@@ -286,7 +286,7 @@ def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) 
     elif not roles.readings and amounts.top <= MONEY.points and any(one.distinct > 1 for one in best):
         # Events have many numbers that only describe them, and what is booked for a time also has a price.
         beside = len(sample.columns) - len(best) - (roles.who is not None) - (roles.what is not None)
-        if vary(sample.lasts) if amounts.top == MONEY.points else beside > 2 + len(best) or len(best) > 3:
+        if durations_vary(sample.lasts) if amounts.top == MONEY.points else beside > 2 + len(best) or len(best) > 3:
             roles.close["amount"] = ROWS, ",".join(names)
             return []
         others = others if amounts.top == MONEY.points else [ROWS]
@@ -295,19 +295,19 @@ def _choose_amounts(roles: Roles, amounts: Amounts, told: Told, sample: Sample) 
     return names
 
 
-def _implicit_amounts(table: Table, columns: Sequence[Column], told: Told, amounts: Amounts) -> Column:
+def _implicit_amounts(table: Table, columns: Sequence[Column], overrides: RoleOverrides, amounts: Amounts) -> Column:
     """Return amounts for a table that has no amount column: 1 per row, or 1 while a switch is on.
 
     Raises:
         TraceError: a column that is named like an amount is often negative.
     """
     negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.says("quantity")]
-    if negative and not told.amounts:
+    if negative and not overrides.amounts:
         raise TraceError(
             f"{table.name}: must have amounts that are rarely negative, got many below 0 in "
             f"{negative[0].name!r}. Pass --amount COLUMN for another column, or --amount {ROWS} to count rows"
         )
-    for column in () if told.amounts else columns:
+    for column in () if overrides.amounts else columns:
         if switch := _as_switch(column, columns):
             table.notes.append(f"No amount column was found: {column.name!r} counts as 1 while it is on.")
             return switch
@@ -371,7 +371,7 @@ def _take_metered(roles: Roles) -> None:
 
 
 def _take_difference(roles: Roles, larger: Column, smaller: Column) -> None:
-    roles.amounts = [of_numbers(f"{larger.name} - {smaller.name}", larger.rows() - smaller.rows())]
+    roles.amounts = [numeric_column(f"{larger.name} - {smaller.name}", larger.rows() - smaller.rows())]
     for column in (larger, smaller):
         roles.unused.pop(column.name, None)
 

@@ -16,7 +16,7 @@ import pandas as pd
 from camac_dra.tables.cells.timestamps import DAY, HOUR, SECONDS_PER_UNIT
 from camac_dra.tables.inference.evidence import gaps_within, usual_gap
 
-USUAL = (DAY, HOUR, 900.0, 300.0, 60.0, 10.0, 1.0)  # seconds of the steps in which events are added up
+STEP_LENGTHS = (DAY, HOUR, 900.0, 300.0, 60.0, 10.0, 1.0)  # seconds of the steps in which events are added up
 _READING_INTERVALS = (
     1.0,
     5.0,
@@ -30,7 +30,7 @@ _READING_INTERVALS = (
     1800.0,
     *(n * HOUR for n in (1, 2, 3, 6, 12, 24)),
 )
-FEWEST = 20  # a trace needs at least this many steps
+MIN_STEPS = 20  # a trace needs at least this many steps
 _TARGET_STEPS = 300  # events are aggregated into at least this many steps, if possible
 _MIN_OCCUPIED_SHARE = 0.3  # share of the steps that must have a row; with fewer, the rows are events
 _MIN_ALIGNED_SHARE = 0.99  # share of the rows that must lie on the grid
@@ -129,7 +129,7 @@ def numbered_months(times: np.ndarray, series: np.ndarray) -> np.ndarray | None:
         return None
     dates = pd.to_datetime(times + 0.5 * DAY, unit="s")  # midnight in UTC may be the evening before
     number = dates.to_numpy().astype("datetime64[M]").astype(float)
-    return number if np.ptp(number) >= FEWEST - 1 or len(np.unique(times)) < FEWEST else None
+    return number if np.ptp(number) >= MIN_STEPS - 1 or len(np.unique(times)) < MIN_STEPS else None
 
 
 def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float, readings: bool) -> Grid:
@@ -152,15 +152,15 @@ def find_grid(times: np.ndarray, series: np.ndarray, *, dates: bool, unit: float
         start -= usual * np.floor((start - seen[0]) / usual)  # a row between steps may be long before
         return Grid(Form.STEPS, start, usual, dates, usual if dates else None)
     if readings and len(gaps := gaps_within(times, series)):
-        usual = min(float(np.median(gaps)), span / (2 * FEWEST)) * unit
-        least = max(0.8 * usual, 60.0 * (span * unit >= 60.0 * FEWEST))
+        usual = min(float(np.median(gaps)), span / (2 * MIN_STEPS)) * unit
+        least = max(0.8 * usual, 60.0 * (span * unit >= 60.0 * MIN_STEPS))
         form = Form.LEVELS
         seconds = min((one for one in _READING_INTERVALS if one >= least), default=round(usual / DAY) * DAY)
     else:
-        least = min(_TARGET_STEPS, max(FEWEST, len(times)))
+        least = min(_TARGET_STEPS, max(MIN_STEPS, len(times)))
         finest = DAY if dates and not (seen % DAY).any() else 1.0
-        candidates = [one for one in USUAL if one >= finest]
-        enough = [one for one in candidates if span * unit / one >= (least if one > 60 else FEWEST)]
+        candidates = [one for one in STEP_LENGTHS if one >= finest]
+        enough = [one for one in candidates if span * unit / one >= (least if one > 60 else MIN_STEPS)]
         form = Form.EVENTS
         seconds = [*enough, candidates[-1]][0]
     step = seconds / unit

@@ -24,7 +24,7 @@ import pandas as pd
 from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, says, unit_of_time
 from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.inference.evidence import COMPARED, pairs, rises, usual_gap
+from camac_dra.tables.inference.evidence import MAX_COMPARED, pairs, rises, usual_gap
 
 _EPOCHS = {"seconds": 1.0, "milliseconds": 1e-3, "microseconds": 1e-6, "nanoseconds": 1e-9}
 _FIRST, _LAST = 9.46e8, 4.1e9  # the years 2000 to 2099 in seconds since 1970
@@ -44,7 +44,7 @@ _CLOSE_MARGIN = 0.15  # points between the best time and one that is nearly as g
 
 
 @dataclass(eq=False)
-class When:
+class TimeCandidate:
     """A candidate interpretation of the rows' times, with its score."""
 
     names: list[str]  # of the columns that form it
@@ -68,7 +68,7 @@ class When:
 
 def find_time(
     columns: Sequence[Column], selection: Sequence[str] = (), *, plain: bool = False
-) -> When | None:
+) -> TimeCandidate | None:
     """Return the best time candidate, including each row's end if there is one, or None if there is no time.
 
     ``selection`` lists the columns that the user named for the time, and possibly for the end.
@@ -122,40 +122,40 @@ def find_time(
     return _with_end(best, later[best], selection)
 
 
-def _candidates(columns: Sequence[Column], selection: Sequence[str], *, plain: bool) -> Iterator[When]:
+def _candidates(columns: Sequence[Column], selection: Sequence[str], *, plain: bool) -> Iterator[TimeCandidate]:
     """Yield every way to read a time; dates come with their time of day, if a column has one."""
     whole = [
         *filter(
             None, (_time_in_column(one, selected=one.name in selection[:1], plain=plain) for one in columns)
         )
     ]
-    whole += _dates_from_parts(columns[:COMPARED])
+    whole += _dates_from_parts(columns[:MAX_COMPARED])
     days = [one for one in whole if one.dates and not np.nansum(one.times % DAY)]
     yield from (one for one in whole if one not in days and len(pd.unique(one.times)) > 1)
-    for column in columns[:COMPARED]:  # days that are only numbered
+    for column in columns[:MAX_COMPARED]:  # days that are only numbered
         if column.whole and is_about(column.name, "day") and not days:
-            counted = When([column.name], column.rows() * DAY, 0.5, dates=False)
-            yield from _with_clocks(counted, [counted], columns[:COMPARED], selection)
+            counted = TimeCandidate([column.name], column.rows() * DAY, 0.5, dates=False)
+            yield from _with_clocks(counted, [counted], columns[:MAX_COMPARED], selection)
     for one in days:
-        joined = [*_with_clocks(one, days, columns[:COMPARED], selection)]
+        joined = [*_with_clocks(one, days, columns[:MAX_COMPARED], selection)]
         yield from joined or [one] * (len(pd.unique(one.times)) > 1)
 
 
-def _time_in_column(column: Column, *, selected: bool, plain: bool) -> When | None:
+def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandidate | None:
     """Return the time in a single column, or None. Any numbers are accepted if the user ``selected`` it."""
     if column.kind is Kind.TIME:
         lasts = None if column.until is None else column.rows(column.until - column.values)
-        return When(
+        return TimeCandidate(
             [column.name], column.rows(), 3.0, local=column.local, lasts=lasts, utc_offset=column.utc_offset
         )
     if column.kind is Kind.CLOCK and column.filled == 1 and column.distinct > 1:
         midnights = np.diff(column.rows()) < 0
         if midnights.mean() > _MAX_MIDNIGHT_SHARE:  # out of order, or lengths of time
             even = column.distinct == len(column.codes) and usual_gap(column.values)[1] > _MIN_FILLED
-            one_day = When([column.name], column.rows(), 0.5, dates=False, note="times of one day")
+            one_day = TimeCandidate([column.name], column.rows(), 0.5, dates=False, note="times of one day")
             return one_day if selected or even else None
         times = column.rows() + DAY * np.append(0, midnights.cumsum())
-        return When([column.name], times, 0.5, dates=False, note="times of day, one day after the other")
+        return TimeCandidate([column.name], times, 0.5, dates=False, note="times of day, one day after the other")
     if column.kind is not Kind.NUMBER or column.distinct < 2:
         return None
     named = is_calendar(column.name) or any(
@@ -169,11 +169,11 @@ def _time_in_column(column: Column, *, selected: bool, plain: bool) -> When | No
         return replace(dated, points=dated.points + 0.5 * named + 0.5 * ordered - 2 * is_code(column.name))
     if selected or (np.nanmin(rows) >= 0 and (named or rises(rows)) and not is_code(column.name)):
         points = 0.9 * named + 0.5 * ordered - 1.0
-        return When([column.name], rows, points, dates=False, unit=unit_of_time(column.name))
+        return TimeCandidate([column.name], rows, points, dates=False, unit=unit_of_time(column.name))
     return None
 
 
-def number_as_date(column: Column) -> When | None:
+def number_as_date(column: Column) -> TimeCandidate | None:
     """Return the dates that numbers stand for: 20240301, seconds since 1970, or days of a spreadsheet."""
     values = column.values
     low = np.nanmin(values[values != 0], initial=np.inf)
@@ -182,14 +182,14 @@ def number_as_date(column: Column) -> When | None:
         written = pd.Series(values).map("{:.0f}".format)
         if pd.to_datetime(written[:100], format=form, errors="coerce").notna().all():
             seconds = _seconds(pd.to_datetime(written, format=form, errors="coerce"))
-            return When([column.name], column.rows(seconds), 2.0)
+            return TimeCandidate([column.name], column.rows(seconds), 2.0)
     for name, unit in _EPOCHS.items():
         if _FIRST <= low * unit <= high * unit <= _LAST:
             times = column.rows(np.where(values == 0, np.nan, np.round(values * unit, 3)))
-            return When([column.name], times, 1.5, local=False, note=f"{name} since 1970")
+            return TimeCandidate([column.name], times, 1.5, local=False, note=f"{name} since 1970")
     if _FIRST_DAY <= low <= high <= _LAST_DAY and (column.says("time") or rises(column.rows())):
         times = column.rows(np.round((values - _DAY_OF_1970) * DAY, 1))
-        return When([column.name], times, 1.0, note="spreadsheet serial dates")
+        return TimeCandidate([column.name], times, 1.0, note="spreadsheet serial dates")
     return None
 
 
@@ -197,7 +197,7 @@ def _seconds(dates: pd.Series) -> np.ndarray:
     return ((dates - pd.Timestamp(0)) / pd.Timedelta(seconds=1)).to_numpy(float)
 
 
-def _dates_from_parts(columns: Sequence[Column]) -> list[When]:
+def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
     """Return the date formed by a column of years and those of months and days, quarters or weeks."""
     by_part = dict[str, tuple[str, np.ndarray]]()  # by part: its column and numbers (J,)
     for part in _PARTS:
@@ -218,7 +218,7 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[When]:
     if weeks is not None:  # ISO weeks: the first has January 4, and 1970 began on a Thursday
         times = times + (7 * weeks - 4 - (times / DAY + 6) % 7) * DAY
     names = [by_part[part][0] for part in ("year", *used)]
-    return [When(names, times, 2.5)] * bool(np.isfinite(times).mean() >= _MIN_FILLED)
+    return [TimeCandidate(names, times, 2.5)] * bool(np.isfinite(times).mean() >= _MIN_FILLED)
 
 
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
@@ -247,12 +247,12 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
 
 
 def _with_clocks(
-    day: When, days: Sequence[When], columns: Sequence[Column], selection: Sequence[str]
-) -> Iterator[When]:
+    day: TimeCandidate, days: Sequence[TimeCandidate], columns: Sequence[Column], selection: Sequence[str]
+) -> Iterator[TimeCandidate]:
     """Yield a date combined with each time-of-day column that belongs to it rather than to other ``days``."""
     place = {column.name: number for number, column in enumerate(columns)}
 
-    def distance(column: Column, one: When) -> tuple[bool, float]:
+    def distance(column: Column, one: TimeCandidate) -> tuple[bool, float]:
         apart = place[column.name] - place.get(one.names[-1], 0) - 0.25  # a time follows its date
         return one.says("end") != column.says("end"), abs(apart)
 
@@ -276,7 +276,7 @@ def _with_clocks(
         yield replace(day, names=names, times=day.times + clock, points=day.points - 0.05, note=note)
 
 
-def _time_of_day(column: Column, day: When, *, selected: bool) -> np.ndarray | None:
+def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) in a column of clocks, hours or periods; None for others."""
     if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _MIN_FILLED:
         return None
@@ -294,7 +294,7 @@ def _time_of_day(column: Column, day: When, *, selected: bool) -> np.ndarray | N
     return values if selected or not short or _is_even(day.times, values) else None
 
 
-def _numbered_time(column: Column, day: When, *, selected: bool) -> np.ndarray | None:
+def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) of hours, of periods of a day, or of numbers such as 1530."""
     values = column.rows()
     named = selected or column.says("hour")
@@ -320,13 +320,13 @@ def _is_even(days: np.ndarray, clock: np.ndarray) -> bool:
     return bool(finer and usual_gap(days + clock)[1] > 0.9 and (rows == np.median(rows)).mean() > 0.7)
 
 
-def _gaps(end: When, start: When) -> np.ndarray:
+def _gaps(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
     """Return the time from start to end (J,). If both share a date column, the end may be past midnight."""
     gaps = end.times - start.times
     return gaps % DAY if len(start.names) > 1 and end.names[0] == start.names[0] else gaps
 
 
-def _is_month_of(one: When, other: When) -> bool:
+def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
     """Whether a time is only the first day of the month of a finer one."""
     both = np.isfinite(one.times + other.times)
     coarse = one.times[both][:_SAMPLE]
@@ -337,7 +337,7 @@ def _is_month_of(one: When, other: When) -> bool:
     return bool((months == coarse.astype(int).astype("datetime64[s]")).all())
 
 
-def _is_later(other: When, one: When) -> bool:
+def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
     """Whether a time is a later stage of the same row, rather than unrelated or in another time zone."""
     named = other.says("end") or other.says("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
@@ -365,12 +365,12 @@ def _is_later(other: When, one: When) -> bool:
     return not own_date and (not zones or other.says("end"))
 
 
-def _mostly_before(one: When, other: When) -> bool:
+def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
     """Whether dates come before others in most rows; the rest may have their day and month mixed up."""
     return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _MIN_FILLED)
 
 
-def _with_end(start: When, later: Sequence[When], selection: Sequence[str]) -> When:
+def _with_end(start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]) -> TimeCandidate:
     """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
     ends = [one for one in later if one.names[-1] in selection] or [
         one for one in later if not one.says("aside") and (one.says("end") or not start.says("purchase"))
@@ -386,7 +386,7 @@ def _with_end(start: When, later: Sequence[When], selection: Sequence[str]) -> W
     return replace(start, lasts=lasts, end=end.names, began=ran.names)
 
 
-def _merge_ends(end: When, other: When) -> When:
+def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
     """Return an end with gaps filled from another: finished and failed jobs may have a column each."""
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
@@ -397,7 +397,7 @@ def _merge_ends(end: When, other: When) -> When:
     return replace(end, names=names, times=np.where(own, end.times, other.times))
 
 
-def _differs(one: When, other: When) -> bool:
+def _differs(one: TimeCandidate, other: TimeCandidate) -> bool:
     """Return whether two time candidates give different demand, beyond a small shift."""
     if one.dates != other.dates:
         return True

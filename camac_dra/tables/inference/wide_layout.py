@@ -16,9 +16,9 @@ import pyarrow as pa
 
 from camac_dra.tables.cells.headings import is_about
 from camac_dra.tables.cells.texts import floats, parts
-from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of, read_lengths, read_moments, respelt
+from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of, parse_durations, parse_timestamps, normalize_notation
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.inference.steps import FEWEST
+from camac_dra.tables.inference.steps import MIN_STEPS
 from camac_dra.tables.inference.time_columns import number_as_date
 from camac_dra.tables.table import Table
 
@@ -31,9 +31,9 @@ _HOURS = r"(?i)^(?:h|he|hr|hour|stunde)?[ _]?(?P<h>\d{1,4})$"
 
 def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
     """Unpivot a table whose headings are times into one row per time; return other tables unchanged."""
-    headings = respelt(pa.array([column.name for column in table.columns]))
+    headings = normalize_notation(pa.array([column.name for column in table.columns]))
     clocks = [(column.values % DAY > 0.0).any() for column in table.columns if column.kind is Kind.TIME]
-    dates = read_moments(headings, day_first=day_first)
+    dates = parse_timestamps(headings, day_first=day_first)
     others = _times_of(headings, numbered=all(clocks) and bool(clocks), dated=bool(clocks))
     weeks = None if clocks or others else _weeks_of(table, headings)
     others = others if weeks is None else (Kind.NUMBER, weeks)
@@ -54,7 +54,7 @@ def with_times_in_rows(table: Table, *, day_first: bool | None = None) -> Table:
         "headings", above, headings.filter(pa.array(across)), kind, _step_starts(values[across], kind)
     )
     if kind is Kind.TIME:
-        times_above.unclear = dates.unclear and read_moments(times_above.texts).unclear
+        times_above.unclear = dates.unclear and parse_timestamps(times_above.texts).unclear
     elif kind is Kind.NUMBER:
         times_above.name = "year" if weeks is None else "week"
     elif kind is Kind.NAME:
@@ -101,7 +101,7 @@ def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind,
     months = np.array([month_of(name) or np.nan for name in headings.to_pylist()])
     if len({*months[np.isfinite(months)]}) == 12 and not dated:
         return Kind.NAME, months
-    lengths = read_lengths(headings)
+    lengths = parse_durations(headings)
     return (Kind.CLOCK, lengths) if np.isfinite(lengths).any() else None
 
 
@@ -116,7 +116,7 @@ def _weeks_of(table: Table, headings: pa.Array) -> np.ndarray | None:
         is_about(one.name, part) for one in table.columns for part in ("time", "day", "hour", "month")
     )
     timed |= any(one.says("week") and np.isnan(week) for one, week in zip(table.columns, weeks, strict=True))
-    return weeks if len(numbers) >= FEWEST and (np.diff(numbers) == 1).all() and not timed else None
+    return weeks if len(numbers) >= MIN_STEPS and (np.diff(numbers) == 1).all() and not timed else None
 
 
 def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyarrow import parquet
 
-from camac_dra.tables.cells.timestamps import is_moment
+from camac_dra.tables.cells.timestamps import is_timestamp_text
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.tabular.limits import check_size
 
@@ -288,7 +288,7 @@ def with_tabs(text: str) -> str:
         starts = [dashes.start() for dashes in re.finditer("-+", lines[1])]
         spans = list(zip(starts, [*starts[1:], None], strict=True))
         return "\n".join("\t".join(line[a:b].strip() for a, b in spans) for line in [lines[0], *lines[2:]])
-    times = {number for number, line in enumerate(lines) if is_moment(line.strip())}
+    times = {number for number, line in enumerate(lines) if is_timestamp_text(line.strip())}
     delimiter = r"\s{2,}" if sum("  " in line.strip() for line in lines) > len(lines) / 2 else r"\s+"
     rows = list[str]()
     time = ""

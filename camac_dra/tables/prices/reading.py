@@ -21,7 +21,7 @@ from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.time_columns import find_time
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
 from camac_dra.tables.io.files import Cells, read_cells, sheets_of
-from camac_dra.tables.options import Columns, Told, day_first
+from camac_dra.tables.options import Columns, RoleOverrides, day_first
 from camac_dra.tables.prices.tariffs import WEEK, find_cycle, with_weekdays_in_rows
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
@@ -143,7 +143,7 @@ def _long_table(cells: Cells, options: PriceOptions) -> Table:
 
 def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _Times:
     """Find the times in ``columns``: dates if possible, then a daily or weekly cycle, then plain numbers."""
-    selection = Told.of(replace(table, roles={}), Columns(time=options.time)).time
+    selection = RoleOverrides.of(replace(table, roles={}), Columns(time=options.time)).time
     columns = [table.column(name) for name in selection] or columns
     when = find_time(columns, selection)
     if when is not None and when.dates:

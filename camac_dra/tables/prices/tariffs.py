@@ -13,8 +13,8 @@ import numpy as np
 import pyarrow as pa
 
 from camac_dra.tables.cells.headings import words
-from camac_dra.tables.cells.timestamps import DAY, HOUR, read_lengths, respelt
-from camac_dra.tables.columns import Column, Kind, of_numbers
+from camac_dra.tables.cells.timestamps import DAY, HOUR, parse_durations, normalize_notation
+from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
 
@@ -70,7 +70,7 @@ def with_weekdays_in_rows(table: Table) -> Table:
     beside = [replace(one, codes=np.tile(one.codes, len(daily))) for one in table.columns if one not in daily]
     codes = np.repeat(np.arange(len(daily)), len(table.lines))
     days = Column("headings", codes, pa.array([one.name for one in daily]))
-    prices = of_numbers("price", np.concatenate([one.rows() for one in daily]))
+    prices = numeric_column("price", np.concatenate([one.rows() for one in daily]))
     return replace(table, columns=[*beside, days, prices], lines=np.tile(table.lines, len(daily)))
 
 
@@ -179,7 +179,7 @@ def _clock(column: Column) -> np.ndarray | None:
 def _seconds(texts: Sequence[str]) -> np.ndarray:
     """Return the seconds since midnight (D,) of texts such as 07:00, 7 pm or 7; NaN for others."""
     clocks = [f"{text}:00" if text.isdecimal() else text for text in texts]
-    return read_lengths(respelt(pa.array(clocks, pa.string())))
+    return parse_durations(normalize_notation(pa.array(clocks, pa.string())))
 
 
 def _ends(column: Column) -> np.ndarray:

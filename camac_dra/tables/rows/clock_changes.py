@@ -21,7 +21,7 @@ _BACK = "Clocks went back on {}: the hour from {} occurs twice, and gets the mea
 _FORWARD = "Clocks went forward on {}: the hour from {} is missing, and gets the mean of its neighbours."
 
 
-def as_if_clocks_had_not_changed(times: np.ndarray) -> np.ndarray | None:
+def remove_clock_shifts(times: np.ndarray) -> np.ndarray | None:
     """Remove daylight saving shifts from times (J,) in seconds; return None if there are no such shifts.
 
     Steps of several hours or days start an hour apart in summer and winter. Steps that divide an hour stay

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.inference.evidence import LOOKED_AT, pairs
+from camac_dra.tables.inference.evidence import SAMPLE_ROWS, pairs
 
 _MIN_READINGS = 100  # needed to recognize a counter
 _FEW_READINGS = 20  # enough if the heading suggests a counter
@@ -24,9 +24,9 @@ def is_counter(values: np.ndarray, times: np.ndarray, series: np.ndarray, *, lik
     A counter keeps rising, and falls only when it is reset to near 0 or slightly corrected. ``likely`` means
     that the heading suggests a counter, which relaxes the thresholds.
     """
-    values = values[:LOOKED_AT]
-    times = times[:LOOKED_AT]
-    series = series[:LOOKED_AT]
+    values = values[:SAMPLE_ROWS]
+    times = times[:SAMPLE_ROWS]
+    series = series[:SAMPLE_ROWS]
     if pairs(pd.factorize(times)[0], series) < 0.8 * len(times):  # a meter shows one value at a time
         return False
     _, before, after = _consecutive_readings(values, times, series)

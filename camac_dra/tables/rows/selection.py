@@ -13,12 +13,12 @@ import pandas as pd
 
 from camac_dra.tables.cells.texts import few
 from camac_dra.tables.cells.timestamps import DAY
-from camac_dra.tables.columns import Column, Kind, measure_different_things
-from camac_dra.tables.inference.durations import durations, limits_in, time_limit
-from camac_dra.tables.inference.evidence import LOOKED_AT, MOST, hardly_repeat, repeats
+from camac_dra.tables.columns import Column, Kind, are_different_metrics
+from camac_dra.tables.inference.durations import infer_durations, limits_in, time_limit
+from camac_dra.tables.inference.evidence import SAMPLE_ROWS, MAX_AMOUNT, hardly_repeat, repeats
 from camac_dra.tables.inference.roles import Roles
-from camac_dra.tables.inference.steps import FEWEST
-from camac_dra.tables.inference.time_columns import When
+from camac_dra.tables.inference.steps import MIN_STEPS
+from camac_dra.tables.inference.time_columns import TimeCandidate
 from camac_dra.tables.rows.counters import increases, is_counter
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
@@ -104,7 +104,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     table.leave_out(far, "a time far from all others in", times)
     usable &= ~far
     table.leave_out(summed := usable & _summary_rows(when, usable), "the time span of a total in", times)
-    rows = Rows(when.times, who, what, amounts, *durations(roles, table.columns), sessions=roles.sessions)
+    rows = Rows(when.times, who, what, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions)
     if rows.lasts is not None and (limit := time_limit(roles, table.columns, rows.lasts, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
@@ -128,7 +128,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
 def _amounts(roles: Roles, table: Table) -> np.ndarray:
     """Return the amounts (J, A), with NaN for cells that are non-numeric, negative or absurdly large."""
     amounts = np.empty((len(table.lines), len(roles.amounts)))
-    of_agents = roles.who is None and not measure_different_things(roles.amounts)
+    of_agents = roles.who is None and not are_different_metrics(roles.amounts)
     for place, column in enumerate(roles.amounts):
         table.refuse_unclear(column)
         values = column.rows()
@@ -136,8 +136,8 @@ def _amounts(roles: Roles, table: Table) -> np.ndarray:
             np.isnan(values) & (column.codes >= 0), "no number in", column, option="--amount COLUMN"
         )
         table.leave_out(values < 0, "a negative", column, option="--amount COLUMN")
-        table.leave_out(values > MOST, f"more than {MOST:g} in", column, option="--amount COLUMN")
-        amounts[:, place] = np.where((values >= 0) & (values <= MOST), values, np.nan)
+        table.leave_out(values > MAX_AMOUNT, f"more than {MAX_AMOUNT:g} in", column, option="--amount COLUMN")
+        amounts[:, place] = np.where((values >= 0) & (values <= MAX_AMOUNT), values, np.nan)
         if of_agents:  # in the unit of the first
             amounts[:, place] *= (column.unit or 1.0) / (roles.amounts[0].unit or 1.0)
     return amounts
@@ -150,7 +150,7 @@ def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
     for place, column in enumerate(roles.amounts):
         for own in kinds:  # some resources may be counters and others not
             read = rows.amounts[:, place], rows.times, rows.who
-            sample = (one[own[:LOOKED_AT]] for one in read)
+            sample = (one[own[:SAMPLE_ROWS]] for one in read)
             if roles.how or is_counter(*sample, likely=column.says("counter")):
                 rows.amounts[own, place] = increases(*(one[own] for one in read))
                 name = roles.what.names()[rows.what[own[0]]] if roles.what else column.name
@@ -178,7 +178,7 @@ def held_until_changed(rows: Rows) -> np.ndarray | None:
 
     A door sensor, for example, reports 1 and then 0. The last row of each series holds for ever (inf).
     """
-    if rows.amounts.shape[1] != 1 or not (rows.amounts[:LOOKED_AT] == 0).mean() > _CHANGE_LOG_SHARE:
+    if rows.amounts.shape[1] != 1 or not (rows.amounts[:SAMPLE_ROWS] == 0).mean() > _CHANGE_LOG_SHARE:
         return None
     order = np.lexsort((rows.times, rows.series()))
     if not hardly_repeat(rows.amounts[order, 0], rows.series()[order]):
@@ -209,7 +209,7 @@ def _duplicate_rows(rows: Rows) -> np.ndarray:
 
 def _time_outliers(times: np.ndarray) -> np.ndarray:
     """Flag the times (J,) that are so far from the rest that they must be typos, such as 2042."""
-    if len(times) < FEWEST:
+    if len(times) < MIN_STEPS:
         return np.zeros(len(times), bool)
     ordered = np.sort(times)
     trimmed = max(1, int(_MAX_WRONG_SHARE * len(times)))
@@ -221,7 +221,7 @@ def _time_outliers(times: np.ndarray) -> np.ndarray:
     return (times < first) | (times > last)
 
 
-def _summary_rows(when: When, usable: np.ndarray) -> np.ndarray:
+def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
     """Flag the rows (J,) that span most of a table whose other rows all have the same duration."""
     if when.lasts is None or not usable.any():
         return np.zeros(len(usable), bool)
@@ -236,7 +236,7 @@ def _summary_rows(when: When, usable: np.ndarray) -> np.ndarray:
     )
 
 
-def largest(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, float]]:
+def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, dict[str, float]]:
     """Return the maximum of a quota column, by agent and resource.
 
     Raises:
