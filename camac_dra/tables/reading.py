@@ -126,11 +126,11 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     _check_shape(table.name, shape, roles, stepped=choice.seconds is not None and grid.form is not Form.STEPS)
     amounts, number = _aggregate(grid, rows, places, shape)
     all_names = agents, resources
-    wide = roles.who is None and len(roles.amounts) > 1 and not (rows.counted or rows.written_on_change)
-    if wide and roles.what is None and roles.how != "sum" and grid.form in (Form.STEPS, Form.LEVELS):
+    wide = roles.agent is None and len(roles.amounts) > 1 and not (rows.counted or rows.written_on_change)
+    if wide and roles.resource is None and roles.how != "sum" and grid.form in (Form.STEPS, Form.LEVELS):
         table.notes += fill_missing(grid, amounts, number)
     agents, amounts = _without_sum(agents, amounts, table.notes)
-    if roles.what is not None:
+    if roles.resource is not None:
         resources, amounts = _without_sum(resources, amounts.swapaxes(1, 2), table.notes)
         amounts = amounts.swapaxes(1, 2)
     if grid.form is Form.JOBS and not overrides.amounts:
@@ -180,7 +180,7 @@ def _renumbered(
     """Map indices into ``names`` to the demand's agent and resource indices; removed totals map to -1."""
     agents = pd.Index(demand.agents).get_indexer(pd.Index(names[0]))
     resources = pd.Index(demand.resources).get_indexer(pd.Index(names[1]))
-    return [(agents[who], resources[what]) for who, what in cells]
+    return [(agents[agent], resources[resource]) for agent, resource in cells]
 
 
 def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
@@ -200,11 +200,11 @@ def _apply_kind_and_quota(
     parts = dict[str, tuple[str, str]]()
     if kind is not None:
         roles.unused.pop(kind.name, None)
-        roles.who = roles.who or kind
+        roles.agent = roles.agent or kind
     quotas = read_quota_column(roles, table, table.column(overrides.quota)) if overrides.quota else {}
-    if roles.who is not None and kind is not None and roles.who is not kind:
-        roles.who, parts = joined(roles.who, kind)
-    _check_agents(table.name, [roles.who] if roles.who else [])
+    if roles.agent is not None and kind is not None and roles.agent is not kind:
+        roles.agent, parts = joined(roles.agent, kind)
+    _check_agents(table.name, [roles.agent] if roles.agent else [])
     return quotas, parts
 
 
@@ -240,16 +240,16 @@ def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, steppe
 def _cells_of(roles: Roles, rows: Rows) -> tuple[list[str], list[str], list[tuple[Any, Any]]]:
     """Return the agents, the resources, and each row's (J,) agent and resource index per amount column."""
     names = [column.name for column in roles.amounts]
-    if roles.who is None and roles.what is None:
+    if roles.agent is None and roles.resource is None:
         agents, resources, places = split_headings(names)
         if len(resources) == 1 and are_different_metrics(roles.amounts):
             return ["all"], names, [(0, n) for n in range(len(names))]
         return agents, resources, places
-    who, agents = _sorted_names(roles.who, rows.who) if roles.who else (rows.who, ["all"])
-    if roles.what is None:
-        return agents, names, [(who, n) for n in range(len(names))]
-    what, resources = _sorted_names(roles.what, rows.what)
-    return agents, resources, [(who, what)]
+    agent, agents = _sorted_names(roles.agent, rows.agent) if roles.agent else (rows.agent, ["all"])
+    if roles.resource is None:
+        return agents, names, [(agent, n) for n in range(len(names))]
+    resource, resources = _sorted_names(roles.resource, rows.resource)
+    return agents, resources, [(agent, resource)]
 
 
 def _sorted_names(column: Column, codes: np.ndarray) -> tuple[np.ndarray, list[str]]:
@@ -266,8 +266,8 @@ def _count_steps(grid: Grid, rows: Rows) -> int:
     """Return the number of steps, extended until the last job ends if that adds only a few."""
     places = grid.places(rows.times)
     count = int(places.max()) + 1
-    if grid.form in LASTING and rows.lasts is not None:
-        held = int(np.ceil((places + rows.lasts / grid.step).max() - 1e-3))
+    if grid.form in LASTING and rows.durations is not None:
+        held = int(np.ceil((places + rows.durations / grid.step).max() - 1e-3))
         return max(count, held) if held <= count * (1 + _TAIL) else count
     return count
 
@@ -284,12 +284,12 @@ def _aggregate(
         """Add values (J, A) to their steps (J,), ignoring steps beyond the end."""
         for start, (column, indices) in product(range(0, len(at), _BLOCK), enumerate(cells)):
             block = slice(start, start + _BLOCK)
-            who, what = (np.broadcast_to(index, at.shape)[block] for index in indices)
-            cell = (at[block].astype(np.int64) * shape[1] + who) * shape[2] + what
+            agent, resource = (np.broadcast_to(index, at.shape)[block] for index in indices)
+            cell = (at[block].astype(np.int64) * shape[1] + agent) * shape[2] + resource
             here = np.isfinite(rows.amounts[block, column]) & (at[block] < shape[0])
             np.add.at(total.reshape(-1), cell[here], values[block, column][here].astype(total.dtype))
 
-    if rows.lasts is None or grid.form not in LASTING:
+    if rows.durations is None or grid.form not in LASTING:
         add(amounts, place, rows.amounts)
         counts = np.ones(rows.amounts.shape, bool)
         if grid.form is Form.LEVELS:  # parts of an agent that are read at the same time add up
@@ -298,7 +298,7 @@ def _aggregate(
         if grid.form is Form.LEVELS:
             amounts = _means(amounts, number, len(amounts) if rows.written_on_change else _MAX_FILLED_STEPS)
         return amounts, number
-    for at, sign in ((place, 1.0), (place + rows.lasts / grid.step, -1.0)):
+    for at, sign in ((place, 1.0), (place + rows.durations / grid.step, -1.0)):
         part = (at % 1.0)[:, None]
         add(amounts, at, sign * (1.0 - part) * rows.amounts)
         add(amounts, at + 1.0, sign * part * rows.amounts)
@@ -353,9 +353,9 @@ def _near_total_notes(names: list[str], amounts: np.ndarray) -> list[str]:
 
 def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
     """Return a note about rows that last beyond the last of ``count`` steps."""
-    if grid.form not in LASTING or rows.lasts is None:
+    if grid.form not in LASTING or rows.durations is None:
         return []
-    ends = rows.times + rows.lasts
+    ends = rows.times + rows.durations
     beyond = (grid.places(ends) - count).clip(0.0) * grid.step
     cut = (beyond > 0.0) & (ends > rows.times.max() + 1.001 * grid.step)  # rows without an end stop there
     values = np.nan_to_num(rows.amounts[:, 0])
@@ -364,7 +364,7 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
     prefix = (
         f"{cut.sum():,} of {len(cut):,} rows {'lasts' if cut.sum() == 1 else 'last'} beyond the last start"
     )
-    return [f"{prefix}, where the steps end: {lost / (values @ rows.lasts):.1%} of the demand is cut off."]
+    return [f"{prefix}, where the steps end: {lost / (values @ rows.durations):.1%} of the demand is cut off."]
 
 
 def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:

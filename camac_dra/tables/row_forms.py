@@ -67,12 +67,12 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
         grid.form = Form.LEVELS
     elif grid.form is Form.LEVELS and (used_up or roles.how or _are_regular_jobs(rows, roles)):
         grid.form = Form.EVENTS
-    states = rows.lasts is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
-    if states and (lasts := held_until_changed(rows)) is not None:
+    states = rows.durations is None and not roles.how and not any(adds_up(one.name) for one in roles.amounts)
+    if states and (durations := held_until_changed(rows)) is not None:
         notes.append("Rows record changes: each amount holds until the next row.")
         grid.form = Form.JOBS
-        rows.lasts = np.minimum(lasts, rows.times.max() + grid.step - rows.times)
-    elif rows.lasts is not None and grid.form is not Form.LEVELS:
+        rows.durations = np.minimum(durations, rows.times.max() + grid.step - rows.times)
+    elif rows.durations is not None and grid.form is not Form.LEVELS:
         if are_held(roles) and not rows.sessions:
             _treat_as_jobs(grid, rows, roles, notes, however_short=choice.made)
         elif _are_spread(grid, rows):
@@ -81,16 +81,16 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
 
 def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
     """Whether rows that come as evenly as readings have a duration that is not just their interval."""
-    if rows.lasts is None or not np.isfinite(rows.lasts).any():
+    if rows.durations is None or not np.isfinite(rows.durations).any():
         return False
     gaps = gaps_within(rows.times, rows.series())
     gap = np.median(gaps) if len(gaps) else 0.0
     if not roles.when.says("start"):  # only a runtime is evidence then, and not an uptime counter
-        lasts = rows.lasts[np.lexsort((rows.times, rows.series()))]
-        counts_up = np.isclose(np.diff(lasts), gap, rtol=_ONE_STEP).mean() > 0.5
+        durations = rows.durations[np.lexsort((rows.times, rows.series()))]
+        counts_up = np.isclose(np.diff(durations), gap, rtol=_ONE_STEP).mean() > 0.5
         if counts_up or rows.end == roles.when.end or not _names_held_units(roles):
             return False
-    usual = np.median(rows.lasts[np.isfinite(rows.lasts)])
+    usual = np.median(rows.durations[np.isfinite(rows.durations)])
     back_to_back = np.isclose(usual, gap, rtol=_ONE_STEP)
     return bool(usual > 0.0 and (is_submission(roles.when.names[0]) or not back_to_back))
 
@@ -102,7 +102,7 @@ def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
     if dates and (months := numbered_months(rows.times, rows.series())) is not None:
         notes.append("There is a step for each month; they are numbered.")
         rows.times = months - months.min()
-        rows.lasts = None
+        rows.durations = None
         dates = False
     elif dates and (steady := remove_clock_shifts(rows.times)) is not None:
         notes.append("Clocks changed for daylight saving: times are shifted to keep the steps even.")
@@ -124,8 +124,8 @@ def _grid_of(rows: Rows, roles: Roles, notes: list[str]) -> Grid:
 
 def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, however_short: bool) -> None:
     """Treat rows as jobs, unless each lasts exactly one step, or they have no size and are very short."""
-    lasts = np.zeros(0) if rows.lasts is None else rows.lasts
-    steps = lasts[np.isfinite(lasts)] / grid.step
+    durations = np.zeros(0) if rows.durations is None else rows.durations
+    steps = durations[np.isfinite(durations)] / grid.step
     if not len(steps) or not steps.any():
         return
     one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
@@ -136,8 +136,8 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
         if grid.form is Form.STEPS and np.median(steps) > 0:
             grid.divide(int(np.clip(np.ceil(1.0 / np.median(steps) - 1e-6), 1, _MAX_SUBSTEPS)))
         grid.form = Form.JOBS
-        rows.lasts = _resolve_open_ends(rows, grid.step, notes)
-        _to_sizes(rows, roles, rows.lasts * roles.when.unit, notes)
+        rows.durations = _resolve_open_ends(rows, grid.step, notes)
+        _to_sizes(rows, roles, rows.durations * roles.when.unit, notes)
 
 
 def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -> None:
@@ -150,7 +150,7 @@ def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -
 
 def _are_spread(grid: Grid, rows: Rows) -> bool:
     """Whether amounts are used up from each row's start to its end, which is not just one step."""
-    steps = np.zeros(0) if rows.lasts is None else rows.lasts / grid.step
+    steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     known = steps[np.isfinite(steps)]
     if rows.counted or (rows.sessions and not (len(known) and np.median(known) > 0.0)):
         return False
@@ -161,12 +161,12 @@ def _are_spread(grid: Grid, rows: Rows) -> bool:
 
 def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
     """Spread each row's consumption evenly from its start to its end."""
-    steps = np.zeros(0) if rows.lasts is None else rows.lasts / grid.step
+    steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     if unknown := int((~np.isfinite(steps)).sum()):
         end = few(map(repr, rows.end), " and ")
         notes.append(f"Rows without a usable end in {end} count at their start: {unknown:,}.")
     steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
-    rows.lasts = steps * grid.step
+    rows.durations = steps * grid.step
     rows.amounts = rows.amounts / steps[:, None]
 
 
@@ -176,11 +176,11 @@ def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
     A running job must have started recently. If most rows without an end are long overdue, all such rows are
     treated as cancelled.
     """
-    lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
-    unknown = np.isnan(lasts)
-    running = np.isinf(lasts)
+    durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
+    unknown = np.isnan(durations)
+    running = np.isinf(durations)
     left = rows.times.max() + step - rows.times
-    overdue = running & (left > _OVERDUE * lasts[np.isfinite(lasts)].max())
+    overdue = running & (left > _OVERDUE * durations[np.isfinite(durations)].max())
     cancelled = running & (overdue.sum() > max(_MAX_STRAYS, running.sum() / 2))
     running &= ~cancelled
     for affected, description in (
@@ -190,11 +190,11 @@ def _resolve_open_ends(rows: Rows, step: float, notes: list[str]) -> np.ndarray:
             "no end, most of them long overdue: they are taken as cancelled and hold no units. "
             f"--amount {ROWS} counts every request instead",
         ),
-        (lasts == 0.0, "no runtime, like a job that never started: no units are held"),
+        (durations == 0.0, "no runtime, like a job that never started: no units are held"),
         (unknown, "a missing or negative duration: no units are held"),
     ):
         if number := int(affected.sum()):
             notes.append(
                 f"{number:,} of {len(affected):,} rows {'has' if number == 1 else 'have'} {description}."
             )
-    return np.where(running, left, np.nan_to_num(lasts, posinf=0.0))
+    return np.where(running, left, np.nan_to_num(durations, posinf=0.0))

@@ -116,16 +116,16 @@ def _choose_step(grid: Grid, rows: Rows, deadlines: Sequence[float], roles: Role
 
 def _session_step(grid: Grid, rows: Rows, unit: float) -> float:
     """Return the longest step, in seconds, that nearly all sessions fill; inf if rows are not sessions."""
-    if grid.form is not Form.SPREAD or not rows.sessions or rows.lasts is None:
+    if grid.form is not Form.SPREAD or not rows.sessions or rows.durations is None:
         return math.inf
-    lasts = rows.lasts[np.isfinite(rows.lasts) & (rows.lasts > 0.0)]
-    return max(unit * float(np.quantile(lasts, _SHORT)) / 2.0, 60.0)
+    durations = rows.durations[np.isfinite(rows.durations) & (rows.durations > 0.0)]
+    return max(unit * float(np.quantile(durations, _SHORT)) / 2.0, 60.0)
 
 
 def _max_steps(form: Form, roles: Roles) -> float:
     """Return the largest number of steps that keeps planning fast; each resource is simulated separately."""
-    resources = roles.what.distinct if roles.what else len(roles.amounts) if roles.who else 1
-    series = math.prod(one.distinct for one in (roles.who, roles.what) if one) * len(roles.amounts)
+    resources = roles.resource.distinct if roles.resource else len(roles.amounts) if roles.agent else 1
+    series = math.prod(one.distinct for one in (roles.agent, roles.resource) if one) * len(roles.amounts)
     steps = _MAX_JOB_STEPS if form is Form.JOBS else _MAX_STEPS
     return min(steps / resources, _MAX_CELLS / series)
 

@@ -21,13 +21,13 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
     """Return a line for each role, with its columns and their content. ``end`` names the duration columns."""
     lines = [
         ("when", few(roles.when.names, " and "), _when(demand, roles, end)),
-        ("who", roles.who.name if roles.who else "each column", _agents(demand)),
+        ("who", roles.agent.name if roles.agent else "each column", _agents(demand)),
     ]
     if len(demand.agents) > 1:
-        lines.append(("", "", _OTHER_COLUMN if roles.who else _FEWER_COLUMNS))
+        lines.append(("", "", _OTHER_COLUMN if roles.agent else _FEWER_COLUMNS))
     if len(demand.resources) > 1:
         lines.append(
-            ("what", roles.what.name if roles.what else "each column", few(demand.resources, most=_LISTED))
+            ("what", roles.resource.name if roles.resource else "each column", few(demand.resources, most=_LISTED))
         )
     means = demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
     mean = few(map(_rounded, means), "; ")  # commas separate thousands

@@ -191,7 +191,7 @@ def split_headings(columns: list[str]) -> tuple[list[str], list[str], list[tuple
             complete = len(set(pairs)) == len(columns) == len(agents) * len(resources)
             topic = "quantity" if len(resources) > 1 else "held"
             if complete and len(agents) > 1 and all(says(one, topic) for one in resources):
-                places = [(agents.index(who), resources.index(what)) for who, what in pairs]
+                places = [(agents.index(agent), resources.index(resource)) for agent, resource in pairs]
                 candidates.append((agents, resources, places))
     unsplit = (columns, ["units"], [(number, 0) for number in range(len(columns))])
     return min(candidates, key=lambda one: len(one[1]), default=unsplit)

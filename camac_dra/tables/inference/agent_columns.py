@@ -107,16 +107,16 @@ class AgentColumns:
         # None if the rows are events.
         self.key = sample.key(sorted(candidates, key=lambda one: (-self._scores[one], one.name)))
 
-    def who(self) -> tuple[Column | None, Column | None]:
+    def agent(self) -> tuple[Column | None, Column | None]:
         """Return the best agent column, and the runner-up if it is a close call."""
         candidates = [
             one for one in self._names if one.name != self._overrides.resource and not self.lists_resources(one)
         ]
         return _best({one: self._scores[one] + self._relation_score(one) for one in candidates})
 
-    def what(self, who: Column | None) -> tuple[Column | None, Column | None]:
+    def resource(self, agent: Column | None) -> tuple[Column | None, Column | None]:
         """Return the best resource column, and the runner-up if it is a close call."""
-        return _best({one: self._resource_score(one, who) for one in self._names if one is not who})
+        return _best({one: self._resource_score(one, agent) for one in self._names if one is not agent})
 
     def lists_resources(self, column: Column) -> bool:
         """Whether a column plainly lists units or resources, such as kWh and m3, or CPU and memory."""
@@ -163,20 +163,20 @@ class AgentColumns:
         numbers = [one for one in numbers if not (one.whole and one.distinct > 0.9 * len(one.codes))]
         return column.distinct <= _MAX_RANGE_LABELS and any(are_ranges(one, column) for one in numbers)
 
-    def _resource_score(self, column: Column, who: Column | None) -> float:
+    def _resource_score(self, column: Column, agent: Column | None) -> float:
         """Score a column as the resource column, given the agent column."""
         name = column.name
         key = self.key or []
         if column.kind is not Kind.NAME or column.distinct > min(_MAX_RESOURCES, 0.5 * len(column.codes)):
             return _EXCLUDED
         if np.count_nonzero(_rows_per_value(column) > 1) < 2:  # any others are typing errors
-            return _SINGLE_NAME_SCORE if who and re.search("(?i)res+ource(?!.?group)", name) else _EXCLUDED
+            return _SINGLE_NAME_SCORE if agent and re.search("(?i)res+ource(?!.?group)", name) else _EXCLUDED
         plain = self.lists_resources(column)
         if (
             column.filled < _MIN_RESOURCE_FILLED
             or _is_flag(column)
             or self.sample.is_calendar(column)
-            or not (who or plain)
+            or not (agent or plain)
         ):
             return _EXCLUDED
         if column not in key and share(column.texts, _GRADES) == 1.0:
@@ -191,9 +191,9 @@ class AgentColumns:
             self.key is None and is_about(name, "type") and not _is_type_of_thing(name)
         )
         score -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.says, ("about", "person", "length")))
-        if who is not None and who.distinct > 1:
-            score += _SHARED_KEY_BONUS * (who in key and column in key)
-            score -= _AGENT_PROPERTY_PENALTY * (determines(column, who) or determines(who, column))
+        if agent is not None and agent.distinct > 1:
+            score += _SHARED_KEY_BONUS * (agent in key and column in key)
+            score -= _AGENT_PROPERTY_PENALTY * (determines(column, agent) or determines(agent, column))
         return score - _PENALTY_PER_RESOURCE * column.distinct - _LONG_RESOURCE_PENALTY * _is_long(column)
 
 

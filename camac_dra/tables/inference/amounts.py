@@ -76,11 +76,11 @@ class Amounts:
     """
 
     def __init__(
-        self, sample: Sample, numbers: Sequence[Column], who: Column | None, *, readings: bool
+        self, sample: Sample, numbers: Sequence[Column], agent: Column | None, *, readings: bool
     ) -> None:
         self.readings = readings
-        self.wide = readings and who is None  # whether the columns may be agents
-        self.ranks = {column: rank_of(column, sample, who, readings=readings) for column in numbers}
+        self.wide = readings and agent is None  # whether the columns may be agents
+        self.ranks = {column: rank_of(column, sample, agent, readings=readings) for column in numbers}
         self._confirmed = set[Column]()  # parts of a total, and columns named after agent and resource
         self._compare_headings()
         self._compare_factors()
@@ -90,7 +90,7 @@ class Amounts:
             self._drop_means()
             self._drop_conversions()
         if (
-            who is None
+            agent is None
             and 0 < len(numbers) < _MAX_SUM_COLUMNS
             and len(split_headings([one.name for one in numbers])[1]) > 1
         ):

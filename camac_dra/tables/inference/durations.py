@@ -37,7 +37,7 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
     """
     when = roles.when
     if not (are_held(roles) or roles.sessions):
-        return (when.lasts, when.end) if roles.ends else (None, ())
+        return (when.durations, when.end) if roles.ends else (None, ())
     lengths = [
         one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _MIN_FILLED
     ]
@@ -49,12 +49,12 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
         and not (len(when.names) > 1 and _is_time_of_day(one))
     ]
     run = [column for column in lengths if column.says("run")]
-    if when.lasts is not None:
+    if when.durations is not None:
         clocks = when.end[:1] == when.names[:1]  # two times of day do not say how many days lie between them
         queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
         lengths = run if clocks or (queued and not roles.ends) else []
         if queued and waits and not run:
-            ran = when.lasts - np.nan_to_num(_in_seconds(waits[0], when.unit)) / when.unit
+            ran = when.durations - np.nan_to_num(_in_seconds(waits[0], when.unit)) / when.unit
             return np.where(ran < 0.0, np.nan, ran), [f"{when.end[0]} - {when.names[0]} - {waits[0].name}"]
     elif roles.readings:
         lengths = [one for one in run if not one.says("statistic")]  # not the average length of stay
@@ -62,22 +62,22 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
         return _in_seconds(column, DAY if in_days else when.unit) / when.unit, [column.name]
-    if when.lasts is None and (elapsed := _from_cpu_time(columns)) is not None:
+    if when.durations is None and (elapsed := _from_cpu_time(columns)) is not None:
         return elapsed[0] / when.unit, elapsed[1]
-    return when.lasts, when.end
+    return when.durations, when.end
 
 
 def time_limit(
-    roles: Roles, columns: Sequence[Column], lasts: np.ndarray, used: Sequence[str]
+    roles: Roles, columns: Sequence[Column], durations: np.ndarray, used: Sequence[str]
 ) -> Column | None:
     """Return the column of requested times, if there is one that the runtimes ``lasts`` (J,) stay within."""
-    ran = np.isfinite(lasts) & (lasts > 0.0)
+    ran = np.isfinite(durations) & (durations > 0.0)
     for column in columns:
         if column.name in used or not _names_time_limit(column):
             continue
         limits = limits_in(column, roles)
         known = ran & (limits > 0.0)
-        within = lasts[known] <= limits[known] + _GRACE / roles.when.unit
+        within = durations[known] <= limits[known] + _GRACE / roles.when.unit
         if within.sum() > _MIN_WITHIN_LIMIT_SHARE * max(len(within), ran.sum() / 2):
             return column
     return None

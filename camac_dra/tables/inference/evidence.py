@@ -65,11 +65,11 @@ def rises(values: np.ndarray) -> bool:
     return len(steps) > _FEW_ROWS and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
 
 
-def durations_vary(lasts: np.ndarray | None) -> bool:
+def durations_vary(durations: np.ndarray | None) -> bool:
     """Whether durations (J,) differ, as those of jobs do and those of metering periods do not."""
-    if lasts is None or not np.isfinite(lasts).any():
+    if durations is None or not np.isfinite(durations).any():
         return False
-    low, high = np.quantile(lasts[np.isfinite(lasts)], [0.2, 0.8])
+    low, high = np.quantile(durations[np.isfinite(durations)], [0.2, 0.8])
     return bool(high > 1.2 * low)
 
 
@@ -123,12 +123,12 @@ class Sample:
 
     columns: list[Column]
     times: np.ndarray  # (J,)
-    lasts: np.ndarray | None  # (J,)
+    durations: np.ndarray | None  # (J,)
     dates: bool
 
     @classmethod
     def of(
-        cls, columns: Sequence[Column], times: np.ndarray, lasts: np.ndarray | None, *, dates: bool
+        cls, columns: Sequence[Column], times: np.ndarray, durations: np.ndarray | None, *, dates: bool
     ) -> Sample:
         """Draw a sample that includes either all or none of the rows of each timestamp."""
         rows = np.argsort(times, kind="stable")[: np.isfinite(times).sum()]
@@ -140,7 +140,7 @@ class Sample:
             last = np.searchsorted(ordered, ordered[begins + size - 1], "right")
             rows = rows[np.unique(np.concatenate([*map(np.arange, first, last)]))]
         sampled = [one for column in columns if (one := column.only(rows)).distinct]
-        return cls(sampled, times[rows], None if lasts is None else lasts[rows], dates)
+        return cls(sampled, times[rows], None if durations is None else durations[rows], dates)
 
     @cached_property
     def instants(self) -> np.ndarray:
@@ -151,15 +151,15 @@ class Sample:
     def has_durations(self) -> bool:
         """Whether rows have an end, or some column may hold their duration."""
         lengths = (one.kind in (Kind.CLOCK, Kind.LENGTH) or one.says("length") for one in self.columns)
-        return self.lasts is not None or any(lengths)
+        return self.durations is not None or any(lengths)
 
     @cached_property
     def are_periods(self) -> bool:
         """Whether each row begins where the one before ends, or on the next day, as bills do."""
-        if self.lasts is None or not self.dates or len(self.times) <= _FEW_ROWS or (self.times % DAY).any():
+        if self.durations is None or not self.dates or len(self.times) <= _FEW_ROWS or (self.times % DAY).any():
             return False
-        apart = np.diff(self.times) - self.lasts[:-1]
-        return bool(((self.lasts[:-1] > DAY) & (apart >= 0) & (apart <= DAY)).mean() > _REGULAR)
+        apart = np.diff(self.times) - self.durations[:-1]
+        return bool(((self.durations[:-1] > DAY) & (apart >= 0) & (apart <= DAY)).mean() > _REGULAR)
 
     @cached_property
     def even(self) -> bool:

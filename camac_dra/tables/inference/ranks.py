@@ -50,9 +50,9 @@ ZERO = Rank(0.0, "always 0")
 NEGATIVE = Rank(0.0, "often negative")
 
 
-def rank_of(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank:
+def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank:
     """Return the rank of a column of a sample, given the column of agents and the kind of rows."""
-    if (excluded := _ruled_out(column, sample, who, readings=readings)) is not None:
+    if (excluded := _ruled_out(column, sample, agent, readings=readings)) is not None:
         return excluded
     rank = by_heading(column)
     if rank.why == DURATION.why and rises(column.rows()):
@@ -64,7 +64,7 @@ def rank_of(column: Column, sample: Sample, who: Column | None, *, readings: boo
         return HELD if sample.has_durations and not readings else rank  # jobs may all be of one size
     if rank.points < UNKNOWN.points or (readings and len(sample.columns) > MAX_COMPARED):
         return rank
-    why = _doubt(column, sample, who, readings=readings, named=rank != UNKNOWN)
+    why = _doubt(column, sample, agent, readings=readings, named=rank != UNKNOWN)
     why = why or (_doubt_if_unnamed(column, sample, readings=readings) if rank == UNKNOWN else "")
     return Rank(rank.points - DOUBT_PENALTY, why) if why else rank
 
@@ -113,7 +113,7 @@ def _without_quantity(column: Column) -> Rank | None:
     )
 
 
-def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: bool) -> Rank | None:
+def _ruled_out(column: Column, sample: Sample, agent: Column | None, *, readings: bool) -> Rank | None:
     """Return the rank of a column whose cells cannot be demand; None if they can."""
     values = column.rows()
     alone = len(sample.columns) == 1
@@ -133,12 +133,12 @@ def _ruled_out(column: Column, sample: Sample, who: Column | None, *, readings: 
         return CALENDAR
     if not named and not (alone and readings) and _is_row_number(column):
         return ROW_NUMBER
-    if not named and (who is not None or not readings) and _is_serial_number(column):
+    if not named and (agent is not None or not readings) and _is_serial_number(column):
         return Rank(ROW_NUMBER.points, "a serial number")
     other = number_as_date(column) if sample.dates else None
     if other and abs(np.nanmedian(other.times) - np.median(sample.times)) < 30 * DAY:
         return Rank(0.0, "another time")
-    return Rank(0.0, DURATION.why) if _are_durations(values, sample.lasts) else None
+    return Rank(0.0, DURATION.why) if _are_durations(values, sample.durations) else None
 
 
 def _is_row_number(column: Column) -> bool:
@@ -157,26 +157,26 @@ def _is_serial_number(column: Column) -> bool:
     return bool(len(changes) and (changes == 1).mean() >= 0.9)
 
 
-def _are_durations(values: np.ndarray, lasts: np.ndarray | None) -> bool:
+def _are_durations(values: np.ndarray, durations: np.ndarray | None) -> bool:
     """Return whether values (J,) equal the rows' durations (J,) in seconds, minutes, hours or days."""
-    if lasts is None:
+    if durations is None:
         return False
-    known = np.isfinite(lasts) & (lasts > 0) & (values > 0)
+    known = np.isfinite(durations) & (durations > 0) & (values > 0)
     own = values[known]
-    lasts = lasts[known]
+    durations = durations[known]
     return len(np.unique(own)) > _FEW_VALUES and any(
-        (np.abs(own * unit - lasts) <= 1.0 + 0.01 * lasts).mean() > 0.9 for unit in (1.0, 60.0, HOUR, DAY)
+        (np.abs(own * unit - durations) <= 1.0 + 0.01 * durations).mean() > 0.9 for unit in (1.0, 60.0, HOUR, DAY)
     )
 
 
-def _doubt(column: Column, sample: Sample, who: Column | None, *, readings: bool, named: bool) -> str:
+def _doubt(column: Column, sample: Sample, agent: Column | None, *, readings: bool, named: bool) -> str:
     """Return the reason why a column's values do not look like demand, or "" if they do."""
     values = column.rows()
     if column.distinct == 1:
         return "the same everywhere"
-    if who is not None and determines(who, column) and (column.unit is None or column.says("total")):
+    if agent is not None and determines(agent, column) and (column.unit is None or column.says("total")):
         return "a code" if column.whole and not named else "the same in all rows of one agent"
-    if who is not None and is_determined_by(column.codes, sample.instants):
+    if agent is not None and is_determined_by(column.codes, sample.instants):
         return "the same for all agents at each time"
     if not readings:
         return "mostly empty or 0" if (values > 0).mean() < 0.5 else ""

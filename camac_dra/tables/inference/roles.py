@@ -63,8 +63,8 @@ class Roles:
     """The role of each column, and the reasons why other columns are not used."""
 
     when: TimeCandidate
-    who: Column | None = None  # None: each column of amounts is an agent, or there is only one
-    what: Column | None = None  # None: each column of amounts is a resource, or there is only one
+    agent: Column | None = None  # None: each column of amounts is an agent, or there is only one
+    resource: Column | None = None  # None: each column of amounts is a resource, or there is only one
     amounts: list[Column] = field(default_factory=list)
     readings: bool = False  # whether rows are readings rather than events
     how: str = ""  # the aggregation that the user requested: sum, mean, increase or held
@@ -87,12 +87,12 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     roles.ends = any(name in overrides.time and name not in when.names for name in when.end)
     taken = {*when.names, *when.end, *overrides.others}
     sample = Sample.of(
-        [one for one in table.columns if one.name not in taken], when.times, when.lasts, dates=when.dates
+        [one for one in table.columns if one.name not in taken], when.times, when.durations, dates=when.dates
     )
     candidates = AgentColumns(sample, overrides)
     _choose_agent_and_resource(roles, candidates, overrides)
     numbers = [
-        one for one in sample.columns if one.kind is Kind.NUMBER and one not in (roles.who, roles.what)
+        one for one in sample.columns if one.kind is Kind.NUMBER and one not in (roles.agent, roles.resource)
     ]
     numbers = [
         one
@@ -101,11 +101,11 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     ]
     confidence = _readings_confidence(sample, roles, numbers, keyed=candidates.key is not None)
     roles.readings = confidence > 0.5 or overrides.how == FREE
-    amounts = Amounts(sample, numbers, roles.who, readings=roles.readings)
+    amounts = Amounts(sample, numbers, roles.agent, readings=roles.readings)
     names = _choose_amounts(roles, amounts, overrides, sample)
     if overrides.amounts and not (names or roles.how or roles.ends):
         roles.how = "sum"  # --amount rows counts requests; held:rows holds them
-    if roles.what and overrides.resource is None and not names and not candidates.lists_resources(roles.what):
+    if roles.resource and overrides.resource is None and not names and not candidates.lists_resources(roles.resource):
         _drop_resource(roles)  # the kind of an event is not a resource
     gauges = bool(names) and all(says(name, "gauge") and not says(name, "held") for name in names)
     unsure = abs(confidence - 0.5) < _UNSURE_MARGIN or (
@@ -120,8 +120,8 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
 def _apply_to_table(roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts) -> Roles:
     """Replace the sample's columns in ``roles`` with the full ones, and record why the others are unused."""
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
-    roles.who = roles.who and table.column(roles.who.name)
-    roles.what = roles.what and table.column(roles.what.name)
+    roles.agent = roles.agent and table.column(roles.agent.name)
+    roles.resource = roles.resource and table.column(roles.resource.name)
     roles.amounts = [table.column(name) for name in names] or [_implicit_amounts(table, rest, overrides, amounts)]
     roles.counts_rows = not names and roles.amounts[0].distinct == 1
     roles.readings &= bool(names)
@@ -137,7 +137,7 @@ def _apply_to_table(roles: Roles, table: Table, overrides: RoleOverrides, names:
             roles.close.setdefault("amount", (first.name, f"{FREE}:{first.name}"))
     if not overrides.amounts:
         _take_metered(roles)
-    for column in filter(None, (roles.who, roles.what, *roles.amounts)):
+    for column in filter(None, (roles.agent, roles.resource, *roles.amounts)):
         roles.unused.pop(column.name, None)
     if "amount" in roles.close:
         best, other = roles.close["amount"]
@@ -199,18 +199,18 @@ def _has_unparsed_times(column: Column) -> bool:
 def _choose_agent_and_resource(roles: Roles, candidates: AgentColumns, overrides: RoleOverrides) -> None:
     """Set the columns of agents and resources, and note close calls."""
     by_name = {column.name: column for column in candidates.sample.columns}
-    roles.who, other = candidates.who() if overrides.agent is None else (by_name.get(overrides.agent), None)
-    if roles.who and other:
-        roles.close["agent"] = roles.who.name, other.name
-    roles.what, other = (
-        candidates.what(roles.who) if overrides.resource is None else (by_name.get(overrides.resource), None)
+    roles.agent, other = candidates.agent() if overrides.agent is None else (by_name.get(overrides.agent), None)
+    if roles.agent and other:
+        roles.close["agent"] = roles.agent.name, other.name
+    roles.resource, other = (
+        candidates.resource(roles.agent) if overrides.resource is None else (by_name.get(overrides.resource), None)
     )
-    if roles.what and other:
-        roles.close["resource"] = roles.what.name, other.name
+    if roles.resource and other:
+        roles.close["resource"] = roles.resource.name, other.name
 
 
 def _drop_resource(roles: Roles) -> None:
-    roles.what = None
+    roles.resource = None
     roles.close.pop("resource", None)
 
 
@@ -221,15 +221,15 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     intervals, or if their values are levels.
     """
     series = combined(
-        np.zeros(len(sample.times), int), *(one.codes for one in (roles.who, roles.what) if one)
+        np.zeros(len(sample.times), int), *(one.codes for one in (roles.agent, roles.resource) if one)
     )
-    if durations_vary(sample.lasts):  # a later time that is not called an end may say when a reading was fetched
+    if durations_vary(sample.durations):  # a later time that is not called an end may say when a reading was fetched
         when = roles.when
         ends = roles.ends or not when.end or when.says("start") or any(says(one, "end") for one in when.end)
         return float(
             not ends
             and bool(numbers)
-            and _levels_confidence(sample, roles.who, numbers[:_MAX_EXAMINED], series) == 1
+            and _levels_confidence(sample, roles.agent, numbers[:_MAX_EXAMINED], series) == 1
         )
     if keyed:
         return 1.0
@@ -243,14 +243,14 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     enough = len(gaps) > len(series) / 4  # a few gaps may be even by chance
     if enough and (np.abs(gaps / np.median(gaps) - 1) < 0.3).mean() > (0.9 if ran else 0.6):
         return 1.0
-    return 0.0 if ran else _levels_confidence(sample, roles.who, numbers[:_MAX_EXAMINED], series)
+    return 0.0 if ran else _levels_confidence(sample, roles.agent, numbers[:_MAX_EXAMINED], series)
 
 
 def _levels_confidence(
-    sample: Sample, who: Column | None, numbers: Sequence[Column], series: np.ndarray
+    sample: Sample, agent: Column | None, numbers: Sequence[Column], series: np.ndarray
 ) -> float:
     """Return 1 for amounts with a capacity or named like gauges, else their persistence in a series (J,)."""
-    ranks = {one: rank_of(one, sample, who, readings=True) for one in numbers}
+    ranks = {one: rank_of(one, sample, agent, readings=True) for one in numbers}
     top = max(rank.points for rank in ranks.values())
     if top <= CONTEXT.points or top == MONEY.points:  # prices change slowly too
         return 0.0
@@ -275,18 +275,18 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
         return [
             name for name in overrides.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
         ]
-    best, other = amounts.one() if roles.what else amounts.several()
+    best, other = amounts.one() if roles.resource else amounts.several()
     names = [one.name for one in best]
     others = [one.name for one in other]
-    if durations_vary(sample.lasts) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
+    if durations_vary(sample.durations) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
         roles.close["amount"] = ROWS, names[0]  # measured afterwards, so not what a job asked for
         return []
     if sample.are_periods and amounts.top <= MONEY.points:  # bills, whose columns may overlap
         others = others or (names[:1] if len(names) > 1 else [])
     elif not roles.readings and amounts.top <= MONEY.points and any(one.distinct > 1 for one in best):
         # Events have many numbers that only describe them, and what is booked for a time also has a price.
-        beside = len(sample.columns) - len(best) - (roles.who is not None) - (roles.what is not None)
-        if durations_vary(sample.lasts) if amounts.top == MONEY.points else beside > 2 + len(best) or len(best) > 3:
+        beside = len(sample.columns) - len(best) - (roles.agent is not None) - (roles.resource is not None)
+        if durations_vary(sample.durations) if amounts.top == MONEY.points else beside > 2 + len(best) or len(best) > 3:
             roles.close["amount"] = ROWS, ",".join(names)
             return []
         others = others if amounts.top == MONEY.points else [ROWS]

@@ -54,7 +54,7 @@ class TimeCandidate:
     unit: float = 1.0  # seconds
     unit_is_named: bool = False  # by the user
     local: bool = True  # whether times have no offset from UTC
-    lasts: np.ndarray | None = None  # (J,) durations in the same unit; inf: no end yet, NaN: unknown
+    durations: np.ndarray | None = None  # (J,) durations in the same unit; inf: no end yet, NaN: unknown
     end: Sequence[str] = ()  # the columns that have the end
     began: Sequence[str] = ()  # the columns from which durations are measured
     note: str = ""
@@ -144,9 +144,9 @@ def _candidates(columns: Sequence[Column], selection: Sequence[str], *, plain: b
 def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandidate | None:
     """Return the time in a single column, or None. Any numbers are accepted if the user ``selected`` it."""
     if column.kind is Kind.TIME:
-        lasts = None if column.until is None else column.rows(column.until - column.values)
+        durations = None if column.until is None else column.rows(column.until - column.values)
         return TimeCandidate(
-            [column.name], column.rows(), 3.0, local=column.local, lasts=lasts, utc_offset=column.utc_offset
+            [column.name], column.rows(), 3.0, local=column.local, durations=durations, utc_offset=column.utc_offset
         )
     if column.kind is Kind.CLOCK and column.filled == 1 and column.distinct > 1:
         midnights = np.diff(column.rows()) < 0
@@ -381,9 +381,9 @@ def _with_end(start: TimeCandidate, later: Sequence[TimeCandidate], selection: S
     starts = [one for one in later if one is not end and (one.says("start") or one.says("launch"))]
     ran = next((one for one in starts if _is_later(end, one)), start)
     end = reduce(_merge_ends, (one for one in ends if one is not ran), end)
-    lasts = np.where(np.isnan(ran.times), 0.0, _gaps(end, ran))  # a job that never started holds nothing
-    lasts = np.where(np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(lasts < 0, np.nan, lasts))
-    return replace(start, lasts=lasts, end=end.names, began=ran.names)
+    durations = np.where(np.isnan(ran.times), 0.0, _gaps(end, ran))  # a job that never started holds nothing
+    durations = np.where(np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(durations < 0, np.nan, durations))
+    return replace(start, durations=durations, end=end.names, began=ran.names)
 
 
 def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:

@@ -76,7 +76,7 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
     elif form is not Form.STEPS or metered or roles.counts_rows or roles.how == "sum":
         measure = Measure.USED_UP
     unit = partial(_unit, measure=measure)
-    if roles.what is not None:
+    if roles.resource is not None:
         return [unit(name, [*headings, name]) for name in resources]
     if roles.counts_rows and measure is Measure.USED_UP:
         return [Unit(ROWS, measure)]

@@ -186,13 +186,13 @@ def _align(
     highest = series.values[used].max()
     values = values.round(_DIGITS - int(np.ceil(np.log10(highest)))) if highest > 0.0 else 0.0 * values
     values = values.clip(0.0) + 0.0  # without -0.0
-    lasts = series.ends - series.starts
-    usual = float(np.median(lasts))
+    durations = series.ends - series.starts
+    usual = float(np.median(durations))
     how = "held until the next"
     if usual < steps.length:
         how = f"averaged over each {spoken(demand.step_seconds)}"
     timed = table.dated or cycle is not None
-    every = f", one every {spoken(usual)}" * bool(timed and np.mean(lasts == usual) > 0.9)
+    every = f", one every {spoken(usual)}" * bool(timed and np.mean(durations == usual) > 0.9)
     extent = f"{values.min():.4g} to {values.max():.4g}, {values.mean():.4g} on average"
     return values, f"{period}{every}, {how}; {extent}"
 
@@ -202,11 +202,11 @@ def _dated_cycle(series: PriceSeries) -> float | None:
     first = series.starts[0]
     last = series.starts[-1] - first
     span = series.ends.max() - first
-    lasts = series.ends - series.starts
-    uneven = np.ptp(lasts) > HOUR and first % DAY == 0.0  # a tariff, whose last price holds until midnight
+    durations = series.ends - series.starts
+    uneven = np.ptp(durations) > HOUR and first % DAY == 0.0  # a tariff, whose last price holds until midnight
     for cycle in (DAY, WEEK):
         slack = HOUR * (cycle == WEEK)  # clocks may change
-        closed = last == cycle and len(lasts) > 2
+        closed = last == cycle and len(durations) > 2
         if abs(span - cycle) <= slack or closed or (uneven and cycle - DAY < last < cycle):
             return cycle
     return None

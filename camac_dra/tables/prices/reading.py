@@ -80,7 +80,7 @@ class _Times:
     names: list[str]
     rows: np.ndarray  # (P,)
     starts: np.ndarray  # (P,)
-    lasts: np.ndarray | None  # (P,)
+    durations: np.ndarray | None  # (P,)
     dated: bool = False
     cycle: float | None = None
     utc_offset: float | None = None
@@ -153,12 +153,12 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
             table.notes.append(f"The time may also be {when.rival!r}: choose one with --price_time.")
         table.leave_out(np.isnan(when.times), "no time in", table.column(when.names[-1]))
         rows = np.flatnonzero(np.isfinite(when.times))
-        lasts = None if when.lasts is None else when.lasts[rows]
+        durations = None if when.durations is None else when.durations[rows]
         offset = None if when.local else when.utc_offset
-        return _Times([*when.names, *when.end], rows, when.times[rows], lasts, dated=True, utc_offset=offset)
+        return _Times([*when.names, *when.end], rows, when.times[rows], durations, dated=True, utc_offset=offset)
     if (cycle := find_cycle(table, columns)) is not None:
         table.notes += cycle.notes
-        return _Times(cycle.names, cycle.rows, cycle.starts, cycle.lasts, cycle=cycle.length)
+        return _Times(cycle.names, cycle.rows, cycle.starts, cycle.durations, cycle=cycle.length)
     if when is None:
         raise TraceError(
             f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
@@ -236,11 +236,11 @@ def _series(
         raise TraceError(f"{table.name}: must have a price of {few(resources)} in {column.name!r}, got none")
     _check_repeats(table, times, order[known], values[known])
     different, place = np.unique(starts, return_inverse=True)
-    lasts = _durations(different, times.cycle, dated=times.dated)[place]
-    if times.lasts is not None:
-        explicit = times.lasts[order]
-        lasts = np.where(np.isfinite(explicit) & (explicit > 0.0), explicit, lasts)
-    return PriceSeries(column.name, resources, starts[known], (starts + lasts)[known], values[known])
+    durations = _durations(different, times.cycle, dated=times.dated)[place]
+    if times.durations is not None:
+        explicit = times.durations[order]
+        durations = np.where(np.isfinite(explicit) & (explicit > 0.0), explicit, durations)
+    return PriceSeries(column.name, resources, starts[known], (starts + durations)[known], values[known])
 
 
 def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.ndarray) -> None:

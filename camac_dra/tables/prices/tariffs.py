@@ -44,7 +44,7 @@ class Cycle:
     length: float  # seconds: a day or a week
     rows: np.ndarray  # (P,) a row for "Mon-Fri" occurs five times
     starts: np.ndarray  # (P,) seconds since midnight; in a week, since Monday's
-    lasts: np.ndarray | None  # (P,) seconds, if the table gives ends
+    durations: np.ndarray | None  # (P,) seconds, if the table gives ends
     notes: list[str]
 
 
@@ -91,7 +91,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
     clocks.sort(key=lambda pair: (pair[0].says("end"), pair[0].kind is not Kind.CLOCK))
     starts = clocks[0][1] if clocks else np.zeros(len(table.lines))
     names = [one.name for one in (day_column, clocks[0][0] if clocks else None) if one is not None]
-    lasts = None
+    durations = None
     if clocks:
         ends = _ends(clocks[0][0])
         if len(clocks) > 1 and clocks[1][0].says("end"):
@@ -99,14 +99,14 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
             names.append(clocks[1][0].name)
         if np.isfinite(ends).any():
             ends = ends + 60.0 * (ends % 300.0 == 240.0)  # until 06:59 is until 07:00
-            lasts = DAY - (starts - ends) % DAY
+            durations = DAY - (starts - ends) % DAY
         elif np.nanmax(starts) == DAY and np.nanmin(starts) > 0.0:
             notes.append("The last time of the prices is 24:00: each time is taken as the end of its step.")
             starts = starts - np.nanmin(starts)
         _check_rows(table, np.isnan(starts), "a time of day such as 07:00", clocks[0][0])
     rows = np.flatnonzero(starts < DAY)  # 24:00 only closes a day that began at 00:00
     if day_column is None:
-        return Cycle(names, DAY, rows, starts[rows], None if lasts is None else lasts[rows], notes)
+        return Cycle(names, DAY, rows, starts[rows], None if durations is None else durations[rows], notes)
     unnamed = np.array([not days[code] for code in day_column.codes])
     _check_rows(table, unnamed, "days such as Mon, Mon-Fri or weekend", day_column)
     rows, day = np.array([(row, day) for row in rows for day in days[day_column.codes[row]]]).T
@@ -115,7 +115,7 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
             f"{table.name}: {day_column.name!r} must name every day of the week, got no {', '.join(absent)}"
         )
     names = list(dict.fromkeys(names))
-    return Cycle(names, WEEK, rows, day * DAY + starts[rows], None if lasts is None else lasts[rows], notes)
+    return Cycle(names, WEEK, rows, day * DAY + starts[rows], None if durations is None else durations[rows], notes)
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:

@@ -36,18 +36,18 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
         unit: the time unit of the rows, in seconds.
         step: the step length, in that time unit.
     """
-    lasts = np.zeros(len(rows.times)) if rows.lasts is None else rows.lasts
-    limits = lasts
+    durations = np.zeros(len(rows.times)) if rows.durations is None else rows.durations
+    limits = durations
     if rows.limits is not None:  # a job without a limit gets the longest one
         limits = np.where(rows.limits > 0.0, rows.limits, np.nanmax(rows.limits, initial=0.0))
-    agent = np.stack([np.broadcast_to(who, lasts.shape) for who, _ in cells], axis=1)  # (J, A)
-    resource = np.stack([np.broadcast_to(what, lasts.shape) for _, what in cells], axis=1)  # (J, A)
-    held = (rows.amounts > 0.0) & (lasts[:, None] > 0.0) & (agent >= 0) & (resource >= 0)
+    agent = np.stack([np.broadcast_to(agent, durations.shape) for agent, _ in cells], axis=1)  # (J, A)
+    resource = np.stack([np.broadcast_to(resource, durations.shape) for _, resource in cells], axis=1)  # (J, A)
+    held = (rows.amounts > 0.0) & (durations[:, None] > 0.0) & (agent >= 0) & (resource >= 0)
     row = np.nonzero(held)[0]
     return JobLog(
         submit=unit * rows.times[row],
-        runtime=unit * lasts[row],
-        limit=unit * np.maximum(limits, lasts)[row],
+        runtime=unit * durations[row],
+        limit=unit * np.maximum(limits, durations)[row],
         agent=agent[held],
         resource=resource[held],
         size=rows.amounts[held],

@@ -38,11 +38,11 @@ class Rows:
     """The time, agent, resource and amounts of each usable row."""
 
     times: np.ndarray  # (J,)
-    who: np.ndarray  # (J,) codes
-    what: np.ndarray  # (J,) codes
+    agent: np.ndarray  # (J,) codes
+    resource: np.ndarray  # (J,) codes
     amounts: np.ndarray  # (J, A) NaN if missing
     # (J,) durations in the unit of the times: inf if still running, NaN if unknown. None: no column has them.
-    lasts: np.ndarray | None
+    durations: np.ndarray | None
     end: Sequence[str]  # the columns that give the end or duration
     counted: bool = False  # whether amounts are the increases of counters
     sessions: bool = False  # whether amounts are energy that is used up while the rows last
@@ -51,8 +51,8 @@ class Rows:
 
     def series(self) -> np.ndarray:
         """Return an index (J,) for each row's pair of agent and resource."""
-        resources = int(self.what.max(initial=0)) + 1
-        return self.who if resources == 1 else self.who.astype(np.int64) * resources + self.what
+        resources = int(self.resource.max(initial=0)) + 1
+        return self.agent if resources == 1 else self.agent.astype(np.int64) * resources + self.resource
 
     @property
     def written_on_change(self) -> bool:
@@ -66,10 +66,10 @@ class Rows:
         return replace(
             self,
             times=self.times[mask],
-            who=self.who[mask],
-            what=self.what[mask],
+            agent=self.agent[mask],
+            resource=self.resource[mask],
             amounts=self.amounts[mask],
-            lasts=None if self.lasts is None else self.lasts[mask],
+            durations=None if self.durations is None else self.durations[mask],
             limits=None if self.limits is None else self.limits[mask],
         )
 
@@ -87,14 +87,14 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     for name in (times.name, *when.end):
         table.refuse_mixed(table.column(name))
     table.leave_out(~usable, "no time in", times, option="--time COLUMN")
-    for role, column in (("agent", roles.who), ("resource", roles.what)):
+    for role, column in (("agent", roles.agent), ("resource", roles.resource)):
         if column is not None:
             table.leave_out(
                 (column.codes < 0) & usable, "no", column, option=f"--{role} COLUMN or --{role} none"
             )
             usable &= column.codes >= 0
     amounts = _amounts(roles, table)
-    who, what = (one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.who, roles.what))
+    agent, resource = (one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.agent, roles.resource))
     empty = usable & np.all([one.codes < 0 for one in roles.amounts], axis=0)
     nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
     table.leave_out(empty, nothing, roles.amounts[0], maxima=1.0)  # many tables leave 0 blank
@@ -104,12 +104,12 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
     table.leave_out(far, "a time far from all others in", times)
     usable &= ~far
     table.leave_out(summed := usable & _summary_rows(when, usable), "the time span of a total in", times)
-    rows = Rows(when.times, who, what, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions)
-    if rows.lasts is not None and (limit := time_limit(roles, table.columns, rows.lasts, rows.end)):
+    rows = Rows(when.times, agent, resource, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions)
+    if rows.durations is not None and (limit := time_limit(roles, table.columns, rows.durations, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
     rows = rows.only(usable & ~summed)
-    if roles.how == "held" and rows.lasts is None:
+    if roles.how == "held" and rows.durations is None:
         raise TraceError(
             f"{table.name}: --amount held: needs an end or a duration, got none. Pass --time START,END"
         )
@@ -128,7 +128,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
 def _amounts(roles: Roles, table: Table) -> np.ndarray:
     """Return the amounts (J, A), with NaN for cells that are non-numeric, negative or absurdly large."""
     amounts = np.empty((len(table.lines), len(roles.amounts)))
-    of_agents = roles.who is None and not are_different_metrics(roles.amounts)
+    of_agents = roles.agent is None and not are_different_metrics(roles.amounts)
     for place, column in enumerate(roles.amounts):
         table.refuse_unclear(column)
         values = column.rows()
@@ -146,14 +146,14 @@ def _amounts(roles: Roles, table: Table) -> np.ndarray:
 def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
     """Replace the readings of counters by their increases, unless another column has these already."""
     counters = dict[int, list[str]]()  # by column of amounts: the resources that count up
-    kinds = [np.flatnonzero(rows.what == code) for code in np.unique(rows.what)]
+    kinds = [np.flatnonzero(rows.resource == code) for code in np.unique(rows.resource)]
     for place, column in enumerate(roles.amounts):
         for own in kinds:  # some resources may be counters and others not
-            read = rows.amounts[:, place], rows.times, rows.who
+            read = rows.amounts[:, place], rows.times, rows.agent
             sample = (one[own[:SAMPLE_ROWS]] for one in read)
             if roles.how or is_counter(*sample, likely=column.says("counter")):
                 rows.amounts[own, place] = increases(*(one[own] for one in read))
-                name = roles.what.names()[rows.what[own[0]]] if roles.what else column.name
+                name = roles.resource.names()[rows.resource[own[0]]] if roles.resource else column.name
                 counters.setdefault(place, []).append(name)
     totals = np.nansum(rows.amounts, axis=0)  # (A,)
     plain = np.delete(totals, list(counters))
@@ -184,9 +184,9 @@ def held_until_changed(rows: Rows) -> np.ndarray | None:
     if not hardly_repeat(rows.amounts[order, 0], rows.series()[order]):
         return None
     own = np.diff(rows.series()[order]) == 0  # rows that come after one of the same series
-    lasts = np.full(len(order), np.inf)
-    lasts[order[:-1][own]] = np.diff(rows.times[order])[own]
-    return lasts
+    durations = np.full(len(order), np.inf)
+    durations[order[:-1][own]] = np.diff(rows.times[order])[own]
+    return durations
 
 
 def _duplicate_rows(rows: Rows) -> np.ndarray:
@@ -223,14 +223,14 @@ def _time_outliers(times: np.ndarray) -> np.ndarray:
 
 def _summary_rows(when: TimeCandidate, usable: np.ndarray) -> np.ndarray:
     """Flag the rows (J,) that span most of a table whose other rows all have the same duration."""
-    if when.lasts is None or not usable.any():
+    if when.durations is None or not usable.any():
         return np.zeros(len(usable), bool)
-    usual = np.median(np.nan_to_num(when.lasts[usable], posinf=0.0))
+    usual = np.median(np.nan_to_num(when.durations[usable], posinf=0.0))
     span = np.ptp(when.times[usable])
-    alike = np.abs(when.lasts[usable] - usual) <= _RELATIVE_TOLERANCE * usual
+    alike = np.abs(when.durations[usable] - usual) <= _RELATIVE_TOLERANCE * usual
     return (
-        (when.lasts > span / 2)
-        & np.isfinite(when.lasts)
+        (when.durations > span / 2)
+        & np.isfinite(when.durations)
         & (alike.mean() > 1 - _MAX_WRONG_SHARE)
         & (usual < span / 4)
     )
@@ -242,13 +242,13 @@ def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, d
     Raises:
         TraceError: the column is not numeric, or the table does not identify its agents or resources.
     """
-    kinds = roles.what.names() if roles.what else [one.name for one in roles.amounts]
-    if roles.who is None or column.kind is not Kind.NUMBER or not (roles.what or len(kinds) == 1):
+    kinds = roles.resource.names() if roles.resource else [one.name for one in roles.amounts]
+    if roles.agent is None or column.kind is not Kind.NUMBER or not (roles.resource or len(kinds) == 1):
         rule = "must be a file, or a column of numbers in a table with an agent and a resource column"
         raise TraceError(f"{table.name}: --quotas {rule}, got {column.name!r}")
     table.refuse_unclear(column)
-    what = roles.what.codes if roles.what else 0
-    rows = pd.DataFrame({"who": roles.who.codes, "what": what, "has": column.rows()})
+    resource = roles.resource.codes if roles.resource else 0
+    rows = pd.DataFrame({"who": roles.agent.codes, "what": resource, "has": column.rows()})
     cells = zip(column.texts.to_pylist(), column.values, strict=True)
     if odd := next((text for text, value in cells if "%" in text or not value >= 0.0), None):
         raise TraceError(f"{table.name}: --quotas must have 0 units or more in {column.name!r}, got {odd!r}")
@@ -256,7 +256,7 @@ def read_quota_column(roles: Roles, table: Table, column: Column) -> dict[str, d
     maxima = quotas.max()
     if (quotas.min() < maxima).any():
         table.notes.append(f"{column.name!r} varies within a team: its largest value is the quota.")
-    names = roles.who.names()
+    names = roles.agent.names()
     by_agent = dict[str, dict[str, float]]()
     for one, kind, has in maxima.reset_index().itertuples(index=False):
         by_agent.setdefault(names[one], {})[kinds[kind]] = float(has)
