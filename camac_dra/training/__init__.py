@@ -1,7 +1,6 @@
-"""Training: plain torch learners and what samples for them, runs with checkpoints and exact resume,
-evaluation; the specification's `Trainer` and its parts.
+"""Training: torch learners, sampling, runs with checkpoints and exact resume, evaluation, and `Trainer`.
 
-Everything is imported when it is first asked for: Ray takes a second to load, and replay needs none of it.
+Names are imported lazily, because Ray takes a second to load and the replay buffer does not need it.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _MODULES = {
 
 __all__ = list(_MODULES)
 
-for _gone in (
+for _moved in (
     "deploy",
     "ray_session",
     "rllib",
@@ -39,7 +38,7 @@ for _gone in (
     "rllib.session",
     "sampling",
 ):
-    keep_importable(f"{__name__}.{_gone}")
+    keep_importable(f"{__name__}.{_moved}")
 
 
 def __getattr__(name: str) -> Any:

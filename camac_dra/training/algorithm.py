@@ -1,4 +1,4 @@
-"""Around a learner: sampling, counting, sending weights, going back to where an iteration began."""
+"""The training iteration around a learner (sample, learn, send weights), and the algorithm factories."""
 
 from __future__ import annotations
 
@@ -7,12 +7,13 @@ from collections import deque
 from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import asdict
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 import torch
 
 from camac_dra.models.acting import JointPolicy
+from camac_dra.models.actor import Actor
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
@@ -24,6 +25,9 @@ from camac_dra.utils.errors import TrainingDivergedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import seconds_left
+
+if TYPE_CHECKING:
+    from camac_dra.training.rollout.sampling_processes import SamplingProcesses
 
 
 class TrainingAlgorithm(Protocol):
@@ -77,30 +81,30 @@ class TrainingAlgorithm(Protocol):
 
 
 class ArrayAlgorithm:
-    """A `Learner`, and who samples for it: experience is arrays from the environment to the minibatch.
+    """A `Learner` and its env runners. Experience stays in arrays from the environment to the minibatch.
 
-    An iteration (`train`) samples a fragment from every env runner, learns from them and sends the new
-    weights to the env runners. With ``training.num_workers`` these are processes that sample the next
-    fragments while this one learns, with the weights before this update.
+    An iteration (`train`) samples one fragment from each env runner, trains on the fragments, and sends the
+    new weights to the runners. With ``training.num_workers``, the runners are separate processes that sample
+    the next fragments with the previous weights while this process trains.
 
-    An iteration for which time runs out ends early with what it has. Where ``stopping`` is set it is undone
-    instead, and leaves the counters as they were: who goes on from there makes it whole.
+    An iteration that reaches the time limit ends early and keeps its progress. If ``stopping`` is set, it is
+    rolled back instead, counters included, so that a resumed run repeats it in full.
 
     Attributes:
-        learner: what learns.
-        counters: how far the training has come.
-        episodes: measures of the episodes that ended in the last iteration.
-        returns: (episodes, N) what each agent was rewarded in these.
-        off_policy_lag: mean number of updates between the weights that sampled the last fragments and those
-            that learned from them, at most `Learner.max_lag`.
-        stopping: set where the process is to end soon.
-        num_envs: copies of the environment in each process that samples.
-        env_runner: what samples in this process, None where others do.
-        processes: those that sample, None where there are none.
+        learner: the learner.
+        counters: the training progress.
+        episodes: metrics of the episodes that ended in the last iteration.
+        returns: (episodes, N) per-agent returns of those episodes.
+        off_policy_lag: mean lag of the last fragments' sampling weights, in updates; at most
+            `Learner.max_lag`.
+        stopping: set when the process is about to shut down.
+        num_envs: the number of environments per sampling process.
+        env_runner: the local env runner, or None if there are sampling processes.
+        processes: the sampling processes, or None if sampling is local.
     """
 
     def __init__(self, config: Config, factory: EnvironmentFactory, learner: Learner) -> None:
-        """Start what samples, and set torch's threads in this process; see `build_algorithm`."""
+        """Start the env runners, and set this process's torch thread count; see `build_algorithm`."""
         workers = config.training.num_workers
         self.learner = learner
         torch.set_num_threads(config.training.torch_threads)
@@ -111,47 +115,54 @@ class ArrayAlgorithm:
         self.off_policy_lag = 0.0
         self.stopping = False
         self.num_envs = learner.sampled(config)[0]
-        given = config, factory, type(learner), self.team, self._actors()
-        self.env_runner: Any = None if workers else EnvRunner(*given)
-        self.processes: Any = None
+        runner_args = config, factory, type(learner), self.team, self._actors()
+        self.env_runner: EnvRunner | None = None
+        self.processes: SamplingProcesses | None = None
+        self._sampler: EnvRunner | SamplingProcesses
         if workers:
-            from camac_dra.training.rollout.sampling_processes import SamplingProcesses  # loads Ray
+            from camac_dra.training.rollout import sampling_processes  # loads Ray
 
-            self.processes = SamplingProcesses(workers, learner.max_lag, *given)
-        self._sampling: Any = self.env_runner or self.processes
+            self.processes = sampling_processes.SamplingProcesses(workers, learner.max_lag, *runner_args)
+            self._sampler = self.processes
+        else:
+            self._sampler = self.env_runner = EnvRunner(*runner_args)
         self.send_weights()
         self._outage = OutageTimer(config.training)
-        self._episodes_were_reset = False  # whether sampling began new episodes when the training was resumed
-        # From which state each of the last iterations began that are learned from again.
-        self._iteration_starts: deque[dict[str, Any]] = deque(maxlen=0 if workers else learner.reused_iterations)
+        self._episodes_were_reset = False  # whether resuming had to start new episodes
+        # The starting state of each recent iteration whose fragments the learner reuses.
+        self._iteration_starts: deque[dict[str, Any]] = deque(
+            maxlen=0 if workers else learner.reused_iterations
+        )
 
     @property
     def team(self) -> Team:
-        """Who acts, and which policy decides for whom."""
+        """The mapping from agents to policies."""
         return self.learner.team
 
-    def _actors(self) -> list[Any]:
+    def _actors(self) -> list[Actor]:
         return [copy_to_cpu(policy) for policy in self.learner.policies.values()]
 
     def joint_policy(self) -> JointPolicy:
-        """Return a copy of the policies as they are now, to act with."""
+        """Return a copy of the current policies, for inference."""
         return JointPolicy(self._actors(), self.team, self.learner.config)
 
     def stop(self) -> None:
-        """Close the environments, and end all processes that sample."""
-        self._sampling.stop()
+        """Close the environments, and stop all sampling processes."""
+        self._sampler.stop()
 
     # One iteration
 
     def train(self) -> dict[str, Any]:
-        """Sample, learn, send weights; return each policy's figures as ``learners``, and `LAG`.
+        """Run one iteration, and return the per-policy metrics under ``learners`` and the lag under `LAG`.
 
-        Nothing is returned, and the counters stay, where the iteration was undone or every process was down.
+        If the iteration was rolled back or all processes were down, the result is empty and the counters are
+        unchanged.
 
         Raises:
-            TrainingDivergedError: a loss, gradient, reward or observation is not finite; weights, optimisers
-                and normalisers are then those after the last whole iteration.
-            ClusterError: no process has answered for two minutes; on a cluster that can grow, for ``--wait``.
+            TrainingDivergedError: a loss, gradient, reward or observation is not finite. The weights,
+                optimisers and normalisers are restored to the end of the last complete iteration.
+            ClusterError: no process has responded for two minutes, or for ``--wait`` on an autoscaling
+                cluster.
         """
         last_good = self.learner.get_state()
         before = self.counters.env_steps
@@ -169,8 +180,8 @@ class ArrayAlgorithm:
         if self._roll_back_if_interrupted(last_good, sampling, learned=True):
             return {}
         if fragments[0].done[-1].all():
-            own = {name: last_good[name] for name in ("weights", "generator")}
-            self._iteration_starts.append({"learner": own, "env_runner": sampling})
+            start = {name: last_good[name] for name in ("weights", "generator")}
+            self._iteration_starts.append({"learner": start, "env_runner": sampling})
         self._count(fragments)
         self.send_weights()
         return {"learners": metrics, LAG: self.off_policy_lag}
@@ -178,11 +189,12 @@ class ArrayAlgorithm:
     def _roll_back_if_interrupted(
         self, learner: dict[str, Any], sampling: dict[str, Any] | None, learned: bool = False
     ) -> bool:
-        """Go back to where the iteration began, if it was cut short and another session is to make it whole.
+        """Roll back an iteration that a shutdown cut short, so that a resumed run can repeat it in full.
 
-        What a checkpoint keeps of replayed experience cannot be undone once it is ``learned`` from.
+        Returns whether it was rolled back. A checkpointed replay buffer cannot be rolled back once the
+        fragments have been ``learned`` from.
         """
-        if not self.stopping or self.env_runner is None or seconds_left() > 0.0:
+        if not self.stopping or self.env_runner is None or sampling is None or seconds_left() > 0.0:
             return False
         if learned and self.learner.get_memory() is not None:
             return False
@@ -191,13 +203,13 @@ class ArrayAlgorithm:
         return True
 
     def _sample(self) -> list[Fragment]:
-        """Return a fragment of every env runner that answers.
+        """Return one fragment from each responsive env runner.
 
-        Waits a moment where none does, and raises ``ClusterError`` once that lasts for long.
+        If none responds, wait a second and return no fragments. A long outage raises ``ClusterError``.
         """
-        if self.processes is None:
-            return [self._sampling.sample()]
-        if fragments := self.processes.sample():
+        if isinstance(self._sampler, EnvRunner):
+            return [self._sampler.sample()]
+        if fragments := self._sampler.sample():
             self._outage.reset()
             return fragments
         self._outage.check()
@@ -216,18 +228,19 @@ class ArrayAlgorithm:
         self.counters.episodes += len(self.episodes)
 
     def send_weights(self) -> None:
-        """Have the next fragments sampled with the weights of this time."""
-        self._sampling.set_weights(self.learner.acting_weights(), self.counters)
+        """Send the current weights to the env runners, for their next fragments."""
+        self._sampler.set_weights(self.learner.acting_weights(), self.counters)
 
     # State
 
     def get_training_state(self) -> dict[str, Any]:
-        """Return all that the rest of the training depends on: weights, optimisers, normalisers, counters
-        and, with ``num_workers`` 0, the env runner (environment, running episodes, generator).
+        """Return the state needed to resume: weights, optimisers, normalisers and counters.
 
-        Copies made of plain values and tensors, which ``torch.load(weights_only=True)`` reads. With
-        ``num_workers`` 0, continuing from it is bit-identical to not having stopped, unless `lost_on_resume`
-        says what is missing; sampling processes begin new episodes.
+        With ``num_workers`` 0, it also holds the env runner's environment, running episodes and generator.
+        Resuming is then bit-exact, unless `lost_on_resume` reports missing state. Sampling processes start
+        new episodes instead.
+
+        The state is a copy made of plain values and tensors, so ``torch.load(weights_only=True)`` reads it.
         """
         return {
             "learner": self.learner.get_state(),
@@ -238,7 +251,7 @@ class ArrayAlgorithm:
         }
 
     def set_training_state(self, state: dict[str, Any]) -> None:
-        """Continue from what ``get_training_state`` returned; raise whatever comes where it does not fit."""
+        """Restore a state from `get_training_state`. An incompatible state may raise any exception."""
         self.counters = Counters(**state["counters"])
         env_steps = self.counters.env_steps
         self.learner.set_state(state["learner"], env_steps)
@@ -247,37 +260,38 @@ class ArrayAlgorithm:
         self.send_weights()
         sampling = state["env_runner"]
         self._episodes_were_reset = self.env_runner is None or sampling is None
-        if self._episodes_were_reset:
-            self._sampling.reset_episodes(env_steps)
-        else:
+        if self.env_runner is not None and sampling is not None:
             self.env_runner.set_sampling_state(sampling)
+        else:
+            self._sampler.reset_episodes(env_steps)
 
-    def _resample_reused_iterations(self, begun: Sequence[dict[str, Any]]) -> None:
-        """Sample the last iterations once more for a learner that still learns from them.
+    def _resample_reused_iterations(self, starts: Sequence[dict[str, Any]]) -> None:
+        """Rebuild the learner's stored fragments by sampling the recent iterations again.
 
-        What it remembers of them would make checkpoints hundreds of times larger than what they began from.
+        Saving the fragments rather than their starting states would make checkpoints hundreds of times
+        larger.
         """
         self._iteration_starts.clear()
-        if not self._iteration_starts.maxlen:
+        if self.env_runner is None or not self._iteration_starts.maxlen:
             return
-        now = self.learner.get_state()
-        for each in begun:
-            self.learner.set_state({**now, **each["learner"]}, self.counters.env_steps)
+        current = self.learner.get_state()
+        for start in starts:
+            self.learner.set_state({**current, **start["learner"]}, self.counters.env_steps)
             self.send_weights()
-            self.env_runner.set_sampling_state(each["env_runner"])
+            self.env_runner.set_sampling_state(start["env_runner"])
             self.learner.remember(self.env_runner.sample())
-            self._iteration_starts.append(each)
-        self.learner.set_state(now, self.counters.env_steps)
+            self._iteration_starts.append(start)
+        self.learner.set_state(current, self.counters.env_steps)
 
     def lost_on_resume(self) -> str | None:
-        """Say what a training that was just resumed begins without, None where it is exact."""
+        """Return a warning about state that was not restored, or None if the resume was exact."""
         if not self.counters.iterations:
-            return None  # there was nothing yet
+            return None  # there was nothing to lose yet
         lost = self.learner.lost_on_resume()
         if not self._episodes_were_reset:
             return lost
-        own = "Sampling begins new episodes; only training.num_workers 0 continues the running ones"
-        return own if lost is None else f"{own}. {lost}"
+        warning = "Sampling begins new episodes; only training.num_workers 0 continues the running ones"
+        return warning if lost is None else f"{warning}. {lost}"
 
 
 def build_algorithm(
@@ -286,13 +300,13 @@ def build_algorithm(
     *,
     learner: Learner | None = None,
 ) -> ArrayAlgorithm:
-    """Return the algorithm that ``model.type`` means, ready to train; Ray must run for ``num_workers``.
+    """Return the algorithm for ``model.type``, ready to train. With ``num_workers``, Ray must be running.
 
     Args:
-        config: the whole configuration.
-        factory: ``factory(num_envs, seed)`` makes a vector environment; must pickle for ``num_workers``.
-        learner: what learns; None: a new one, for the agents and spaces of an environment that is made once
-            for that.
+        config: the full configuration.
+        factory: ``factory(num_envs, seed)`` returns a vector environment. With ``num_workers``, it must be
+            picklable.
+        learner: the learner to use. By default, a new one is built for the factory's agents and spaces.
 
     Raises:
         ConfigurationError: no sampling process started.

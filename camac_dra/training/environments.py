@@ -1,4 +1,4 @@
-"""How configurations become environments, and whether they can."""
+"""Builds environments from configurations, and validates a training setup before a run starts."""
 
 from __future__ import annotations
 
@@ -25,9 +25,9 @@ logger = logging.getLogger(__name__)
 
 
 def vector_factory(config: Config) -> Callable[[int, int], VectorMultiAgentEnvironment]:
-    """Return what makes so many copies of a configuration's problem, whose draws come from a seed.
+    """Return a function ``factory(num_envs, seed)`` that builds the configured vector environment.
 
-    It travels to remote env runners, a callable ``reward_fn`` with it.
+    The factory is sent to remote env runners, together with any callable ``reward_fn``.
     """
     if config.environment.factory is not None:
         return ForeignFactory.of(config.environment)
@@ -35,11 +35,9 @@ def vector_factory(config: Config) -> Callable[[int, int], VectorMultiAgentEnvir
 
 
 def vector_environment(config: Config, num_envs: int, seed: int) -> VectorEnvironment:
-    """Return copies of our own problem that agree as its coordination says and reward as its training wants
-    it.
-    """
+    """Return the built-in vector environment, with the configured agreement protocol and training rewards."""
     training = config.training
-    # Members of a population play the same episodes.
+    # Members of a population run the same episodes.
     members = training.population or 1
     alike = 1 if num_envs % members else members
     env = VectorEnvironment(config.environment, num_envs, seed, make_agreement(config), alike=alike)
@@ -49,16 +47,16 @@ def vector_environment(config: Config, num_envs: int, seed: int) -> VectorEnviro
 
 
 def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = False) -> Team:
-    """Build the environments of training and evaluation, before anything is written.
+    """Validate a configuration by building its training and evaluation environments and its learner.
 
-    Returns who acts in them. ``team`` is that of a checkpoint from which the training resumes. With
-    ``gpu_elsewhere``, on a cluster, this machine need not have the GPU or room for the sampling processes.
+    Nothing is written. Returns the mapping from agents to policies. When resuming, pass the checkpoint's
+    ``team``. With ``gpu_elsewhere`` (on a cluster), this machine needs neither the GPU nor the memory for the
+    sampling processes.
 
     Raises:
-        ConfigurationError: a setting is wrong, the training needs more memory or time than there is,
-            somebody else's environment is not one that can be trained on, or the user's reward function
-            cannot reward fair shares.
-        TraceError, TopologyError: a file that the problem is made of is wrong.
+        ConfigurationError: a setting is invalid, training would need too much memory or time, a third-party
+            environment is unsupported, or the user's reward function fails on fair shares.
+        TraceError, TopologyError: an input file is invalid.
     """
     if team is None:
         mention_unused(config)
@@ -69,34 +67,35 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
         config = config.with_value("training.num_gpus", 0.0)
     held_out = config.held_out()
     teams = []
-    for played in [config, *([held_out] if held_out != config else [])]:
-        env = vector_factory(played)(1, config.training.seed)
+    for variant in [config, *([held_out] if held_out != config else [])]:
+        env = vector_factory(variant)(1, config.training.seed)
         teams.append(Team.of(env, config.training.policies))
-        learner_of(config)(config, team or teams[-1])  # refuses what it cannot learn
-        if played.environment.factory is not None:
-            env.reset(config.training.seed)  # ours is known to begin
+        learner_of(config)(config, team or teams[-1])  # raises if the learner does not support the problem
+        if variant.environment.factory is not None:
+            env.reset(config.training.seed)  # only third-party environments can fail here
         env.close()
     if differing := teams[0].differences(teams[-1]):
         raise ConfigurationError(
-            "environment.dynamics: what evaluation plays must have the agents, resources, observations and "
-            f"actions of the training, which has {'; '.join(differing.values())}"
+            "environment.dynamics: evaluation must use the same agents, resources, observations and actions "
+            f"as training, which has {'; '.join(differing.values())}"
         )
     return teams[0]
 
 
 def _check_reward_fn(problem: EnvironmentConfig) -> None:
-    """Ask the user's function for the rewards of fair shares, so that a broken one shows.
+    """Call the user's reward function on fair shares, so that a broken one fails early.
 
-    One that fails where nothing is granted, as those that divide by it do, may never be asked for that: it is
-    only warned of.
+    A failure on zero grants, such as a division by zero, only logs a warning, since that case may never
+    occur.
     """
     reward_fn = load_reward_fn(problem.reward_fn)
     assert reward_fn is not None
-    pool, agents = pool_of(problem), problem.agent_ids  # (R,)
+    pool = pool_of(problem)  # (R,)
+    agents = problem.agent_ids
     shares = np.tile(pool / len(agents), (1, len(agents), 1))  # (1, N, R)
     user_rewards(reward_fn, agents, shares, pool)
     try:
         with np.errstate(all="ignore"):
             user_rewards(reward_fn, agents, np.zeros_like(shares), pool)
     except ConfigurationError as error:
-        logger.warning("%s; training ends where an agent is granted nothing", error)
+        logger.warning("%s; training will stop if an agent is granted nothing", error)

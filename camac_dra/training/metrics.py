@@ -1,4 +1,4 @@
-"""What happened in a training: `MetricsTracker`, `Counters`, and the `History` in ``metrics.json``."""
+"""Training metrics: `MetricsTracker`, `Counters`, and the `History` stored in ``metrics.json``."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.reports import MetricsExporter, flat
 
 _log = logging.getLogger(__name__)
-RECENT_EPISODES = 100  # episodes that training.success_rate is the mean of
+RECENT_EPISODES = 100  # number of episodes averaged in training.success_rate
 
 
 class MetricsTracker:
-    """Series of numbers by name, in the order in which they came.
+    """Records named series of numbers, in order.
 
-    A name with a slash belongs to a section: ``training/episode_rewards``. ``record`` adds to a series;
-    ``set_value`` replaces a single number.
+    A slash puts a name in a section, as in ``training/episode_rewards``. ``record`` appends to a series, and
+    ``set_value`` overwrites a single value.
     """
 
     def __init__(self) -> None:
@@ -31,19 +31,19 @@ class MetricsTracker:
         self._values: dict[str, float] = {}
 
     def record(self, metric_name: str, value: float) -> None:
-        """Add a number to a series.
+        """Append a number to a series.
 
         Raises:
-            ConfigurationError: it is no number, or the name is that of a single value.
+            ConfigurationError: the value is not a number, or the name belongs to a single value.
         """
         self._check(metric_name, self._values)
         self._series.setdefault(metric_name, []).append(_number(metric_name, value))
 
     def set_value(self, metric_name: str, value: float) -> None:
-        """Set a single number, such as a success rate over everything, in place of the one before.
+        """Set a single value, such as an overall success rate, replacing any previous one.
 
         Raises:
-            ConfigurationError: it is no number, or the name is that of a series.
+            ConfigurationError: the value is not a number, or the name belongs to a series.
         """
         self._check(metric_name, self._series)
         self._values[metric_name] = _number(metric_name, value)
@@ -56,31 +56,31 @@ class MetricsTracker:
             )
 
     def series(self, metric_name: str) -> list[float]:
-        """Return a copy of what was recorded under a name; empty where nothing was."""
+        """Return a copy of a series, or an empty list if nothing was recorded under that name."""
         return list(self._series.get(metric_name, ()))
 
     def get_summary(self) -> dict[str, float]:
-        """Return ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count`` of every series, and the
-        single values by their names.
+        """Return summary statistics of every series, together with the single values.
 
-        Numbers that are not finite are left out of all but ``last`` and ``count``.
+        Each series gives ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count``. Non-finite numbers
+        are ignored, except in ``last`` and ``count``.
         """
         return MetricsExporter().generate_summary_statistics(self.to_dict())
 
     def reset(self) -> None:
-        """Forget everything."""
+        """Remove all series and values."""
         self._series.clear()
         self._values.clear()
 
     def export(self, path: StrPath) -> None:
-        """Write everything into a file: JSON, or by the suffix ``.csv`` a table of name, index and value.
+        """Write all metrics to a JSON file, or to a ``.csv`` table of name, index and value.
 
-        In JSON sections are objects, series lists, and what is not finite is null. The file is there whole,
-        or all is as it was; missing folders are made.
+        In JSON, sections are objects, series are lists, and non-finite numbers are null. The write is atomic,
+        and missing folders are created.
 
         Raises:
-            OutputError: it cannot be written there, or the disk is full.
-            ConfigurationError: the suffix is another one.
+            OutputError: the path is not writable, or the disk is full.
+            ConfigurationError: the suffix is neither ``.json`` nor ``.csv``.
         """
         suffix = Path(path).suffix.lower()
         if suffix not in (".json", ".csv"):
@@ -88,7 +88,7 @@ class MetricsTracker:
         MetricsExporter(suffix.removeprefix(".")).export(self.to_dict(), path)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return everything as plain values by section and name."""
+        """Return all metrics as plain values, nested by section and name."""
         nested: dict[str, Any] = {}
         everything: dict[str, Any] = {name: list(values) for name, values in self._series.items()}
         for name, value in {**everything, **self._values}.items():
@@ -97,10 +97,10 @@ class MetricsTracker:
         return nested
 
     def load_dict(self, content: Mapping[str, Any]) -> None:
-        """Hold what `to_dict` returned, or what a JSON file of `export` has, and nothing else.
+        """Replace all metrics with the result of `to_dict`, or the content of a JSON file from `export`.
 
         Raises:
-            CheckpointError: it is something else; then nothing has changed.
+            CheckpointError: the content has another structure. The tracker is left unchanged.
         """
         loaded = MetricsTracker()
         try:
@@ -125,23 +125,23 @@ def _number(name: str, value: Any) -> float:
     raise ConfigurationError(f"value of the metric {name!r} must be a number, got {value!r}")
 
 
-LAG = "off_policy_lag"  # updates between the weights that sampled and those that learned, on average
-LEARNER_METRICS = (  # what learners say of an update, and becomes a curve
+LAG = "off_policy_lag"  # mean lag of the sampling weights, in updates
+LEARNER_METRICS = (  # the update metrics that are logged as curves
     *("loss", "policy_loss", "value_loss", "entropy", "explained_variance", "kl_from_sampling"),
     *("gradient_norm", "q_value", "td_error", "epsilon", "temperature", "learning_rate"),
     *("value_of_waiting", "value_of_winning"),
 )
-SCHEDULED = ("epsilon", "learning_rate")  # of these: the same for all policies
-MAX_ROWS = 1000  # of the curves, and of the evaluations
-MAX_EPISODES = 10_000  # whose rewards and losses are kept
-MAX_BREAKDOWN_SIZE = 20  # policies or agents that are written down each by itself; of more, the extremes are
+SCHEDULED = ("epsilon", "learning_rate")  # learner metrics that are the same for all policies
+MAX_ROWS = 1000  # limit for the curves, and for the evaluations
+MAX_EPISODES = 10_000  # number of episodes whose rewards and losses are kept
+MAX_BREAKDOWN_SIZE = 20  # with more policies or agents than this, only the extremes are logged
 Row = dict[str, float]
-Breakdown = dict[str, Row]  # by quantity, and by policy or agent
+Breakdown = dict[str, Row]  # by metric, then by policy or agent
 
 
 @dataclass
 class Counters:
-    """How far a training has come."""
+    """The progress counters of a run."""
 
     iterations: int = 0
     env_steps: int = 0
@@ -151,28 +151,28 @@ class Counters:
 
 @dataclass
 class History:
-    """What happened so far, within bounds, as it is written again and again; TensorBoard's events have all.
+    """A run's metrics, bounded in size because they are rewritten often. TensorBoard has the full record.
 
-    ``curves`` has a list per quantity, with a row for every iteration; in a long training for every second,
-    fourth and so on, at most 1,000. None stands where a quantity had no value (measures of episodes, in
-    iterations in which none ended). Of ``evaluations`` there are as many: in a long training the best one,
-    the latest ones, and others from all of it. Everything but ``seconds`` is the same whenever the seed is
-    the same.
+    ``curves`` has one list per metric, with one entry per iteration. In a long run, it is thinned to every
+    second iteration, then every fourth and so on, to stay within 1,000 entries. None marks a missing value,
+    such as an episode metric in an iteration in which no episode ended. ``evaluations`` has the same limit,
+    and keeps the best, the latest, and a sample from the whole run. Everything except ``seconds`` is
+    reproducible from the seed.
     """
 
     iterations: int = 0
     episode_rewards: list[float] = field(default_factory=list)  # `team_reward`, latest 10,000 episodes
-    # Loss of the iteration in which it ended
+    # The loss of the iteration in which each episode ended
     episode_losses: list[float | None] = field(default_factory=list)
     successes: list[float] = field(default_factory=list)  # success rates of the recent episodes
     curves: dict[str, list[float | None]] = field(default_factory=dict)
     evaluations: list[dict[str, Any]] = field(default_factory=list)
-    by_policy: Breakdown = field(default_factory=dict)  # latest figures, where there are several policies
-    by_agent: Breakdown = field(default_factory=dict)  # the same, where there are several agents
-    seconds: float = 0.0  # of training, over all sessions
+    by_policy: Breakdown = field(default_factory=dict)  # latest metrics, if there are several policies
+    by_agent: Breakdown = field(default_factory=dict)  # latest metrics, if there are several agents
+    seconds: float = 0.0  # total training time, across resumes
 
     def add_iteration(self, row: Row, episodes: Sequence[Mapping[str, float]]) -> None:
-        """Add what `iteration_row` made of an iteration, and the episodes that ended in it."""
+        """Add a row from `iteration_row`, and the episodes that ended in that iteration."""
         if _interval(self.iterations + 1) > _interval(self.iterations):
             self.curves = {name: column[::2] for name, column in self.curves.items()}
         if self.iterations % _interval(self.iterations + 1) == 0:
@@ -189,13 +189,13 @@ class History:
         del self.episode_rewards[:-MAX_EPISODES], self.episode_losses[:-MAX_EPISODES]
 
     def add_evaluation(self, evaluation: dict[str, Any]) -> None:
-        """Add an evaluation: its ``iteration``, its ``score``, and more."""
+        """Add an evaluation result, which must include ``iteration`` and ``score``."""
         self.evaluations.append(evaluation)
         if len(self.evaluations) > MAX_ROWS:
             self.evaluations = _downsample(self.evaluations)
 
     def to_metrics(self) -> dict[str, Any]:
-        """Return the content of ``metrics.json``: ``training`` and ``evaluation`` as specified, and more."""
+        """Return the content of ``metrics.json``, including its ``training`` and ``evaluation`` sections."""
         last = self.evaluations[-1] if self.evaluations else {}
         return {
             "training": {
@@ -215,10 +215,10 @@ class History:
 
     @classmethod
     def from_metrics(cls, metrics: Mapping[str, Any]) -> History:
-        """Return the history that `to_metrics` described.
+        """Rebuild a history from the result of `to_metrics`.
 
         Raises:
-            CheckpointError: something is missing.
+            CheckpointError: an entry is missing.
         """
         try:
             training = metrics["training"]
@@ -239,8 +239,8 @@ class History:
 
 
 def team_reward(episode: Mapping[str, float]) -> float:
-    """Return what a team earned in an episode, as evaluations say it: before that is credited to agents."""
-    return float(episode.get("earned", episode["reward"]))  # others' environments credit nothing
+    """Return the team's episode return before credit assignment, as evaluations report it."""
+    return float(episode.get("earned", episode["reward"]))  # third-party environments assign no credit
 
 
 def training_score(row: Row) -> float | None:
@@ -249,20 +249,20 @@ def training_score(row: Row) -> float | None:
 
 
 def _interval(iterations: int) -> int:
-    """Return how many iterations there are from one row of the curves to the next: 1, 2, 4, ..."""
+    """Return the number of iterations between two entries of the curves: 1, 2, 4, ..."""
     return 1 << (max(iterations - 1, 0) // MAX_ROWS).bit_length()
 
 
 def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Return the best evaluations, the last one, and the first one in each of at most half as many equal
-    parts of the training as there are `MAX_ROWS`.
+    """Keep the best evaluations, the last one, and the first of each of at most ``MAX_ROWS / 2`` intervals.
 
-    Among equally good ones, early stopping counts from the earliest, and the best checkpoint is the latest.
+    Of those tied for best, both the earliest and the latest are kept: early stopping counts from the
+    earliest, and the best checkpoint is the latest.
     """
     last = evaluations[-1]
     top = max(evaluation["score"] for evaluation in evaluations)
     best = [evaluation["iteration"] for evaluation in evaluations if evaluation["score"] == top]
-    length = 1 << (2 * last["iteration"] // MAX_ROWS).bit_length()  # parts later merge two by two
+    length = 1 << (2 * last["iteration"] // MAX_ROWS).bit_length()  # intervals later merge in pairs
     firsts = {
         evaluation["iteration"] // length: evaluation["iteration"] for evaluation in reversed(evaluations)
     }
@@ -271,7 +271,7 @@ def _downsample(evaluations: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def mean_episode_metrics(episodes: Iterable[Mapping[str, float]]) -> dict[str, float]:
-    """Return the mean of each measure over the episodes that have it; empty where there are none."""
+    """Return the mean of each metric over the episodes that report it."""
     columns: dict[str, list[float]] = {}
     for episode in episodes:
         for name, value in episode.items():
@@ -282,7 +282,7 @@ def mean_episode_metrics(episodes: Iterable[Mapping[str, float]]) -> dict[str, f
 def iteration_row(
     result: Mapping[str, Any], counters: Mapping[str, int], episodes: Sequence[Mapping[str, float]]
 ) -> Row:
-    """Return the numbers of one iteration: counters, losses (mean over policies), measures."""
+    """Return one iteration's counters, learner metrics (averaged over policies) and mean episode metrics."""
     row: Row = {
         "iteration": counters["iterations"],
         **{k: v for k, v in counters.items() if k != "iterations"},
@@ -291,44 +291,44 @@ def iteration_row(
         numbers = list(values.values())
         if np.isfinite(numbers).all():
             row[name] = float(np.mean(numbers))
-    if result.get(LAG):  # where sampling does not overlap with learning there is none
+    if result.get(LAG):  # there is no lag unless sampling overlaps with learning
         row[LAG] = float(result[LAG])
     row |= mean_episode_metrics(episodes)
     _log.debug("Iteration: %s", row)
     return row
 
 
-# One policy or agent beside the others
+# Per-policy and per-agent breakdowns
 
 
 def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
-    """Return what learners said of an iteration: a number for each policy that learned, by quantity."""
+    """Return an iteration's learner metrics, by metric and then by policy."""
     policies = result.get("learners", {})
-    found = {
+    by_metric = {
         name: {policy: float(metrics[name]) for policy, metrics in policies.items() if name in metrics}
         for name in LEARNER_METRICS
     }
-    return {name: values for name, values in found.items() if values}
+    return {name: values for name, values in by_metric.items() if values}
 
 
 def policies_apart(result: Mapping[str, Any]) -> Breakdown:
-    """Return what tells policies apart: all of `learner_metrics_by_policy` that is finite and not scheduled."""
+    """Return the finite per-policy metrics, without the scheduled ones that all policies share."""
     learned = learner_metrics_by_policy(result).items()
     finite = {
-        name: {agents: value for agents, value in values.items() if math.isfinite(value)}
+        name: {policy: value for policy, value in values.items() if math.isfinite(value)}
         for name, values in learned
     }
     return {name: values for name, values in finite.items() if values and name not in SCHEDULED}
 
 
 def agents_apart(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
-    """Return the mean ``returns`` (episodes, N) of each agent; nothing where no episode is known whole."""
+    """Return each agent's mean of ``returns`` (episodes, N), ignoring episodes with unknown returns."""
     known = returns[np.isfinite(returns).all(axis=1)]
     return {"reward": dict(zip(agent_ids, known.mean(axis=0).tolist(), strict=True))} if len(known) else {}
 
 
 def extremes(values: Row) -> Row:
-    """Return all values, of more than `MAX_BREAKDOWN_SIZE` half as many of the least and of the most, in order."""
+    """Return all values or, beyond `MAX_BREAKDOWN_SIZE`, that many of the lowest and highest, sorted."""
     if len(values) <= MAX_BREAKDOWN_SIZE:
         return values
     ranked = sorted(values.items(), key=lambda item: item[1])
@@ -337,19 +337,19 @@ def extremes(values: Row) -> Row:
 
 
 def curves_apart(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
-    """Return a point for the curve of each policy or agent (``kind``), such as ``loss_by_policy/agent_3``.
+    """Return one scalar per policy or agent (``kind``), with tags such as ``loss_by_policy/agent_3``.
 
-    Of more than `MAX_BREAKDOWN_SIZE` there are the ``least`` and the ``most`` instead, and ``least_of`` and
-    ``most_of`` say whose they are, by the place in ``names``, from 0: one that diverges has ``most_of`` to
-    itself.
+    Beyond `MAX_BREAKDOWN_SIZE` names, only the minimum (``least``) and maximum (``most``) are returned.
+    ``least_of`` and ``most_of`` give their zero-based indices in ``names``, so a diverging policy shows up as
+    a constant ``most_of``.
     """
     row: Row = {}
     for quantity, values in metrics.items():
         points = values
         if len(values) > MAX_BREAKDOWN_SIZE:
-            least = min(values, key=values.__getitem__)
-            most = max(values, key=values.__getitem__)
-            points = {"least": values[least], "most": values[most]}
-            points |= {"least_of": names.index(least), "most_of": names.index(most)}
+            lowest = min(values, key=values.__getitem__)
+            highest = max(values, key=values.__getitem__)
+            points = {"least": values[lowest], "most": values[highest]}
+            points |= {"least_of": names.index(lowest), "most_of": names.index(highest)}
         row |= {f"{quantity}_by_{kind}/{name}": value for name, value in points.items()}
     return row

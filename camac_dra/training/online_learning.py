@@ -1,11 +1,11 @@
-"""Online learning: agents that bid by slack keep fitting their own networks to the prices that they meet.
+"""Online learning: agents that bid by slack keep fitting their own networks to the prices they observe.
 
-Each agent has three networks. The *acting* one bids. The *candidate* is fitted to the hindsight targets of
-the agent's recent history. The *trained* one never changes: targets are shrunk towards it while the history
-is short. A guard replays the last days, and lets the candidate act only if it would have been cheaper and
-fits about as well.
+Each agent has three networks. The *acting* network bids. The *candidate* is fitted to hindsight targets from
+the agent's recent history. The *trained* network never changes; targets are shrunk towards it while the
+history is short. A candidate replaces the acting network only if it passes the checks in
+`OnlineLearner._accept_or_reject`, which lists every reason for rejecting an update.
 
-Axes: n agents, R resources, T steps of history, C columns of an observation, K knots.
+Axes: n agents, R resources, T steps of history, C observation columns, K knots.
 """
 
 from __future__ import annotations
@@ -27,25 +27,25 @@ from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
 
 LearnerState = dict[str, np.ndarray]
-"""Everything that n agents have learned. Every array has the agents as its first axis."""
+"""The learned state of n agents. The first axis of every array indexes the agents."""
 
 _UPDATES_PER_DAY = 2
 _HISTORY_DAYS = 28
-_HALF_LIFE_DAYS = 10.0  # after which a step is drawn half as often
+_HALF_LIFE_DAYS = 10.0  # age at which a step is sampled half as often
 _PRIOR_DAYS = 12.0  # half-life of the trained network's share in the targets
 _TRIAL_DAYS = 5
 _MIN_TRIAL_DAYS = 2
 _MAX_HISTORY = 2048  # steps, unless deadlines need more
 _GRADIENT_STEPS = 6
 _BATCH_SIZE = 64
-_MOMENTS = ("exp_avg", "exp_avg_sq")  # of Adam
+_MOMENTS = ("exp_avg", "exp_avg_sq")  # Adam's state keys
 _MAX_LOAD = 0.85  # mean arrivals over capacity during the trial
-_MAX_LOSS_RATIO = 1.1  # of the candidate to the acting network
+_MAX_LOSS_RATIO = 1.1  # candidate's loss over the acting network's loss
 
 
 @dataclass(frozen=True)
 class OnlineSettings:
-    """The pace of online learning, in steps."""
+    """The settings of online learning. ``day`` is the number of steps per day."""
 
     day: int
     learning_rate: float
@@ -62,31 +62,31 @@ class Update:
     """The result of one update, by agent (n,)."""
 
     loss: np.ndarray  # of the candidate; NaN if no step of the history was valid
-    accepted: np.ndarray  # bool, whether the candidate acts now
+    accepted: np.ndarray  # bool, whether the candidate replaced the acting network
 
 
 class OnlineLearner:
     """The networks, optimisers and histories of n agents.
 
-    The networks are stacked for speed only: an agent learns the same alone as beside others. `update` may
-    run in another thread than `act` and `observe`, one call at a time.
+    The networks are stacked only for speed: an agent learns the same alone as in a stack. `update` may run in
+    a different thread from `act` and `observe`, one call at a time.
 
     Attributes:
-        acting: the networks that bid; an update replaces the object, and never changes it.
-        steps: observations so far.
+        acting: the bidding networks. An update replaces this object and never mutates it.
+        steps: the number of observations so far.
     """
 
     def __init__(
         self, networks: Sequence[SlackNetwork], agents: Sequence[int], settings: OnlineSettings
     ) -> None:
-        """Start from copies of the trained ``networks``; the ``agents``' indices seed their minibatches."""
+        """Start from copies of the trained ``networks``. The indices in ``agents`` seed the minibatches."""
         self._agents = list(agents)
         self._settings = settings
         self._trained = SlackNetwork.stack(networks)
         self.acting = copy.deepcopy(self._trained)
         self._candidate = copy.deepcopy(self._trained)
         self._optimizer = torch.optim.Adam(self._candidate.parameters(), settings.learning_rate, fused=True)
-        for part in self._candidate.parameters():  # Adam's own initial state, so that there always is one
+        for part in self._candidate.parameters():  # initialise Adam eagerly, so its state always exists
             moments = {name: torch.zeros_like(part) for name in _MOMENTS}
             self._optimizer.state[part] = {"step": torch.zeros(()), **moments}
         slacks = self._trained.num_slacks
@@ -111,7 +111,7 @@ class OnlineLearner:
         self.steps += 1
 
     def mark_gap(self) -> None:
-        """Note that the next observation does not follow the last one."""
+        """Record a gap between the last observation and the next."""
         if self._history:
             self._history.append(np.full_like(self._history[-1], np.nan))
 
@@ -121,25 +121,49 @@ class OnlineLearner:
         return self.steps >= self._settings.day and self.steps % self._settings.interval == 0
 
     def update(self, pause: Callable[[], object] = lambda: None) -> Update:
-        """Fit the candidates, and let those act that pass the guard.
+        """Fit the candidates, and deploy those that `_accept_or_reject` accepts.
 
-        ``pause`` is called between short pieces of work, and may block to give way to a decision.
+        ``pause`` is called between short pieces of work, and may block to give priority to a decision.
         """
         history = ObservationHistory.of(torch.from_numpy(np.stack(self._history.copy(), axis=2)))
         loss, acting_loss = self._fit(history, pause)
         self._reset_diverged()
         pause()
-        fits = loss < _MAX_LOSS_RATIO * acting_loss  # wild weights may be lucky for days, but do not fit
-        trial = history.last(self._trial_steps)
-        settled = trial.settled(self._trained.num_slacks)
-        accepted = fits & self._is_conclusive(trial, settled) & self._is_cheaper(trial, settled)
+        accepted = self._accept_or_reject(history, loss, acting_loss)
         acting = copy.deepcopy(self.acting)
         _copy_rows(self._candidate, acting, accepted)
         self.acting = acting
         self._accepted += accepted.numpy()
         return Update(loss.numpy(), accepted.numpy())
 
-    def _fit(self, history: ObservationHistory, pause: Callable[[], object]) -> tuple[torch.Tensor, torch.Tensor]:
+    def _accept_or_reject(
+        self, history: ObservationHistory, loss: torch.Tensor, acting_loss: torch.Tensor
+    ) -> torch.Tensor:
+        """Return a mask (n,) of the accepted candidates, judged by a replay of the last days (the trial).
+
+        An agent's update is rejected for any of these reasons:
+
+        - The candidate's loss is at least ``_MAX_LOSS_RATIO`` times the acting network's, or is NaN. Diverged
+          weights can be lucky for days, but they do not fit the targets.
+        - The trial has too few steps with known prices up to their deadline.
+        - The pool's load exceeds ``_MAX_LOAD``. New bids would then mostly move the price, so a replay at the
+          recorded prices is misleading.
+        - The candidate would not have been cheaper than the acting network.
+        """
+        trial = history.last(self._trial_steps)
+        settled = trial.settled(self._trained.num_slacks)  # (n, R, T)
+        load = pool_load(trial.columns).where(trial.valid, 0.0).sum(2) / trial.valid.sum(2).clamp(min=1)
+        saved = compute_hindsight(self.acting, trial).costs - compute_hindsight(self._candidate, trial).costs
+
+        fits_targets = loss < _MAX_LOSS_RATIO * acting_loss
+        has_enough_prices = settled.sum(2).amin(1) >= self._min_settled
+        pool_has_room = load.amax(1) <= _MAX_LOAD
+        is_cheaper = saved.where(settled, 0.0).sum((1, 2)) > 0.0
+        return fits_targets & has_enough_prices & pool_has_room & is_cheaper
+
+    def _fit(
+        self, history: ObservationHistory, pause: Callable[[], object]
+    ) -> tuple[torch.Tensor, torch.Tensor]:
         """Take gradient steps; return the final loss (n,) of the candidates and of the acting networks."""
         hindsight = compute_hindsight(self._candidate, history)
         rows = self._draw_rows(hindsight.known)  # (n, steps * batch)
@@ -161,9 +185,10 @@ class OnlineLearner:
             return torch.where(known.any(1), loss_of(self._candidate), math.nan), loss_of(self.acting)
 
     def _shrink_targets(self, targets: torch.Tensor, columns: torch.Tensor) -> torch.Tensor:
-        """Return targets (n, rows, K) moved towards the trained network, since a few days can mislead.
+        """Shrink targets (n, rows, K) towards the trained network, since a few days of data can mislead.
 
-        Its share fades with time, and at once if it predicts worse than a constant, as after a new tariff.
+        The trained network's weight fades with time. It drops immediately if that network predicts worse than
+        a constant, for example after a tariff change.
         """
         trained = self._trained.estimate(columns)
         error = (trained - targets).square().mean((1, 2))
@@ -172,7 +197,7 @@ class OnlineLearner:
         return targets.lerp(trained, fading * skill[:, None, None])
 
     def _draw_rows(self, known: torch.Tensor) -> torch.Tensor:
-        """Draw each agent's rows among its known ones (n, R, T), recent ones more often."""
+        """Sample each agent's training rows from its ``known`` steps (n, R, T), favouring recent ones."""
         age = np.arange(known.shape[2])[::-1]
         odds = known.numpy() * 0.5 ** (age / (_HALF_LIFE_DAYS * self._settings.day))
         cumulative = odds.reshape(len(odds), -1).cumsum(axis=1)
@@ -183,7 +208,7 @@ class OnlineLearner:
         return torch.from_numpy(np.stack(rows))
 
     def _reset_diverged(self) -> None:
-        """Restart from the acting weights any candidate whose weights are not finite."""
+        """Reset candidates with non-finite weights to the acting weights."""
         parameters = list(self._candidate.parameters())
         diverged = ~torch.cat([part.detach().flatten(1) for part in parameters], 1).isfinite().all(1)
         if diverged.any():
@@ -192,22 +217,8 @@ class OnlineLearner:
                 for name in _MOMENTS:
                     self._optimizer.state[part][name][diverged] = 0.0
 
-    def _is_conclusive(self, trial: ObservationHistory, settled: torch.Tensor) -> torch.Tensor:
-        """Return for which agents (n,) a replay at recorded prices says anything about new bids.
-
-        One with few ``settled`` steps (n, R, T) does not. Nor does one of a nearly full pool: there, new
-        bids mostly move the price.
-        """
-        load = pool_load(trial.columns).where(trial.valid, 0.0).sum(2) / trial.valid.sum(2).clamp(min=1)
-        return (load.amax(1) <= _MAX_LOAD) & (settled.sum(2).amin(1) >= self._min_settled)
-
-    def _is_cheaper(self, trial: ObservationHistory, settled: torch.Tensor) -> torch.Tensor:
-        """Return which candidates (n,) would have run the work of the ``settled`` steps for less."""
-        saved = compute_hindsight(self.acting, trial).costs - compute_hindsight(self._candidate, trial).costs
-        return saved.where(settled, 0.0).sum((1, 2)) > 0.0
-
     def get_state(self) -> LearnerState:
-        """Return a copy of the state; not during an update."""
+        """Return a copy of the state. Do not call this during an update."""
         count = len(self._agents)
         observed = self._history.copy()
         length = self._history.maxlen or 0
@@ -224,10 +235,10 @@ class OnlineLearner:
         }
 
     def set_state(self, state: LearnerState) -> None:
-        """Continue from a state, whose agents may have been in different learners.
+        """Restore a state, which may combine agents from different learners.
 
         Raises:
-            KeyError, ValueError: the state is that of other networks.
+            KeyError, ValueError: the state belongs to different networks.
         """
         for name, tensor in self._tensors().items():
             tensor.copy_(torch.tensor(state[name].reshape(tensor.shape)))
@@ -237,12 +248,12 @@ class OnlineLearner:
         self._accepted = state["accepted"].reshape(len(self._agents)).copy()
         shape = (len(self._agents), -1, self._trained.num_resources, NUM_COLUMNS)
         rows = state["history"].reshape(shape).swapaxes(0, 1).copy()  # (T, n, R, C)
-        begun = np.logical_or.accumulate(np.isfinite(rows).any(axis=(1, 2, 3)))
+        started = np.logical_or.accumulate(np.isfinite(rows).any(axis=(1, 2, 3)))
         self._history.clear()
-        self._history.extend(rows[begun])
+        self._history.extend(rows[started])
 
     def _tensors(self) -> dict[str, torch.Tensor]:
-        """Return the weights and the optimiser's moments by name; they are not copies."""
+        """Return the weights and the optimiser's moments by name, without copying them."""
         networks = {"acting": self.acting, "candidate": self._candidate, "trained": self._trained}
         tensors = {
             f"{role}.{name}": tensor
@@ -261,7 +272,7 @@ def _copy_rows(source: SlackNetwork, target: SlackNetwork, chosen: torch.Tensor)
 
 
 def learns_online(policy: object) -> bool:
-    """Return whether a policy's agents can keep learning while they work."""
+    """Return whether a policy supports online learning."""
     return isinstance(policy, JointPolicy) and isinstance(policy.actors[0].torso, SlackNetwork)
 
 
@@ -274,14 +285,14 @@ def networks_of(policy: JointPolicy, agents: Sequence[int]) -> list[SlackNetwork
 def settings_of(
     policy: JointPolicy, env: VectorEnvironment, learning_rate: float | None = None
 ) -> OnlineSettings:
-    """Return how a policy learns in an environment; the learning rate defaults to that of its training."""
+    """Return a policy's online learning settings. The learning rate defaults to the one used in training."""
     assert policy.config is not None
     rate = policy.config.model.learning_rate if learning_rate is None else learning_rate
     return OnlineSettings(day_length(env.dynamics), rate, policy.config.training.seed)
 
 
 class LearningPolicy:
-    """Agents that learn online, on arrays: ``deploy --learn`` without Ray.
+    """A policy whose agents learn online in a vector environment, like ``deploy --learn`` but without Ray.
 
     Every episode starts from the trained weights.
     """

@@ -1,4 +1,4 @@
-"""A training algorithm in a Ray actor that reserves a GPU, wherever the cluster has one."""
+"""Runs a training algorithm in a Ray actor that reserves a GPU anywhere in the cluster."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ MIRRORED = ("counters", "episodes", "returns", "team", "num_envs")
 
 
 class RemoteAlgorithm:
-    """A `TrainingAlgorithm` that runs on a node with a GPU. The run's folder stays with the caller.
+    """A proxy for a `TrainingAlgorithm` on a GPU node. The run directory stays with the caller.
 
-    What the algorithm raises or logs as a warning appears here. If its node is lost, calls raise
+    The algorithm's exceptions and warnings are forwarded to this process. If its node is lost, calls raise
     `ClusterError`.
 
     Attributes:
-        host: the name of that node.
+        host: the node's host name.
     """
 
     counters: Counters
@@ -47,7 +47,7 @@ class RemoteAlgorithm:
     num_envs: int
 
     def __init__(self, config: Config, team: Team | None = None) -> None:
-        """Reserve ``training.num_gpus`` and start there, see `make_algorithm`."""
+        """Reserve ``training.num_gpus``, and build the algorithm on that node; see `make_algorithm`."""
         self.stopping = False
         self.host = "a node with a GPU"
         self._actor = ray.remote(num_cpus=0, num_gpus=config.training.num_gpus)(_Host).remote()
@@ -76,7 +76,7 @@ class RemoteAlgorithm:
         return self._call("get_training_state")
 
     def set_training_state(self, state: dict[str, Any]) -> None:
-        """Resume from that state."""
+        """Restore a state from `get_training_state`."""
         self._call("set_training_state", state)
 
     def lost_on_resume(self) -> str | None:
@@ -84,15 +84,15 @@ class RemoteAlgorithm:
         return self._call("lost_on_resume")
 
     def stop(self) -> None:
-        """End all its processes, and free the GPU."""
+        """Stop the algorithm's processes, and release the GPU."""
         with suppress(RayError):
             ray.get(self._actor.call.remote("stop", (), STOP_SECONDS, True), timeout=STOP_SECONDS)
         ray.kill(self._actor)
 
     def _call(self, method: str, *arguments: Any) -> Any:
-        asked = self._actor.call.remote(method, arguments, seconds_left(), self.stopping)
+        ref = self._actor.call.remote(method, arguments, seconds_left(), self.stopping)
         try:
-            result, mirrored, records = ray.get(asked, timeout=CALL_SECONDS)
+            result, mirrored, records = ray.get(ref, timeout=CALL_SECONDS)
         except RayTaskError as error:
             raise error.cause from error
         except RayError as error:
@@ -106,7 +106,7 @@ class RemoteAlgorithm:
 
 
 class _Host:
-    """The actor."""
+    """The Ray actor that holds the algorithm."""
 
     _algorithm: TrainingAlgorithm
 

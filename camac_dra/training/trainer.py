@@ -1,4 +1,4 @@
-"""``Trainer``: runs `TrainingLoop` on the user's own model object, without a run folder."""
+"""``Trainer``: runs `TrainingLoop` on the user's own model object, without a run directory."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from camac_dra.models.team import SHARED, Team
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.custom.environment import SequentialAlgorithm, evaluate_sequentially, held_out_data
-from camac_dra.training.custom.model import wrap_model, sync_config, upgrade_checkpoint, build_trainer_config
+from camac_dra.training.custom.model import build_trainer_config, sync_config, upgrade_checkpoint, wrap_model
 from camac_dra.training.custom.overrides import (
     check_environment,
     check_model,
@@ -48,50 +48,50 @@ from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import MOST_LIKELY
 
-Series = dict[str, list[float]]  # a number per episode, by name
+Series = dict[str, list[float]]  # one number per episode, by metric name
 
 
 class Trainer:
-    """Trains one model that decides for all agents of an environment.
+    """Trains one model that acts for all agents of an environment.
 
-    A `DQNAgent` learns by Q-learning with replay, a `PolicyNetwork` by PPO with its own value network as the
-    critic, any other `BaseModel` that scores actions by PPO with a critic of the same class, upon
-    observations as they are. Training plays many copies of the environment at once, made from its
-    configuration and with its current edges and mechanism; ``env`` itself is left alone, but its agents agree
-    from now on as they do in training. The model is trained in place: afterwards it holds the trained
-    weights, on the device that it was on before.
+    A `DQNAgent` is trained by Q-learning with replay. A `PolicyNetwork` is trained by PPO, with its own value
+    network as the critic. Any other `BaseModel` that scores actions is trained by PPO on unscaled
+    observations, with a critic of the same class. The model is trained in place: afterwards it holds the
+    trained weights, on its original device.
 
-    If copies would lack something of ``env``, such as the ``step`` of a subclass or a wrapper, training and
-    evaluation play ``env`` itself. That is slower, uses no workers, and ends its running episode. If that
-    ``step`` changes rewards, agents learn from what it returns.
+    Training runs many environments in parallel, built from the configuration of ``env`` with its current
+    edges and mechanism. ``env`` itself is not stepped, but it adopts the agreement protocol used in training.
 
-    The configuration says how to learn. What it says of networks, of scaling observations and of several
-    policies is replaced by what the model is. With ``early_stopping``, the model is evaluated every
-    ``evaluation_interval`` iterations, and training stops when it has not become better for
-    ``early_stopping_patience`` episodes; ``time_limit`` holds for each call of `train`.
+    If ``env`` has behaviour that its configuration does not capture, such as the ``step`` of a subclass or a
+    wrapper, training and evaluation run on ``env`` itself. This is slower, uses no workers, and ends its
+    current episode. If that ``step`` changes the rewards, agents learn from the changed rewards.
+
+    The configuration controls training, but the model overrides its settings for the network, observation
+    scaling and multiple policies. With ``early_stopping``, the model is evaluated every
+    ``evaluation_interval`` iterations, and training stops after ``early_stopping_patience`` episodes without
+    improvement. ``time_limit`` applies to each call of `train`.
 
     Attributes:
-        env: as given.
-        model: as given.
-        config: the whole configuration, checked.
-        metrics_tracker: rewards, losses and measures of all episodes played so far, and of the last
-            evaluation.
-        episodes, env_steps: how many were played in training so far.
+        env: the environment passed in.
+        model: the model passed in.
+        config: the full, validated configuration.
+        metrics_tracker: rewards, losses and metrics of all training episodes, and of the last evaluation.
+        episodes, env_steps: the number of training episodes and steps so far.
     """
 
     def __init__(self, env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> None:
-        """Prepare a training; nothing is played yet.
+        """Set up training, without running any episodes.
 
         Args:
-            env: what is to be learned.
-            model: a `DQNAgent`, a `PolicyNetwork` or another model of the environment's sizes.
-            config: a whole configuration; its ``environment`` section, where there is one, must be that of
-                ``env``.
+            env: the environment to train on.
+            model: a `DQNAgent`, a `PolicyNetwork`, or another model whose sizes match the environment.
+            config: a full configuration. If it has an ``environment`` section, that must match ``env``.
 
         Raises:
-            ConfigurationError: a setting is wrong or contradicts the environment, or ``env`` is none.
-            ModelError: the model's sizes are not the environment's, it is of another kind, or it is a
-                `DQNAgent` whose ``forward`` computes other Q-values than its layers.
+            ConfigurationError: a setting is invalid or contradicts the environment, or ``env`` is not an
+                `Environment`.
+            ModelError: the model's sizes do not match the environment, its type is unsupported, or it is a
+                `DQNAgent` whose ``forward`` modifies the Q-values of its layers.
         """
         check_environment(env)
         check_model(model)
@@ -111,21 +111,21 @@ class Trainer:
         self._policy = JointPolicy([networks], team)
         self._learner = learner_class(self.config.model.type)(self.config, team, {SHARED: networks})
         self._move_to(device)
-        self._algorithm: ArrayAlgorithm | None = None  # while episodes are played one by one
+        self._algorithm: ArrayAlgorithm | None = None  # kept between calls of train_episode
         self._stop: Any = lambda: None
-        self._core = env.core  # which the configuration describes
-        self._sequential = False  # whether ``env`` itself is played, and not copies
+        self._core = env.core  # the core that the configuration describes
+        self._sequential = False  # whether to step ``env`` itself instead of a vector environment
         self._sync_environment()
 
     def _sync_environment(self) -> None:
-        """Adopt changes to ``env``, which may happen between any two calls."""
+        """Pick up changes to ``env``, which the user may make between any two calls."""
         warn_of_unused_changes(self.env)
         config = sync_config(self.config, self.env)
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
         if change is not None:
             say_once(
-                f"{type(self.env).__name__} has its own {change}, so the Trainer plays it directly, "
-                "one episode at a time and without workers, which is slower than playing copies"
+                f"{type(self.env).__name__} has its own {change}, so the Trainer runs it directly, one "
+                "episode at a time and without workers. This is slower than running parallel environments"
             )
         sequential = change is not None
         if config != self.config or sequential != self._sequential:
@@ -135,7 +135,7 @@ class Trainer:
 
     @contextmanager
     def _on_learner_device(self) -> Iterator[None]:
-        """Borrow the model for the block, so that the user's code always finds it where it was."""
+        """Move the model to the learner's device for the duration of the block, then move it back."""
         device = device_of(self.model)
         self._move_to(self._learner.device)
         try:
@@ -150,28 +150,26 @@ class Trainer:
     # Training
 
     def train(self, num_episodes: int, num_steps: int | None = None) -> Series:
-        """Train on ``num_episodes`` episodes; return a number per episode of this call, by name.
+        """Train for ``num_episodes`` episodes, and return this call's per-episode metrics by name.
 
-        Episodes are played side by side, at most ``training.num_envs`` (per sampling process), evenly: where
-        they do not divide into equal rounds, the last round adds a few. Schedules run from the beginning to
-        the end of the call. It begins with fresh episodes; what a `DQNAgent` remembers, and the optimiser, go
-        on from the last call.
+        Episodes run in parallel, in equal rounds of at most ``training.num_envs`` per sampling process. If
+        they do not divide evenly, the last round runs a few extra. Schedules span this call. Each call starts
+        new episodes, but the optimiser state and a `DQNAgent`'s replay buffer carry over.
 
         Args:
-            num_episodes: how many.
-            num_steps: episodes are cut off after so many steps; None: as long as the environment has them,
-                which is never exceeded.
+            num_episodes: the number of episodes.
+            num_steps: truncate episodes after this many steps. The environment's episode length is both the
+                default and the maximum.
 
         Returns:
-            ``episode_rewards`` (what the team earned, as the ``avg_reward`` of `evaluate`),
-            ``credited_rewards`` (sums of what was credited to agents, from which they learn),
-            ``episode_losses`` (mean of the iteration in which each ended), the episodes' measures
-            (``success_rate``, ``jain``, ...) and what the algorithm adds (``learning_rate``, ``epsilon``,
-            ``entropy``, ...).
+            ``episode_rewards`` (the team's return, like ``avg_reward`` in `evaluate`), ``credited_rewards``
+            (the sum of the credit-assigned rewards that agents learn from), ``episode_losses`` (the mean loss
+            of the iteration in which each episode ended), the episode metrics (``success_rate``, ``jain``,
+            ...) and the algorithm's metrics (``learning_rate``, ``epsilon``, ``entropy``, ...).
 
         Raises:
-            ConfigurationError: a number is below 1.
-            TrainingDivergedError: a loss or weight is not finite; the model has the last finite ones.
+            ConfigurationError: ``num_episodes`` or ``num_steps`` is below 1.
+            TrainingDivergedError: a loss or weight is not finite. The model keeps its last finite weights.
         """
         check_whole("num_episodes", num_episodes, 1, ConfigurationError)
         length = self.config.environment.max_episode_length
@@ -182,65 +180,68 @@ class Trainer:
         self._close()
         try:
             with self._on_learner_device():
-                return self._train(num_episodes, length, self._episodes_per_round(num_episodes, length), num_episodes, 0)
+                return self._train(
+                    num_episodes, length, self._episodes_per_round(num_episodes, length), num_episodes, 0
+                )
         finally:
             self._close()
 
     def _episodes_per_round(self, num_episodes: int, length: int) -> int:
-        """Return the episodes in a round, so that ``num_episodes`` divide evenly into rounds."""
-        most = sampled(self.config)[0] * max(1, self.config.training.num_workers)
-        if self._sequential:  # a round is then one iteration, with about the steps that copies would make
+        """Return the number of episodes per round, chosen to split ``num_episodes`` into equal rounds."""
+        limit = sampled(self.config)[0] * max(1, self.config.training.num_workers)
+        if self._sequential:  # a round is one iteration, with about as many steps as a vectorised one
             config = self.config.with_value("environment.max_episode_length", length)
             steps = self._learner.sampled(config.with_value("training.num_episodes", num_episodes))[1]
-            most = max(1, min(most, num_episodes) * min(steps, length) // length)
-        return math.ceil(num_episodes / math.ceil(num_episodes / most))
+            limit = max(1, min(limit, num_episodes) * min(steps, length) // length)
+        return math.ceil(num_episodes / math.ceil(num_episodes / limit))
 
     def _warn_of_skipped_methods(self) -> None:
-        """Warn a subclass that expects `train` to call methods which it does not."""
+        """Warn if a subclass overrides methods that `train` does not call."""
         name = type(self).__name__
-        own = overridden_methods(self, Trainer, ["train_episode", "evaluate", "score"])
-        if "train_episode" in own:
-            say_once(f"train does not call {name}.train_episode: to use it, call it in a loop of your own")
-        if "evaluate" in own and "score" not in own and self.config.training.early_stopping:
-            say_once(f"training.early_stopping goes by score, and not by {name}.evaluate: override score too")
+        overrides = overridden_methods(self, Trainer, ["train_episode", "evaluate", "score"])
+        if "train_episode" in overrides:
+            say_once(f"train does not call {name}.train_episode. To use it, call it in your own loop")
+        if "evaluate" in overrides and "score" not in overrides and self.config.training.early_stopping:
+            say_once(f"training.early_stopping uses score, not {name}.evaluate. Override score too")
 
     def train_episode(self) -> dict[str, float]:
-        """Train on one episode; return its reward, loss and measures by name.
+        """Train on one episode, and return its reward, loss and metrics by name.
 
-        Schedules run over ``training.num_episodes`` episodes, of which those played so far lie behind. What
-        plays and learns is kept for the next call, until `train`, a checkpoint, or the end of the trainer.
+        Schedules span ``training.num_episodes`` episodes, counting those already run. The environments and
+        workers are reused by the next call, until `train` is called, a checkpoint is saved or loaded, or the
+        trainer is garbage-collected.
         """
         total = self.config.training.num_episodes
         length = self.config.environment.max_episode_length
         self._sync_environment()
         with self._on_learner_device():
-            played = self._train(1, length, 1, total, min(self.env_steps, total * length))
-        return {name: values[-1] for name, values in played.items()}
+            results = self._train(1, length, 1, total, min(self.env_steps, total * length))
+        return {name: values[-1] for name, values in results.items()}
 
-    def _train(self, num_episodes: int, length: int, copies: int, total: int, env_steps: int) -> Series:
-        """Play episodes of ``length`` steps, starting ``env_steps`` into a schedule of ``total`` episodes."""
-        algorithm = self._algorithm or self._make_algorithm(length, copies, total)
+    def _train(self, num_episodes: int, length: int, round_size: int, total: int, env_steps: int) -> Series:
+        """Train on episodes of ``length`` steps, from ``env_steps`` into a schedule of ``total`` episodes."""
+        algorithm = self._algorithm or self._make_algorithm(length, round_size, total)
         algorithm.counters.env_steps = env_steps
         self._learner.set_schedules(env_steps)
-        algorithm.send_weights()  # with the exploration rate of that point
+        algorithm.send_weights()  # includes the exploration rate that was just set
         config = self.config
         goal = self.episodes + num_episodes
-        if not config.training.early_stopping or num_episodes == 1:  # scores would decide nothing
+        if not config.training.early_stopping or num_episodes == 1:  # scores would have no effect
             config = config.with_value("training.evaluation_interval", None)
-        played: Series = {}
+        results: Series = {}
         loop = TrainingLoop(config, algorithm, None, Display())
         loop.measure = lambda: {"score": self.score()}
-        loop.on_iteration = partial(self._record, algorithm, self.env_steps - env_steps, played)
+        loop.on_iteration = partial(self._record, algorithm, self.env_steps - env_steps, results)
         try:
             loop.iterate()  # at least once, however short the time limit
             loop.train(lambda: Status.COMPLETE if self.episodes >= goal else None)
         except BaseException:
             self._close()
             raise
-        return played
+        return results
 
-    def _make_algorithm(self, length: int, copies: int, total: int) -> ArrayAlgorithm:
-        """Return an algorithm that plays rounds of ``copies`` episodes, kept until `_close`."""
+    def _make_algorithm(self, length: int, round_size: int, total: int) -> ArrayAlgorithm:
+        """Return an algorithm that runs rounds of ``round_size`` episodes. It is kept until `_close`."""
         self._check_scalers_unchanged()
         training = self.config.training
         seed = np.random.SeedSequence([training.seed, self._calls]).generate_state(1)
@@ -253,11 +254,11 @@ class Trainer:
         }.items():
             config = config.with_value(path, value)
         make = self._sequential_algorithm if self._sequential else self._vector_algorithm
-        self._algorithm = make(config, copies)
+        self._algorithm = make(config, round_size)
         return self._algorithm
 
     def _sequential_algorithm(self, config: Config, num_episodes: int) -> ArrayAlgorithm:
-        """Return an algorithm that plays so many episodes of ``env`` itself in each iteration."""
+        """Return an algorithm that runs ``num_episodes`` episodes on ``env`` itself in each iteration."""
         steps = num_episodes * config.environment.max_episode_length
         for name, value in {"num_envs": 1, "num_workers": 0, "fragment_length": steps}.items():
             config = config.with_value(f"training.{name}", value)
@@ -265,7 +266,7 @@ class Trainer:
         return SequentialAlgorithm(config, self.env, self._learner)
 
     def _vector_algorithm(self, config: Config, num_envs: int) -> ArrayAlgorithm:
-        """Return an algorithm that plays so many copies, shared among the workers."""
+        """Return an algorithm that runs ``num_envs`` environments, divided among the workers."""
         training = config.training
         config = config.with_value("training.num_envs", math.ceil(num_envs / max(1, training.num_workers)))
         steps = min(self._learner.sampled(config)[1], config.environment.max_episode_length)
@@ -277,28 +278,28 @@ class Trainer:
             factory = vector_factory(config)
             algorithm = build_algorithm(config, factory, learner=self._learner)
             session.callback(algorithm.stop)
-            # Nobody has to close a trainer. At the end of the process Ray ends by itself, and before us.
+            # A trainer needs no explicit close. At exit, Ray shuts down before this finalizer would run.
             self._stop = stop = weakref.finalize(self, session.pop_all().close)
             stop.atexit = False
         return algorithm
 
     def _close(self) -> None:
-        """Stop what plays: the next episodes begin anew."""
+        """Stop the current algorithm, so that the next call starts new episodes."""
         self._stop()
         self._algorithm = None
 
-    def _record(self, algorithm: ArrayAlgorithm, earlier: int, played: Series, row: Row) -> None:
-        """Record an iteration and the episodes that ended in it; ``earlier`` steps precede the counters."""
+    def _record(self, algorithm: ArrayAlgorithm, earlier: int, results: Series, row: Row) -> None:
+        """Record an iteration and its finished episodes. ``earlier`` is the offset of the step counter."""
         self.env_steps = earlier + algorithm.counters.env_steps
         self.episodes += len(algorithm.episodes)
         metrics = {name: row[name] for name in LEARNER_METRICS if name in row and name != "loss"}
         for episode in algorithm.episodes:
-            rest = {name: value for name, value in episode.items() if name not in ("reward", "earned")}
-            rest |= {"credited_rewards": episode["reward"], **metrics}
-            own = {"episode_rewards": team_reward(episode), "episode_losses": row.get("loss", np.nan)}
-            for section, numbers in (("training/", own), ("curves/", rest)):
+            others = {name: value for name, value in episode.items() if name not in ("reward", "earned")}
+            others |= {"credited_rewards": episode["reward"], **metrics}
+            main = {"episode_rewards": team_reward(episode), "episode_losses": row.get("loss", np.nan)}
+            for section, numbers in (("training/", main), ("curves/", others)):
                 for name, value in numbers.items():
-                    played.setdefault(name, []).append(value)
+                    results.setdefault(name, []).append(value)
                     self.metrics_tracker.record(section + name, value)
         if recent := self.metrics_tracker.series("curves/success_rate")[-RECENT_EPISODES:]:
             self.metrics_tracker.set_value("training/success_rate", float(np.mean(recent)))
@@ -306,20 +307,20 @@ class Trainer:
     # Evaluation
 
     def evaluate(self, num_episodes: int, *, action_mode: str = MOST_LIKELY) -> dict[str, float]:
-        """Play held-out episodes; return the means of their measures.
+        """Run held-out episodes, and return their mean metrics.
 
-        They are the first ``num_episodes`` of ``training.evaluation_seed``, the same every time and for every
-        model, and of the days or traces that are kept apart for evaluation. Agents take their most likely
-        actions, as an `Agent` with the model does, unless ``action_mode`` is ``sampled``.
+        These are the first ``num_episodes`` episodes of ``training.evaluation_seed`` on the held-out days or
+        traces, so they are the same for every call and every model. Agents take their most likely actions, as
+        an `Agent` with this model does, unless ``action_mode`` is ``sampled``.
 
         Returns:
-            ``avg_reward`` and ``std_reward`` of the episodes' rewards before credit is assigned, summed over
-            agents and steps; ``success_rate``, ``efficiency``, ``jain``, ``utilisation``, ``conflict_rate``,
-            ``lost_share`` and the other measures.
+            ``avg_reward`` and ``std_reward`` of the episode returns before credit assignment, summed over
+            agents; ``success_rate``, ``efficiency``, ``jain``, ``utilisation``, ``conflict_rate``,
+            ``lost_share`` and the other metrics.
 
         Raises:
-            ConfigurationError: the number is below 1, or more than there is memory for; or the model has
-                no such mode.
+            ConfigurationError: ``num_episodes`` is below 1 or needs too much memory, or the model does not
+                support ``action_mode``.
         """
         check_whole("num_episodes", num_episodes, 1, ConfigurationError)
         self._check_scalers_unchanged()
@@ -330,15 +331,15 @@ class Trainer:
         with self._on_learner_device():
             if self._sequential:
                 with held_out_data(self.env.core):
-                    found = evaluate_sequentially(policy, self.env, num_episodes, seed).means()
+                    metrics = evaluate_sequentially(policy, self.env, num_episodes, seed).means()
             else:
-                found = evaluate(policy, self.config.held_out(), num_episodes, seed).means()
-        for name, value in found.items():
+                metrics = evaluate(policy, self.config.held_out(), num_episodes, seed).means()
+        for name, value in metrics.items():
             self.metrics_tracker.set_value(f"evaluation/{name}", value)
-        return found
+        return metrics
 
     def score(self) -> float:
-        """Return the validation score that ``early_stopping`` goes by: that of the better action mode."""
+        """Return the validation score used for ``early_stopping``, in the better of the action modes."""
         self._check_scalers_unchanged()
         self._sync_environment()
         modes = self._policy_for(MOST_LIKELY).action_modes
@@ -357,33 +358,33 @@ class Trainer:
         return JointPolicy(self._policy.actors, self._policy.team, self.config, action_mode)
 
     def _check_scalers_unchanged(self) -> None:
-        """Raise `ModelError` where the model scales otherwise since it was given, by what it loaded."""
+        """Raise `ModelError` if loading weights has replaced the model's scalers since it was passed in."""
         model = self.model
         networks = self._policy.actors[0]
         scalers: tuple[Any, ...] = (networks.observation_scaler, getattr(networks, "return_scaler", None))
-        own = scalers
+        current = scalers
         if isinstance(model, DQNAgent):
-            own = (model.observation_scaler, None)
+            current = (model.observation_scaler, None)
         elif isinstance(model, PolicyNetwork):
-            own = (model.actor.observation_scaler, model.return_scaler)
-        if any(one is not other for one, other in zip(own, scalers, strict=True)):
+            current = (model.actor.observation_scaler, model.return_scaler)
+        if any(one is not other for one, other in zip(current, scalers, strict=True)):
             raise ModelError(
-                "model must scale as when it was given to this Trainer: load weights before you make one"
+                "model: its normalisation has changed since it was passed to this Trainer. Load weights "
+                "before creating the Trainer"
             )
 
     # Checkpoints
 
     def save_checkpoint(self, path: StrPath) -> None:
-        """Write the training as the folder ``path``: weights, optimiser, configuration, metrics.
+        """Save the weights, optimiser, configuration and metrics to the folder ``path``.
 
-        A checkpoint that is there is replaced; afterwards it is there whole, or all is as it was. It holds
-        plain tensors and values. What a `DQNAgent` remembers is not part of it, but all the rest is: a
-        `PolicyNetwork` goes on from it to the last bit.
+        An existing checkpoint is replaced atomically. The checkpoint holds plain tensors and values, and
+        covers all state except a `DQNAgent`'s replay buffer. A `PolicyNetwork` resumes from it bit-exactly.
 
         Raises:
-            OutputError: it cannot be written there, or the disk is full.
+            OutputError: the path is not writable, or the disk is full.
         """
-        self._close()  # as whoever goes on from the checkpoint begins
+        self._close()  # start new episodes, as a trainer that loads this checkpoint will
         learner = self._learner.get_state()
         counts = {"episodes": self.episodes, "env_steps": self.env_steps, "calls": self._calls}
         checkpoint = Checkpoint(
@@ -400,29 +401,29 @@ class Trainer:
         if self._sequential:
             say_once(
                 f"A checkpoint holds the settings of {type(self.env).__name__}, but not its code: the "
-                "commands evaluate and deploy would play the plain problem. Use Trainer.evaluate instead"
+                "commands evaluate and deploy would run without it. Use Trainer.evaluate instead"
             )
 
     def load_checkpoint(self, path: StrPath) -> None:
-        """Go on from a checkpoint that `save_checkpoint` of an equal trainer wrote.
+        """Resume from a checkpoint that an equivalent trainer wrote with `save_checkpoint`.
 
-        The configuration stays this trainer's own. Nothing in the checkpoint is run.
+        This trainer keeps its own configuration. No code from the checkpoint is executed.
 
         Raises:
-            CheckpointError: there is none, it is damaged, or of another model or environment; then nothing
-                has changed.
+            CheckpointError: the checkpoint is missing, damaged, or belongs to another model or environment.
+                The trainer is left unchanged.
         """
         checkpoint = read_checkpoint(path)
         if differing := checkpoint.team.differences(self._learner.team):
             raise CheckpointError(f"{path}: belongs to another environment: {'; '.join(differing.values())}")
         state = checkpoint.state
-        own = self._model_description()
-        if state.get("model") != own:
+        description = self._model_description()
+        if state.get("model") != description:
             raise CheckpointError(
-                f"{path}: belongs to another model: {state.get('model')}, this one is {own}"
+                f"{path}: belongs to another model: {state.get('model')}, this one is {description}"
             )
         self._close()
-        with fitting(path), self._on_learner_device():  # where the optimiser's state belongs
+        with fitting(path), self._on_learner_device():  # the optimiser's state belongs on that device
             checkpoint = upgrade_checkpoint(checkpoint, self.model, self._learner)
             parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
             self._learner.set_state({**state["learner"], **parts}, state["trainer"]["env_steps"])

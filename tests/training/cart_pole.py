@@ -1,4 +1,4 @@
-"""Gymnasium's CartPole-v0 as a vectorised environment of one agent, for tests of learning."""
+"""Gymnasium's CartPole-v0 as a single-agent vector environment, for learning tests."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ FORCE = 10.0
 
 
 class CartPoles:
-    """B carts, each with a pole to balance; an episode ends when it falls, or is cut off after 200 steps."""
+    """B cart-poles. An episode terminates when the pole falls, and is truncated after 200 steps."""
 
     agent_ids = ("cart",)
     single_observation_space = spaces.Box(-np.inf, np.inf, (4,), np.float32)
@@ -37,9 +37,9 @@ class CartPoles:
         self._begin(np.ones(self.num_envs, bool))
         return self._observe()
 
-    def _begin(self, copies: np.ndarray) -> None:
-        self.state[copies] = self._rng.uniform(-0.05, 0.05, (int(copies.sum()), 4))
-        self.clock[copies] = 0
+    def _begin(self, mask: np.ndarray) -> None:
+        self.state[mask] = self._rng.uniform(-0.05, 0.05, (int(mask.sum()), 4))
+        self.clock[mask] = 0
 
     def _observe(self) -> np.ndarray:
         return self.state[:, None].astype(np.float32)
@@ -82,7 +82,8 @@ class CartPoles:
         return {"state": self.state, "clock": self.clock, "rng": self._rng.bit_generator.state}
 
     def set_state(self, state: dict[str, Any]) -> None:
-        self.state, self.clock = state["state"].copy(), state["clock"].copy()
+        self.state = state["state"].copy()
+        self.clock = state["clock"].copy()
         self._rng.bit_generator.state = state["rng"]
 
     def close(self) -> None:

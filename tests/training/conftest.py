@@ -1,4 +1,4 @@
-"""Small runs that several files of tests use."""
+"""Fixtures for the small runs that several test files share."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EPISODES = 24  # 6 iterations of 4 episodes each
 
 @pytest.fixture
 def small(root: Path, tmp_path: Path) -> Any:
-    """Make small configurations that write into a folder of the test."""
+    """Return a factory for small configurations that write to the test's temporary folder."""
 
     def make(**overrides: Any) -> Config:
         values = {"training.num_episodes": EPISODES, "training.output_dir": str(tmp_path / "runs")}
@@ -40,13 +40,13 @@ def finished_once(root: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def finished(finished_once: Path, tmp_path: Path) -> Path:
-    """Return the folder of a finished run that the test may change."""
+    """Return a copy of a finished run's folder, which the test may modify."""
     return Path(shutil.copytree(finished_once, tmp_path / "runs" / "finished"))
 
 
 @pytest.fixture
 def make() -> Any:
-    """Make small algorithms, see `small_algorithms.algorithm_factory`."""
+    """Return a factory for small algorithms; see `small_algorithms.algorithm_factory`."""
     from tests.training.small_algorithms import algorithm_factory  # RLlib takes seconds to load
 
     yield from algorithm_factory()

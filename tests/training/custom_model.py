@@ -1,4 +1,4 @@
-"""A model of a user's own, as the specification's example writes it."""
+"""User-defined models for tests, some of them deliberately broken."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from camac_dra.models.base import BaseModel
 
 
 class CustomModel(BaseModel):
-    """Two layers; ``hidden_sizes`` comes from the configuration because the constructor takes it."""
+    """A two-layer model. Its constructor accepts ``hidden_sizes``, so the configuration supplies that."""
 
     def __init__(
         self, input_size: int, output_size: int, hidden_sizes: tuple[int, ...] = (8,), bias: float = 0.0
@@ -29,7 +29,7 @@ class WrongShape(CustomModel):
 
 
 class Spare(CustomModel):
-    """Has a layer that it does not use."""
+    """A model with an unused layer."""
 
     def __init__(self, input_size: int, output_size: int) -> None:
         super().__init__(input_size, output_size)
@@ -52,7 +52,7 @@ class Unbuildable(CustomModel):
 
 
 class Convolutional(BaseModel):
-    """Looks at a grid (H, W), or an image (H, W, C), as its environment shows it."""
+    """A model for unflattened grids (H, W) or images (H, W, C)."""
 
     def __init__(self, input_size: int, output_size: int, observation_shape: tuple[int, ...]) -> None:
         super().__init__(input_size, output_size, observation_shape=observation_shape)
@@ -66,7 +66,7 @@ class Convolutional(BaseModel):
 
 
 class ByRow(BaseModel):
-    """Adds up what it makes of rows, whose last column says which of them are real."""
+    """A model that sums a linear layer over rows, using the last column as a mask."""
 
     def __init__(self, input_size: int, output_size: int) -> None:
         super().__init__(input_size, output_size)

@@ -1,4 +1,4 @@
-"""Small algorithms for tests: without Ray, in toy environments, stopped at the end."""
+"""Helpers that build small algorithms on toy environments, without Ray."""
 
 from __future__ import annotations
 
@@ -35,27 +35,27 @@ EVERYTHING = {
     "checkpoint_replay": True,
 }
 BOX = {"action_space": spaces.Box(-1, 1, (2,), np.float32)}
-KINDS: dict[str, dict[str, Any]] = {"actor_critic": {}, "dqn": {}, "sac": BOX}  # with what is acted
+KINDS: dict[str, dict[str, Any]] = {"actor_critic": {}, "dqn": {}, "sac": BOX}  # environment options
 
-Make = Callable[..., ArrayAlgorithm]  # takes options of the environment, the kind, the class, settings
+Make = Callable[..., ArrayAlgorithm]  # (environment options, model type, environment class, **settings)
 
 
 def config_of(kind: str = "actor_critic", env_steps: int = 400, **settings: Any) -> Config:
-    """Return a configuration with these settings of ``model`` and ``training``; nothing is checked."""
+    """Return an unvalidated configuration with these ``model`` and ``training`` settings."""
     return configured(kind, env_steps, **{**SMALL, **settings})
 
 
 def learner_of(
     kind: str = "actor_critic", space: spaces.Space[Any] | None = None, **settings: Any
 ) -> Learner:
-    """Return what learns in the toy environment."""
+    """Return a learner for the toy environment."""
     env = ToyVectorEnvironment(1, 0, action_space=space)
     config = config_of(kind, **settings)
     return learner_class(kind)(config, Team.of(env, config.training.policies))
 
 
 def algorithm_factory() -> Iterator[Make]:
-    """Yield what makes algorithms, which are stopped afterwards."""
+    """Yield a function that builds algorithms, and stop them all afterwards."""
     made: list[ArrayAlgorithm] = []
 
     def build(
@@ -81,12 +81,12 @@ def weights(algorithm: ArrayAlgorithm) -> dict[str, torch.Tensor]:
 
 
 def same(one: dict[str, torch.Tensor], other: dict[str, torch.Tensor]) -> bool:
-    """Whether weights are equal to the last bit."""
+    """Return whether two sets of weights are bit-identical."""
     return one.keys() == other.keys() and all(torch.equal(value, other[name]) for name, value in one.items())
 
 
 def curve(algorithm: ArrayAlgorithm, iterations: int) -> list[tuple[Any, ...]]:
-    """Return everything that a plot would show, to the last bit."""
+    """Train for ``iterations`` iterations, and return the exact episode and learner metrics of each."""
     points = []
     for _ in range(iterations):
         result = algorithm.train()

@@ -14,7 +14,7 @@ from camac_dra.training.algorithms.ppo import generalized_advantages
 from camac_dra.utils.config.config_loader import build_config
 
 
-def obvious(rewards, values, final_values, terminated, done, active, gamma, gae_lambda):
+def reference_advantages(rewards, values, final_values, terminated, done, active, gamma, gae_lambda):
     """Follow every agent forwards from every active row, summing discounted residuals."""
     T, B, N = rewards.shape
     finals = iter(final_values)
@@ -22,7 +22,7 @@ def obvious(rewards, values, final_values, terminated, done, active, gamma, gae_
     advantages = np.zeros((T, B, N))
 
     def residual(t, b, i):
-        """Return the residual of an active row and the next active row that it may be traced to, or None."""
+        """Return the residual of an active row and the next active row in its trace, or None."""
         u = t
         while True:
             if terminated[u, b, i]:
@@ -62,10 +62,10 @@ def test_advantages_are_the_sum_of_discounted_residuals(seed, shape, masked, gam
     active = rng.random(shape) < (0.6 if masked else 1.1)
     terminated = (rng.random(shape) < 0.1) & active
     arguments = (rewards, values, final_values, terminated, done, active)
-    found = generalized_advantages(*arguments, gamma=gamma, gae_lambda=gae_lambda)
-    expected = obvious(*arguments, gamma, gae_lambda)
-    assert found.dtype == np.float32
-    np.testing.assert_allclose(found[active], expected[active], rtol=1e-4, atol=1e-4)
+    actual = generalized_advantages(*arguments, gamma=gamma, gae_lambda=gae_lambda)
+    expected = reference_advantages(*arguments, gamma, gae_lambda)
+    assert actual.dtype == np.float32
+    np.testing.assert_allclose(actual[active], expected[active], rtol=1e-4, atol=1e-4)
 
 
 def one_agent(rewards, values, *, terminated=(), done=(), active=None, final_values=()):
@@ -95,23 +95,23 @@ def test_truncation_bootstraps_and_termination_does_not() -> None:
     assert one_agent([1, 1], [0, 0, 8], terminated=[1], done=[1], final_values=[4]) == [1.5, 1]
 
 
-def test_nothing_flows_across_an_episode_that_ended() -> None:
+def test_advantages_do_not_cross_episode_boundaries() -> None:
     assert one_agent([1, 100], [0, 0, 0], done=[0], final_values=[2])[0] == 1 + 0.5 * 2
 
 
-def test_steps_away_are_passed_over() -> None:
+def test_inactive_steps_are_skipped() -> None:
     there = one_agent([1, 2, 3], [5, 6, 7, 8])
     away = one_agent([1, 0, 0, 2, 3], [5, 99, 99, 6, 7, 8], active=[1, 0, 0, 1, 1])
     assert [away[0], *away[3:]] == there
 
 
-def test_an_episode_that_ends_while_the_agent_is_away_bootstraps_from_its_last_observation() -> None:
-    found = one_agent([1, 0, 2], [0, 99, 0, 0], active=[1, 0, 1], done=[1], final_values=[6])
-    assert found[0] == 1 + 0.5 * 6
+def test_agent_inactive_at_episode_end_bootstraps_from_the_final_observation() -> None:
+    actual = one_agent([1, 0, 2], [0, 99, 0, 0], active=[1, 0, 1], done=[1], final_values=[6])
+    assert actual[0] == 1 + 0.5 * 6
 
 
 @pytest.mark.parametrize("active", [True, False])
-def test_inputs_are_left_alone(active: bool) -> None:
+def test_inputs_are_not_modified(active: bool) -> None:
     rewards = np.ones((2, 1, 2), np.float32)
     values = np.ones((3, 1, 2), np.float32)
     off = np.zeros((2, 1, 2), bool)
@@ -124,7 +124,7 @@ def test_inputs_are_left_alone(active: bool) -> None:
     assert (values == 1).all()
 
 
-def test_no_session_is_valued_by_what_an_empty_station_sees(root: Path) -> None:
+def test_advantages_ignore_the_values_of_empty_charging_stations(root: Path) -> None:
     env = VectorEnvironment(build_config(root / "rllib_configs" / "smart_grid.yaml", {}).environment, 2, 0)
     env.reset()
     results = [env.step_requests(env.state.offer.most) for _ in range(env.episode_length)]
@@ -136,7 +136,7 @@ def test_no_session_is_valued_by_what_an_empty_station_sees(root: Path) -> None:
     rng = np.random.default_rng(0)
     seen = np.concatenate([active, np.zeros((1, 2, env.num_agents), bool)])  # (T + 1, B, N)
     there = rng.normal(size=seen.shape)
-    found = [
+    actual = [
         generalized_advantages(
             rewards,
             np.where(seen, there, absent),
@@ -149,4 +149,4 @@ def test_no_session_is_valued_by_what_an_empty_station_sees(root: Path) -> None:
         )[active]
         for absent in (0.0, 100.0)
     ]
-    np.testing.assert_array_equal(*found)
+    np.testing.assert_array_equal(*actual)

@@ -1,4 +1,4 @@
-"""What all algorithms do: learn, repeat themselves exactly, resume exactly, survive divergence."""
+"""Behaviour common to all algorithms: learning, reproducibility, exact resume and divergence recovery."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.training.cart_pole import CartPoles
 from tests.training.small_algorithms import BOX, EVERYTHING, KINDS, Make, curve, same, weights
 from tests.training.small_runs import assert_equal_states
 
-AWAY = {"absent": True, "terminate": True}
+INACTIVE_AGENTS = {"absent": True, "terminate": True}
 
 
 @pytest.mark.parametrize(
@@ -25,12 +25,14 @@ AWAY = {"absent": True, "terminate": True}
         ("actor_critic", {"action_space": spaces.MultiDiscrete([3, 5])}, {"activation": "tanh"}),
         ("actor_critic", {"action_space": spaces.Box(-1, 1, (1,), np.float32)}, {"activation": "elu"}),
         ("policy_gradient", {}, {"num_epochs": 1, "batch_size": 64, "learning_rate": 1e-2}),
-        ("dqn", AWAY, {"n_step": 3}),
+        ("dqn", INACTIVE_AGENTS, {"n_step": 3}),
         ("dqn", {"action_space": spaces.MultiDiscrete([3, 5])}, {"policies": "per_agent"}),
         ("sac", {"absent": True}, {}),
     ],
 )
-def test_it_learns(make: Make, kind: str, environment: dict[str, Any], settings: dict[str, Any]) -> None:
+def test_algorithm_learns_the_toy_task(
+    make: Make, kind: str, environment: dict[str, Any], settings: dict[str, Any]
+) -> None:
     algorithm = make(
         environment,
         kind,
@@ -57,10 +59,10 @@ def test_it_learns(make: Make, kind: str, environment: dict[str, Any], settings:
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_same_seed_gives_the_same_curve(make: Make, kind: str, policies: str) -> None:
-    one, two = (make(AWAY, kind, policies=policies, seed=7, **EVERYTHING) for _ in range(2))
+    one, two = (make(INACTIVE_AGENTS, kind, policies=policies, seed=7, **EVERYTHING) for _ in range(2))
     assert curve(one, 4) == curve(two, 4)
     assert same(weights(one), weights(two))
-    assert curve(make(AWAY, kind, policies=policies, seed=8, **EVERYTHING), 1) != curve(two, 1)
+    assert curve(make(INACTIVE_AGENTS, kind, policies=policies, seed=8, **EVERYTHING), 1) != curve(two, 1)
 
 
 @pytest.mark.parametrize(
@@ -73,7 +75,7 @@ def test_the_same_seed_gives_the_same_curve(make: Make, kind: str, policies: str
         ("sac", EVERYTHING),
     ],
 )
-def test_resuming_is_as_if_it_had_not_stopped(make: Make, kind: str, settings: dict[str, Any]) -> None:
+def test_resume_is_bit_exact(make: Make, kind: str, settings: dict[str, Any]) -> None:
     whole = make({"absent": True}, kind, **settings)
     curve(whole, 3)
     file = io.BytesIO()
@@ -81,7 +83,7 @@ def test_resuming_is_as_if_it_had_not_stopped(make: Make, kind: str, settings: d
     rest = curve(whole, 4)
     file.seek(0)
     resumed = make({"absent": True}, kind, **settings)
-    curve(resumed, 1)  # has a past of its own, which must not matter
+    curve(resumed, 1)  # this earlier training must not affect the result
     resumed.set_training_state(torch.load(file, weights_only=True))
     assert resumed.lost_on_resume() is None
     assert resumed.counters.iterations == 3
@@ -91,7 +93,7 @@ def test_resuming_is_as_if_it_had_not_stopped(make: Make, kind: str, settings: d
     assert resumed.counters.iterations == 7
 
 
-def test_without_what_is_remembered_a_resumed_training_says_so_and_goes_on(make: Make) -> None:
+def test_resume_without_the_replay_buffer_warns_and_continues(make: Make) -> None:
     algorithm = make(kind="dqn")
     resumed = make(kind="dqn")
     algorithm.train()
@@ -102,7 +104,7 @@ def test_without_what_is_remembered_a_resumed_training_says_so_and_goes_on(make:
     assert resumed.lost_on_resume() is None
 
 
-def test_a_state_taken_is_not_changed_by_what_follows(make: Make) -> None:
+def test_saved_state_is_not_modified_by_further_training(make: Make) -> None:
     algorithm = make({"absent": True}, **EVERYTHING)
     algorithm.train()
     state = algorithm.get_training_state()
@@ -113,7 +115,7 @@ def test_a_state_taken_is_not_changed_by_what_follows(make: Make) -> None:
     assert_equal_states(state, torch.load(file, weights_only=True))
 
 
-def test_global_generators_are_left_alone(make: Make) -> None:
+def test_training_does_not_use_the_global_generators(make: Make) -> None:
     algorithm = make({"absent": True})
     before = torch.get_rng_state(), np.random.get_state()[1].tolist()  # noqa: NPY002
     algorithm.train()
@@ -122,7 +124,7 @@ def test_global_generators_are_left_alone(make: Make) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_rewards_that_are_not_finite_stop_the_training_at_the_last_good_state(make: Make, kind: str) -> None:
+def test_non_finite_rewards_stop_training_at_the_last_good_state(make: Make, kind: str) -> None:
     algorithm = make({"poison": 25}, kind, **EVERYTHING)
     for _ in range(2):
         algorithm.train()
@@ -134,10 +136,10 @@ def test_rewards_that_are_not_finite_stop_the_training_at_the_last_good_state(ma
     assert_equal_states(algorithm.learner.get_state(), good)
 
 
-@pytest.mark.parametrize("what", ["loss", "gradient"])
+@pytest.mark.parametrize("quantity", ["loss", "gradient"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_update_that_diverges_is_rolled_back(
-    make: Make, monkeypatch: pytest.MonkeyPatch, kind: str, what: str
+    make: Make, monkeypatch: pytest.MonkeyPatch, kind: str, quantity: str
 ) -> None:
     algorithm = make(kind=kind, **EVERYTHING)
     algorithm.train()
@@ -152,10 +154,10 @@ def test_an_update_that_diverges_is_rolled_back(
             return loss, metrics
         weight = next(algorithm.learner.policies[name].parameters()).flatten()[0]
         root = (weight - weight.detach()).sqrt()  # 0, with an infinite slope
-        return (loss * torch.inf if what == "loss" else loss + root), metrics
+        return (loss * torch.inf if quantity == "loss" else loss + root), metrics
 
     monkeypatch.setattr(algorithm.learner, "loss", poisoned)
-    with pytest.raises(TrainingDivergedError, match=f"the {what} must be finite"):
+    with pytest.raises(TrainingDivergedError, match=f"the {quantity} must be finite"):
         algorithm.train()
     monkeypatch.undo()
     assert_equal_states(algorithm.learner.get_state(), good)
@@ -163,7 +165,7 @@ def test_an_update_that_diverges_is_rolled_back(
     assert algorithm.counters.iterations == 2
 
 
-def test_counters_and_results(make: Make) -> None:
+def test_iteration_updates_the_counters_and_returns_metrics(make: Make) -> None:
     algorithm = make({"absent": True})
     result = algorithm.train()
     assert algorithm.counters.iterations == 1
@@ -176,7 +178,7 @@ def test_counters_and_results(make: Make) -> None:
 # PPO
 
 
-def test_schedules_reach_their_ends(make: Make) -> None:
+def test_schedules_reach_their_final_values(make: Make) -> None:
     algorithm = make(learning_rate=0.1, entropy_coeff=0.2, **{**EVERYTHING, "env_steps": 120})
     seen = []
     for _ in range(4):
@@ -187,30 +189,30 @@ def test_schedules_reach_their_ends(make: Make) -> None:
     np.testing.assert_allclose(seen, expected, atol=1e-6)
 
 
-def watched(algorithm: Any) -> list[tuple[str, dict[str, torch.Tensor]]]:
-    """Return a list that gets every minibatch from now on."""
+def record_minibatches(algorithm: Any) -> list[tuple[str, dict[str, torch.Tensor]]]:
+    """Return a list that collects every later minibatch."""
     seen = []
     original = algorithm.learner.loss
 
-    def watching(name: str, batch: dict[str, torch.Tensor]) -> Any:
+    def recording_loss(name: str, batch: dict[str, torch.Tensor]) -> Any:
         seen.append((name, batch))
         return original(name, batch)
 
-    algorithm.learner.loss = watching
+    algorithm.learner.loss = recording_loss
     return seen
 
 
 def test_per_agent_policies_learn_from_their_own_rows_only(make: Make) -> None:
     algorithm = make({"absent": True, "length": 100}, policies="per_agent")
     before = weights(algorithm)
-    seen = watched(algorithm)
+    seen = record_minibatches(algorithm)
     algorithm.train()
     rows = dict.fromkeys(("agent_0", "agent_1", "agent_2"), 0)
     for name, batch in seen:
         rows[name] += len(batch["observations"])
-        assert (batch["observations"][:, 6] == int(name[-1])).all()  # the agent's number is the last feature
+        assert (batch["observations"][:, 6] == int(name[-1])).all()  # the last feature is the agent's index
         assert (batch["observations"][:, 5] == 1).all()  # present
-    # 2 epochs over 10 steps of 4 copies; agent 1 is away in two steps of them.
+    # 2 epochs over 10 steps of 4 environments; agent 1 is absent in two of those steps.
     assert rows == {"agent_0": 80, "agent_1": 64, "agent_2": 80}
     assert not any(
         torch.equal(before[name], now) for name, now in weights(algorithm).items() if "weight" in name
@@ -219,14 +221,14 @@ def test_per_agent_policies_learn_from_their_own_rows_only(make: Make) -> None:
 
 def test_the_critic_learns_normalised_returns(make: Make) -> None:
     algorithm = make({"noise": False}, normalize_returns=True, batch_size=200)
-    seen = watched(algorithm)
+    seen = record_minibatches(algorithm)
     algorithm.train()
     targets = seen[0][1]["targets"]
     assert targets.mean().item() == pytest.approx(0.0, abs=1e-4)
     assert targets.std(correction=0).item() == pytest.approx(1.0, abs=1e-4)
 
 
-def test_a_gpu_is_needed_where_one_is_asked_for(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_requesting_a_missing_gpu_is_rejected(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(torch.cuda, "device_count", lambda: 0)
     with pytest.raises(ConfigurationError, match="a GPU is needed, but torch sees none"):
         make(num_gpus=1.0)
@@ -235,21 +237,21 @@ def test_a_gpu_is_needed_where_one_is_asked_for(make: Make, monkeypatch: pytest.
 # With replay
 
 
-def test_the_target_network_follows_as_it_is_told(make: Make) -> None:
+def test_target_network_updates_at_the_configured_frequency_and_rate(make: Make) -> None:
     algorithm = make(kind="dqn", target_update_freq=4, batch_size=40, num_epochs=1, learning_rate=0.01)
     networks = algorithm.learner.policies["shared"]
     for updates in (3, 6, 9, 12):  # 120 rows in an iteration: three updates
         algorithm.train()
         assert algorithm.learner.updates == updates  # type: ignore[attr-defined]
-        assert same(networks.valued.state_dict(), networks.target.state_dict()) == (updates % 4 == 0)
+        assert same(networks.online.state_dict(), networks.target.state_dict()) == (updates % 4 == 0)
     before = networks.target.advantage.weight.clone()
     algorithm.learner.update_targets(0.25)  # type: ignore[attr-defined]
-    expected = before + 0.25 * (networks.valued.advantage.weight - before)
+    expected = before + 0.25 * (networks.online.advantage.weight - before)
     torch.testing.assert_close(networks.target.advantage.weight, expected)
 
 
-def test_env_runners_explore_as_the_schedule_says(make: Make) -> None:
-    sizes = {"num_envs": 64, "fragment_length": 4, "env_steps": 5 * 256}  # it falls over a fifth of them
+def test_env_runners_follow_the_epsilon_schedule(make: Make) -> None:
+    sizes = {"num_envs": 64, "fragment_length": 4, "env_steps": 5 * 256}  # epsilon decays in 256 steps
     algorithm = make(kind="dqn", epsilon_end=0.0, **sizes)
     runner: Any = algorithm.env_runner
     shares = []
@@ -262,14 +264,14 @@ def test_env_runners_explore_as_the_schedule_says(make: Make) -> None:
     assert shares == [pytest.approx(1 / 3, abs=0.06), 1.0]  # of 768 uniform actions
 
 
-def test_epsilon_falls_by_a_factor_per_step_of_all_copies(make: Make) -> None:
+def test_epsilon_decays_once_per_vector_step(make: Make) -> None:
     algorithm = make(kind="dqn", epsilon_start=0.8, epsilon_end=0.1, epsilon_decay=0.5, fragment_length=1)
-    found = [algorithm.train()["learners"]["shared"]["epsilon"] for _ in range(5)]
-    assert found == pytest.approx([0.8, 0.4, 0.2, 0.1, 0.1])
+    epsilons = [algorithm.train()["learners"]["shared"]["epsilon"] for _ in range(5)]
+    assert epsilons == pytest.approx([0.8, 0.4, 0.2, 0.1, 0.1])
 
 
-def test_it_solves_cart_pole(make: Make) -> None:
-    """200 steps are the most there are; 195 is what counts as solved."""
+def test_dqn_solves_cart_pole(make: Make) -> None:
+    """Episodes last at most 200 steps, and a mean of 195 counts as solved."""
     algorithm = make(
         kind="dqn",
         factory=CartPoles,
@@ -319,7 +321,7 @@ def mean_length(algorithm: Any, copies: int = 20) -> float:
         ("sac", {"action_space": spaces.Discrete(3)}, "model.type: 'sac' needs continuous actions"),
     ],
 )
-def test_other_actions_are_refused_by_name(
+def test_unsupported_action_space_is_rejected(
     make: Make, kind: str, environment: dict[str, Any], match: str
 ) -> None:
     with pytest.raises(CapabilityError, match=match):

@@ -1,4 +1,4 @@
-"""Agents that learn what winning is worth."""
+"""The auction learner, which learns the value of winning."""
 
 from __future__ import annotations
 
@@ -23,9 +23,7 @@ STEPS = 10
 
 
 class Prizes(Dynamics):
-    """One prize in each step. Whoever wins it has what it is worth to it, which it sees; but only once in an
-    episode.
-    """
+    """One prize per step. Each agent observes its own value for it, and can win once per episode."""
 
     num_features = 2
 
@@ -60,13 +58,13 @@ def problem(**settings: object) -> Config:
     return build_config({"environment": {**environment, **settings}, "model": model, "training": training})
 
 
-def made(config: Config) -> ArrayAlgorithm:
+def build(config: Config) -> ArrayAlgorithm:
     return build_algorithm(config, partial(VectorEnvironment, config.environment))
 
 
-def test_bids_say_what_a_prize_is_worth() -> None:
+def test_trained_bids_increase_with_the_prize_value() -> None:
     config = problem()
-    algorithm = made(config)
+    algorithm = build(config)
     before = evaluate(algorithm.joint_policy(), config, 200, 7).episodes["reward"].mean()
     for _ in range(10):
         algorithm.train()
@@ -78,46 +76,48 @@ def test_bids_say_what_a_prize_is_worth() -> None:
     assert after > 1.2 * before
 
 
-def test_who_wins_pays_what_the_next_would_have_gained() -> None:
-    algorithm = made(problem())
+def test_winner_pays_the_second_price() -> None:
+    algorithm = build(problem())
     fragment = algorithm.env_runner.sample()
     learner = algorithm.learner
     assert isinstance(learner, Auction)
-    paid = learner._paid(fragment)
-    duels = learner._sample_pairs(fragment)
+    paid = learner._payments(fragment)
+    pairs = learner._sample_pairs(fragment)
     policy = learner.policies["shared"]
     seen = torch.from_numpy(fragment.observations[:-1])
     with torch.no_grad():
-        worth = policy(seen.flatten(0, 2))[0].unflatten(0, seen.shape[:3]).numpy()
+        win_value = policy(seen.flatten(0, 2))[0].unflatten(0, seen.shape[:3]).numpy()
     free = fragment.observations[:-1, ..., 1] > 0.0
     won = fragment.rewards > 0.0
     for t in range(AGENTS - 1):  # the last one wins without a rival
-        for copy in range(3):
-            (winner,) = np.flatnonzero(won[t, copy])
-            rivals = free[t, copy] & ~won[t, copy]
-            assert paid[t, copy, winner] == pytest.approx(worth[t, copy, rivals].max(), abs=1e-6)
-            assert duels[t, copy, winner] == 0.5
-            assert (duels[t, copy, rivals] == -0.5).sum() == 1
+        for env_index in range(3):
+            (winner,) = np.flatnonzero(won[t, env_index])
+            rivals = free[t, env_index] & ~won[t, env_index]
+            assert paid[t, env_index, winner] == pytest.approx(
+                win_value[t, env_index, rivals].max(), abs=1e-6
+            )
+            assert pairs[t, env_index, winner] == 0.5
+            assert (pairs[t, env_index, rivals] == -0.5).sum() == 1
     assert not paid[~won].any()
-    assert not duels[AGENTS - 1 :].any()
+    assert not pairs[AGENTS - 1 :].any()
     algorithm.stop()
 
 
-def test_who_cannot_have_it_has_no_part_in_the_price() -> None:
+def test_agents_compete_only_within_their_group() -> None:
     groups = [
         {"name": "one", "agents": [0, 1], "limits": {"prize": 1.0}},
         {"name": "other", "agents": [2, 3], "limits": {"prize": 1.0}},
     ]
-    algorithm = made(problem(constraints={"groups": groups}, resource_limits={"prize": 2.0}))
+    algorithm = build(problem(constraints={"groups": groups}, resource_limits={"prize": 2.0}))
     fragment = algorithm.env_runner.sample()
-    duels = algorithm.learner._sample_pairs(fragment)  # type: ignore[attr-defined]
+    pairs = algorithm.learner._sample_pairs(fragment)  # type: ignore[attr-defined]
     algorithm.stop()
-    assert (duels[0].reshape(-1, 2, 2).sum(axis=2) == 0.0).all()  # each group has a winner and a loser
-    assert (duels[0] != 0.0).all()
+    assert (pairs[0].reshape(-1, 2, 2).sum(axis=2) == 0.0).all()  # each group has a winner and a loser
+    assert (pairs[0] != 0.0).all()
 
 
-def test_the_higher_bid_wins_however_high_both_are() -> None:
-    policy = made(problem()).joint_policy()
+def test_very_high_bids_do_not_saturate() -> None:
+    policy = build(problem()).joint_policy()
     with torch.no_grad():
         policy.actors[0].output.bias.fill_(3.0)  # type: ignore[union-attr]
         policy.actors[0].output.weight.mul_(100.0)  # type: ignore[union-attr]
@@ -128,8 +128,8 @@ def test_the_higher_bid_wins_however_high_both_are() -> None:
     assert 0.0 < bids.min() < bids.max() < 1.0
 
 
-def test_who_is_never_there_learns_nothing() -> None:
-    algorithm = made(problem().with_value("training.policies", "per_agent"))
+def test_always_inactive_agent_is_not_updated() -> None:
+    algorithm = build(problem().with_value("training.policies", "per_agent"))
     fragment = algorithm.env_runner.sample()
     fragment.active[:, :, 0] = False
     metrics = algorithm.learner.learn([fragment], fragment.env_steps)
@@ -137,7 +137,7 @@ def test_who_is_never_there_learns_nothing() -> None:
     assert set(metrics) == {"agent_1", "agent_2", "agent_3"}
 
 
-def test_where_nobody_wins_all_it_is_refused() -> None:
+def test_other_mechanisms_and_one_step_episodes_are_rejected() -> None:
     config = problem(mechanism="proportional")
     with pytest.raises(
         CapabilityError, match=r"needs environment\.mechanism 'highest_bid', got 'proportional'"

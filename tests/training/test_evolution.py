@@ -1,4 +1,4 @@
-"""Evolution strategies: what members of a population do, and that following the better ones learns."""
+"""Evolution strategies: population members, learning and exact resume."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def make(environment: dict[str, Any] | None = None, **settings: Any) -> ArrayAlg
 
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize("environment", [{}, BOX])
-def test_it_learns(environment: dict[str, Any], policies: str) -> None:
+def test_evolution_learns_the_toy_task(environment: dict[str, Any], policies: str) -> None:
     algorithm = make(environment, policies=policies)
     distances = []
     for _ in range(20):
@@ -46,20 +46,20 @@ def test_it_learns(environment: dict[str, Any], policies: str) -> None:
     assert np.mean(distances[-3:]) < 0.5 * distances[0]
 
 
-def test_every_member_acts_with_weights_of_its_own() -> None:
+def test_each_member_acts_with_its_own_perturbed_weights() -> None:
     policy = learner_of("evolution", population=4, hidden_sizes=[8]).policies["shared"]
-    seen = torch.randn(12, *policy.input_shape)  # 3 rows for each
-    together = policy(seen)
+    observations = torch.randn(12, *policy.input_shape)  # 3 rows per member
+    together = policy(observations)
     noise = torch.cat([policy.noise, -policy.noise])
     for member in range(4):
         alone = copy.deepcopy(policy).eval()
         nn.utils.vector_to_parameters(policy.weights() + noise[member], alone.parameters())
         rows = slice(3 * member, 3 * member + 3)
-        torch.testing.assert_close(alone(seen[rows]), together[:, rows])
-    assert not torch.allclose(policy.eval()(seen), together)
+        torch.testing.assert_close(alone(observations[rows]), together[:, rows])
+    assert not torch.allclose(policy.eval()(observations), together)
 
 
-def test_resuming_is_as_if_it_had_not_stopped() -> None:
+def test_resume_is_bit_exact() -> None:
     whole = make()
     curve(whole, 2)
     file = io.BytesIO()

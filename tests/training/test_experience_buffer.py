@@ -1,4 +1,4 @@
-"""The replay buffer: what goes in comes out, drawn as promised."""
+"""The replay buffer: storage, sampling, state and input validation."""
 
 from __future__ import annotations
 
@@ -23,24 +23,24 @@ def filled(steps: int, **options: Any) -> ExperienceBuffer:
     return buffer
 
 
-def test_experiences_come_out_as_they_went_in() -> None:
+def test_samples_are_the_most_recently_added_transitions() -> None:
     buffer = filled(50, max_size=20)
     drawn = [row for _ in range(20) for row in buffer.sample(20)]
-    for state, action, reward, following, done in drawn:
+    for state, action, reward, next_state, done in drawn:
         t = int(state[0])
         assert (state.shape, state.dtype, action, reward, done) == ((2,), np.float32, t % 3, t, False)
-        assert following.tolist() == [t + 1, t + 1]
+        assert next_state.tolist() == [t + 1, t + 1]
     assert {int(state[0]) for state, *_ in drawn} == set(range(30, 50))
 
 
-def test_observations_keep_their_shape_and_ends_are_known() -> None:
+def test_observation_shape_and_done_flag_are_preserved() -> None:
     buffer = ExperienceBuffer(10, seed=0)
     buffer.add((np.ones((3, 4)), 0, 1.0, np.zeros((3, 4)), True))
-    state, _, _, following, done = buffer.sample(1)[0]
-    assert (state.shape, following.shape, done) == ((3, 4), (3, 4), True)
+    state, _, _, next_state, done = buffer.sample(1)[0]
+    assert (state.shape, next_state.shape, done) == ((3, 4), (3, 4), True)
 
 
-def test_it_is_ready_when_it_has_enough_and_not_after_clearing() -> None:
+def test_buffer_is_ready_with_enough_transitions_until_cleared() -> None:
     buffer = filled(5)
     assert (len(buffer), buffer.is_ready(5), buffer.is_ready(6)) == (5, True, False)
     buffer.clear()
@@ -49,7 +49,7 @@ def test_it_is_ready_when_it_has_enough_and_not_after_clearing() -> None:
     assert len(buffer) == 1
 
 
-def test_it_goes_on_from_its_state() -> None:
+def test_restored_buffer_draws_the_same_samples() -> None:
     one = filled(30, max_size=20)
     other = ExperienceBuffer(20, seed=5)
     other.set_state(one.get_state())
@@ -70,14 +70,14 @@ def test_it_goes_on_from_its_state() -> None:
         ((np.full(2, np.inf), 0, 1.0, np.zeros(2), False), "must be finite"),
     ],
 )
-def test_what_does_not_fit_is_refused_and_changes_nothing(wrong: tuple[Any, ...], match: str) -> None:
+def test_invalid_transition_is_rejected_and_not_stored(wrong: tuple[Any, ...], match: str) -> None:
     buffer = filled(3)
     with pytest.raises(ExperienceError, match=match):
         buffer.add(wrong)
     assert len(buffer) == 3
 
 
-def test_more_than_there_is_cannot_be_drawn_nor_made() -> None:
+def test_oversized_sample_and_zero_capacity_are_rejected() -> None:
     with pytest.raises(ExperienceError, match="must be from 1 to the 3 transitions that there are, got 4"):
         filled(3).sample(4)
     with pytest.raises(ConfigurationError, match="max_size must be a whole number of at least 1, got 0"):

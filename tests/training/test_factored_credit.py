@@ -1,4 +1,4 @@
-"""Each action component is credited with what its own resource brings, by every kind of network."""
+"""Factored credit: each action component is trained on the rewards of its own resource."""
 
 from __future__ import annotations
 
@@ -29,47 +29,47 @@ SIZES = [2, 5, 3]
 
 
 def reference_loss(
-    logits: torch.Tensor, values: torch.Tensor, given: dict[str, torch.Tensor], clip: float
+    logits: torch.Tensor, values: torch.Tensor, batch: dict[str, torch.Tensor], clip: float
 ) -> torch.Tensor:
-    """PPO of each component by itself, differentiated by torch; ``logits`` are (C * W, rows)."""
+    """Return the PPO loss, computed one component at a time. ``logits`` are (C * W, rows)."""
     total = torch.zeros(())
     width = max(SIZES)
     for c, size in enumerate(SIZES):
         own = torch.distributions.Categorical(logits=logits[c * width : c * width + size].t())
-        log_prob = own.log_prob(given["actions"][:, c])
-        advantage = given["advantages"][:, c]
-        ratio = (log_prob - given["log_probs"][:, c]).exp()
+        log_prob = own.log_prob(batch["actions"][:, c])
+        advantage = batch["advantages"][:, c]
+        ratio = (log_prob - batch["log_probs"][:, c]).exp()
         clipped = ratio.clamp(1.0 - clip, 1.0 + clip)
         gain = advantage * log_prob if clip == 0.0 else torch.minimum(advantage * ratio, advantage * clipped)
-        error = (values[:, c] - given["targets"][:, c]).square()
+        error = (values[:, c] - batch["targets"][:, c]).square()
         total = total - gain.mean() - 0.05 * own.entropy().mean() + 0.5 * error.mean() / len(SIZES)
     return total
 
 
 @pytest.mark.parametrize("kind", ["actor_critic", "policy_gradient"])
-def test_loss_and_gradients_are_those_of_each_component(kind: str) -> None:
+def test_loss_and_gradients_match_a_per_component_reference(kind: str) -> None:
     learner = learner_of(kind, entropy_coeff=0.05, entropy_coeff_end=0.05)
     head = factored_head(spaces.MultiDiscrete(SIZES))
     logits = torch.randn(head.num_outputs, ROWS, requires_grad=True)
     values = torch.randn(ROWS, len(SIZES), requires_grad=True)
     actions, log_probs = head.distribution(logits.detach()).sample(torch.Generator().manual_seed(0))
     cells = (ROWS, len(SIZES))
-    given = {
+    batch = {
         "actions": actions,
         "log_probs": log_probs + 0.4 * torch.randn(cells),  # ratios within and beyond the clip range
         "advantages": torch.randn(cells),
         "targets": torch.randn(cells),
     }
-    learner.policies["shared"].evaluate = lambda batch: (head.distribution(logits), values)
+    learner.policies["shared"].evaluate = lambda _: (head.distribution(logits), values)
     clip = 0.0 if kind == "policy_gradient" else learner.config.training.clip_param
-    loss = reference_loss(logits, values, given, clip)
+    loss = reference_loss(logits, values, batch, clip)
     expected = torch.autograd.grad(loss, [logits, values])
-    found, _ = learner.loss("shared", given)
-    torch.testing.assert_close(found, loss)
-    torch.testing.assert_close(torch.autograd.grad(found, [logits, values]), expected, rtol=1e-4, atol=1e-6)
+    actual, _ = learner.loss("shared", batch)
+    torch.testing.assert_close(actual, loss)
+    torch.testing.assert_close(torch.autograd.grad(actual, [logits, values]), expected, rtol=1e-4, atol=1e-6)
 
 
-def test_log_probabilities_are_the_parts_of_the_joint_one() -> None:
+def test_component_log_probabilities_sum_to_the_joint_log_probability() -> None:
     space = spaces.MultiDiscrete(SIZES)
     one = make_action_head(space)
     other = factored_head(space)
@@ -98,19 +98,19 @@ def test_advantages_of_a_component_come_from_its_own_rewards_and_values(present:
     active = rng.random((T, B, N)) < present
     terminated = (rng.random((T, B, N)) < 0.1) & active
     rest = (terminated, done, active)
-    found = generalized_advantages(rewards, values, finals, *rest, gamma=0.9, gae_lambda=0.8)
-    assert found.shape == rewards.shape
+    actual = generalized_advantages(rewards, values, finals, *rest, gamma=0.9, gae_lambda=0.8)
+    assert actual.shape == rewards.shape
     for c in range(C):
         own = (rewards[..., c], values[..., c], finals[..., c])
         expected = generalized_advantages(*own, *rest, gamma=0.9, gae_lambda=0.8)
-        np.testing.assert_allclose(found[..., c][active], expected[active], rtol=1e-6)
+        np.testing.assert_allclose(actual[..., c][active], expected[active], rtol=1e-6)
 
 
 # Training
 
 
 class OneComponentEarns(FixedLengthEnvironment):
-    """One agent with two components: the first earns 1 by its level 2, and the second nothing but noise."""
+    """One agent with two action components. The first earns 1 at level 2, and the second earns only noise."""
 
     def __init__(self, num_envs: int, seed: int, noise: float = 30.0, split: bool = True) -> None:
         self.noise = noise
@@ -128,7 +128,7 @@ class OneComponentEarns(FixedLengthEnvironment):
         return (actions == 2).astype(float)
 
     def step(self, actions: np.ndarray) -> StepResult:
-        self.single_action_space = spaces.Discrete(3)  # what the game itself takes
+        self.single_action_space = spaces.Discrete(3)  # the base class's action space
         result = super().step(actions[..., 0])
         self.single_action_space = spaces.MultiDiscrete([3, 3])
         noise = self.noise * self.rng.normal(size=result.rewards.shape)
@@ -138,11 +138,11 @@ class OneComponentEarns(FixedLengthEnvironment):
         return result
 
 
-def learned(wanted: bool) -> float:
-    """Return how likely the first component's level 2 has become."""
+def trained_probability(factored: bool) -> float:
+    """Train, and return the probability that the first component picks level 2."""
     settings = {"num_envs": 16, "fragment_length": 8, "hidden_sizes": [8], "batch_size": 64, "num_epochs": 4}
     rates = {"learning_rate": 3e-2, "entropy_coeff": 0.0, "entropy_coeff_end": 0.0}
-    config = small_config(factored_credit=wanted, **settings, **rates)
+    config = small_config(factored_credit=factored, **settings, **rates)
     algorithm = build_algorithm(config, OneComponentEarns)
     for _ in range(20):
         algorithm.train()
@@ -153,15 +153,15 @@ def learned(wanted: bool) -> float:
     return float(logits.softmax(0)[2])
 
 
-def test_a_component_learns_whatever_the_others_earn() -> None:
-    assert learned(True) > 0.95
-    assert learned(False) < 0.8  # the noise of the other one drowns it
+def test_component_learns_despite_noisy_rewards_of_other_components() -> None:
+    assert trained_probability(True) > 0.95
+    assert trained_probability(False) < 0.8  # drowned out by the other component's noise
 
 
-# Refusals
+# Unsupported setups
 
 
-def test_the_algorithm_refuses_what_it_cannot_split() -> None:
+def test_factored_credit_requires_multi_discrete_actions_and_per_resource_rewards() -> None:
     with pytest.raises(ConfigurationError, match=r"must be MultiDiscrete .* got Discrete\(3\)"):
         factored_head(spaces.Discrete(3))
     algorithm = build_algorithm(
@@ -173,7 +173,7 @@ def test_the_algorithm_refuses_what_it_cannot_split() -> None:
     algorithm.stop()
 
 
-def test_a_trainer_goes_without_it_for_its_models_have_one_value(tmp_path: Path) -> None:
+def test_trainer_disables_factored_credit(tmp_path: Path) -> None:
     config = config_of("factored_centralized", tmp_path).with_value("training.critic", "local")
     env = Environment(config.environment)
     space = env.core.single_action_space

@@ -1,4 +1,4 @@
-"""The history of a training keeps its columns aligned and comes back from JSON as it was."""
+"""The training history: aligned columns, bounded size and a lossless JSON round trip."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ Numbers = st.floats(allow_nan=False, allow_infinity=False)
 
 
 @given(st.lists(st.dictionaries(st.sampled_from(["loss", "jain", "reward"]), Numbers), max_size=8))
-def test_columns_are_as_long_as_there_were_iterations(rows: list[dict[str, float]]) -> None:
+def test_curves_have_one_entry_per_iteration(rows: list[dict[str, float]]) -> None:
     history = History()
     for i, row in enumerate(rows):
         history.add_iteration({"iteration": i + 1, **row}, [])
@@ -35,8 +35,8 @@ def test_columns_are_as_long_as_there_were_iterations(rows: list[dict[str, float
         assert column == [{"iteration": i + 1, **row}.get(name) for i, row in enumerate(rows)]
 
 
-def test_it_is_bounded_however_long_a_training_is_and_spans_all_of_it() -> None:
-    """It is written with every checkpoint: else writing would take ever longer."""
+def test_history_stays_bounded_and_spans_the_whole_run() -> None:
+    """The history is written with every checkpoint, so unbounded growth would slow down long runs."""
     history = History()
     for iteration in range(1, 20_001):
         history.add_iteration({"iteration": iteration}, [{"reward": float(iteration)}])
@@ -53,20 +53,20 @@ def test_it_is_bounded_however_long_a_training_is_and_spans_all_of_it() -> None:
     evaluated = [evaluation["iteration"] for evaluation in history.evaluations]
     assert (evaluated[0], evaluated[-1]) == (1, 20_000)
     assert 250 <= len(evaluated) <= 1_000
-    assert max(np.diff(evaluated)) < 20_000 / 100, "all of the training is there"
+    assert max(np.diff(evaluated)) < 20_000 / 100, "the whole run is covered"
     best = max(history.evaluations, key=lambda evaluation: evaluation["score"])
-    assert best["iteration"] == 777, "the earliest of the best is never given up"
+    assert best["iteration"] == 777, "the earliest best evaluation is always kept"
 
 
 @given(st.lists(st.tuples(Numbers, st.floats(0, 1)), max_size=5))
-def test_it_comes_back_from_json_to_the_last_bit(episodes: list[tuple[float, float]]) -> None:
+def test_json_round_trip_is_exact(episodes: list[tuple[float, float]]) -> None:
     history = History(evaluations=[{"score": 0.1 + 0.2}], seconds=1 / 3)
     ended = [{"reward": reward, "success_rate": success} for reward, success in episodes]
     history.add_iteration({"iteration": 1, "loss": 1 / 7}, ended)
     assert History.from_metrics(json.loads(json_bytes(history.to_metrics()))) == history
 
 
-def test_episodes_get_the_loss_of_their_iteration_and_success_is_of_the_recent_ones() -> None:
+def test_episodes_get_their_iteration_loss_and_success_rate_covers_recent_episodes() -> None:
     history = History()
     for loss in (2.0, 1.0):
         ended = [{"reward": 10.0 * loss, "success_rate": loss - 1.0}] * RECENT_EPISODES
@@ -78,12 +78,12 @@ def test_episodes_get_the_loss_of_their_iteration_and_success_is_of_the_recent_o
 
 
 @pytest.mark.parametrize("damage", [{"curves": None}, {"timing": {}}, {"training": []}])
-def test_damaged_metrics_are_refused(damage: dict[str, Any]) -> None:
+def test_damaged_metrics_are_rejected(damage: dict[str, Any]) -> None:
     with pytest.raises(CheckpointError, match=r"metrics.json of the checkpoint is damaged"):
         History.from_metrics({**History().to_metrics(), **damage})
 
 
-def test_losses_are_means_over_policies_and_what_is_not_finite_is_left_out() -> None:
+def test_iteration_row_averages_over_policies_and_omits_non_finite_metrics() -> None:
     result = {
         "learners": {
             "agent_0": {"loss": 1.0, "entropy": float("nan")},
@@ -96,15 +96,15 @@ def test_losses_are_means_over_policies_and_what_is_not_finite_is_left_out() -> 
     assert row["jain"] == 0.75
 
 
-def learned(losses: list[float]) -> dict[str, Any]:
+def result_with(losses: list[float]) -> dict[str, Any]:
     metrics = {f"agent_{i}": {"loss": loss, "epsilon": 0.1} for i, loss in enumerate(losses)}
     return {"learners": metrics}
 
 
 def test_each_policy_and_each_agent_has_a_curve() -> None:
-    apart = policies_apart(learned([1.0, 3.0, float("nan")]))
-    assert apart == {"loss": {"agent_0": 1.0, "agent_1": 3.0}}
-    assert curves_apart("policy", ["agent_0", "agent_1", "agent_2"], apart) == {
+    breakdown = policies_apart(result_with([1.0, 3.0, float("nan")]))
+    assert breakdown == {"loss": {"agent_0": 1.0, "agent_1": 3.0}}
+    assert curves_apart("policy", ["agent_0", "agent_1", "agent_2"], breakdown) == {
         "loss_by_policy/agent_0": 1.0,
         "loss_by_policy/agent_1": 3.0,
     }
@@ -115,18 +115,18 @@ def test_each_policy_and_each_agent_has_a_curve() -> None:
     assert agents_apart(["a", "b"], returns[2:]) == {}
 
 
-def test_the_one_of_a_thousand_policies_that_diverges_stands_out_and_has_its_name() -> None:
+def test_one_diverging_policy_among_a_thousand_is_identified() -> None:
     losses = [1.0 + i / 1000 for i in range(1000)]
     losses[517] = 1e6
-    apart = policies_apart(learned(losses))
+    breakdown = policies_apart(result_with(losses))
     names = [f"agent_{i}" for i in range(1000)]
-    assert curves_apart("policy", names, apart) == {
+    assert curves_apart("policy", names, breakdown) == {
         "loss_by_policy/least": 1.0,
         "loss_by_policy/least_of": 0,
         "loss_by_policy/most": 1e6,
         "loss_by_policy/most_of": 517,
     }
-    history = History(by_policy=apart)
+    history = History(by_policy=breakdown)
     written = json.loads(json_bytes(history.to_metrics()))["by_policy"]["loss"]
     assert len(written) == MAX_BREAKDOWN_SIZE
     assert list(written.items())[-1] == ("agent_517", 1e6)

@@ -1,4 +1,4 @@
-"""Schedules at their ends and in the middle."""
+"""Schedule values at the start, middle and end."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from camac_dra.utils.errors import ConfigurationError
         ("cosine", [8.0, 2 + 3 * (1 + np.sqrt(0.5)), 5.0, 2.0, 2.0]),
     ],
 )
-def test_values_by_hand(kind: str, values: list[float]) -> None:
+def test_schedule_matches_hand_computed_values(kind: str, values: list[float]) -> None:
     schedule = LearningScheduler(kind, 8.0, 2.0, duration=100)
     assert [schedule.value(done) for done in (0, 25, 50, 100, 170)] == pytest.approx(values)
 
 
-def test_unknown_kinds_are_refused() -> None:
+def test_unknown_schedule_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"must be one of constant, .*, got 'linaer'"):
         LearningScheduler("linaer", 1.0)

@@ -1,4 +1,4 @@
-"""Each thing that a network or critic is there for is learned where it is needed, and only with it."""
+"""Recurrence, attention, centralised critics and action masks each solve a task that needs them."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.games.matrix_games import two_step_game
 from tests.training.small_algorithms import config_of
 from tests.training.tiny_tasks import CueTask, ForbiddenActionTask, MarkedNeighbourTask
 
-EPISODES = 512  # at once, after training
+EPISODES = 512  # parallel evaluation episodes
 COMMON = {
     "num_envs": 64,
     "hidden_sizes": [32],
@@ -30,7 +30,7 @@ COMMON = {
 
 @pytest.fixture
 def learn() -> Any:
-    """Train from scratch and return the policy, and the environment that was sampled."""
+    """Return a function that trains from scratch, and returns the policy and its training environment."""
 
     def run(factory: Callable[[int, int], Any], **settings: Any) -> tuple[JointPolicy, Any]:
         steps = settings.pop("env_steps")
@@ -45,8 +45,8 @@ def learn() -> Any:
     return run
 
 
-def play(policy: JointPolicy, env: Any) -> np.ndarray:
-    """Return the returns (B,) of an episode that all copies begin together, without exploring."""
+def evaluate_returns(policy: JointPolicy, env: Any) -> np.ndarray:
+    """Return the returns (B,) of one greedy episode in each environment."""
     observations = env.reset(99)
     policy.begin(env)
     while True:
@@ -57,7 +57,7 @@ def play(policy: JointPolicy, env: Any) -> np.ndarray:
 
 
 @pytest.mark.parametrize("seed", [0, 1, 2])
-def test_a_central_critic_finds_the_best_of_the_two_step_game(learn: Any, seed: int) -> None:
+def test_centralized_critic_solves_the_two_step_game(learn: Any, seed: int) -> None:
     policy, _ = learn(
         two_step_game,
         seed=seed,
@@ -67,11 +67,11 @@ def test_a_central_critic_finds_the_best_of_the_two_step_game(learn: Any, seed: 
         entropy_coeff=0.5,
         env_steps=10_240,
     )
-    np.testing.assert_array_equal(play(policy, two_step_game(1, 0)), [8.0])
+    np.testing.assert_array_equal(evaluate_returns(policy, two_step_game(1, 0)), [8.0])
 
 
 @pytest.mark.parametrize(("recurrent_size", "low", "high"), [(16, 0.95, 1.0), (None, 0.4, 0.6)])
-def test_memory_is_needed_and_suffices_for_a_cue_of_the_past(
+def test_only_a_recurrent_policy_solves_the_cue_task(
     learn: Any, recurrent_size: int | None, low: float, high: float
 ) -> None:
     policy, _ = learn(
@@ -82,11 +82,11 @@ def test_memory_is_needed_and_suffices_for_a_cue_of_the_past(
         entropy_coeff=0.02,
         env_steps=19_200,
     )
-    assert low <= play(policy, CueTask(EPISODES, 0)).mean() <= high
+    assert low <= evaluate_returns(policy, CueTask(EPISODES, 0)).mean() <= high
 
 
 @pytest.mark.parametrize("kind", ["attention", "gnn"])
-def test_attention_finds_the_marked_neighbour_and_not_what_is_masked(learn: Any, kind: str) -> None:
+def test_attention_finds_the_marked_neighbour_and_ignores_masked_rows(learn: Any, kind: str) -> None:
     policy, _ = learn(
         MarkedNeighbourTask,
         kind=kind,
@@ -97,10 +97,10 @@ def test_attention_finds_the_marked_neighbour_and_not_what_is_masked(learn: Any,
         entropy_coeff=0.02,
         env_steps=15_360,
     )
-    assert play(policy, MarkedNeighbourTask(EPISODES, 0)).mean() > 0.95
+    assert evaluate_returns(policy, MarkedNeighbourTask(EPISODES, 0)).mean() > 0.95
 
 
-def test_what_is_impossible_is_never_done_and_the_best_of_the_rest_is_learned(learn: Any) -> None:
+def test_policy_avoids_masked_actions_and_learns_the_best_valid_one(learn: Any) -> None:
     policy, sampled = learn(
         ForbiddenActionTask, fragment_length=4, batch_size=256, entropy_coeff=0.05, env_steps=7_680
     )

@@ -1,4 +1,4 @@
-"""Agents that learn what waiting is worth."""
+"""The market learner, which learns the value of waiting."""
 
 from dataclasses import replace
 from functools import partial
@@ -27,7 +27,7 @@ STEPS = 12
 
 
 class Machines(Dynamics):
-    """Nothing waits here."""
+    """A scenario without queues."""
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
         return {}
@@ -48,8 +48,8 @@ def problem(**environment: object) -> Config:
     return build_config({"environment": whole, "model": {"type": "market"}})
 
 
-def played(config: Config) -> tuple[Market, Fragment]:
-    """Return a learner, and an episode in which everybody bids alike."""
+def learner_and_episode(config: Config) -> tuple[Market, Fragment]:
+    """Return a learner, and an episode in which all agents make the same bids."""
     env = VectorEnvironment(config.environment, 2, autoreset=False)
     learner = Market(config, Team.of(env))
     shape = (2, env.num_agents, *env.single_action_space.shape)
@@ -78,26 +78,26 @@ def played(config: Config) -> tuple[Market, Fragment]:
 @pytest.mark.parametrize(
     "events", [{}, {"yield_low": 0.6, "leave_probability": 0.1, "outage_probability": 0.2}]
 )
-def test_the_look_back_finds_what_playing_again_with_more_in_the_queue_does(events: dict[str, float]) -> None:
-    """Where to be served gains the same at each length of the queue, both are exact."""
+def test_hindsight_targets_match_a_resimulation_with_a_longer_queue(events: dict[str, float]) -> None:
+    """Both methods are exact if the gain from service is the same at every queue length."""
     config = problem(dynamics={"synthetic": {"load": 0.8, **events}})
-    learner, fragment = played(config)
+    learner, fragment = learner_and_episode(config)
     rng = np.random.default_rng(0)
     gain = np.repeat(rng.normal(0.05, 0.05, (STEPS, 2, 3, 2, 1)), LENGTHS + 1, -1)
-    came = learner._compute_targets(fragment, gain)
+    targets = learner._compute_targets(fragment, gain)
     dynamics = learner._dynamics
     constraints = learner._constraints
     mean = config.environment.mean_weight
     share = constraints.fair_share
 
     def earned(first: int, more: float) -> np.ndarray:
-        """Return what is earned from then on, by those with 2 fair shares and ``more`` left in the queue."""
+        """Return the reward from step ``first`` onwards, with 2 + ``more`` fair shares in each queue."""
         total = np.zeros((2, 3, 2))
         for t in range(first, STEPS):
             state = fragment.seen[t]
             draw = state.draw
             grants = np.zeros((2, 3, 2))
-            paid = np.broadcast_to(learner._paid(fragment, t), grants.shape)
+            paid = np.broadcast_to(learner._premium(fragment, t), grants.shape)
             if t == first:
                 world = {"waiting": (2.0 + more) * np.ones((2, 1, 1)) * share}
                 draw = replace(draw, arrivals=grants)
@@ -114,14 +114,14 @@ def test_the_look_back_finds_what_playing_again_with_more_in_the_queue_does(even
 
     for first in (0, 3, STEPS - 1):
         expected = (earned(first, 0.0) - earned(first, -1e-4)) / 1e-4
-        np.testing.assert_allclose(came[first, ..., 2], expected, atol=1e-5)
+        np.testing.assert_allclose(targets[first, ..., 2], expected, atol=1e-5)
 
 
 @pytest.mark.parametrize(
     "body", [None, "attention", "gnn", "communication", "tests.training.custom_model.CustomModel"]
 )
-def test_bids_fall_with_the_price_and_ask_for_no_more_than_waits(body: str | None) -> None:
-    learner, fragment = played(problem().with_value("model.body", body))
+def test_bids_decrease_with_price_and_never_exceed_the_queue(body: str | None) -> None:
+    learner, fragment = learner_and_episode(problem().with_value("model.body", body))
     learner.learn([fragment], 2 * STEPS)
     policy = learner.policies["shared"]
     observations = torch.from_numpy(fragment.observations[:-1]).flatten(0, 2)
@@ -131,9 +131,9 @@ def test_bids_fall_with_the_price_and_ask_for_no_more_than_waits(body: str | Non
     assert (bids.diff(dim=1) <= 1e-6).all()
 
 
-def test_a_body_for_rows_sees_a_resource_beside_the_others() -> None:
-    learner, fragment = played(problem().with_value("model.body", "attention"))
-    seen, _ = learner._seen("shared", fragment)  # (rows, R, S)
+def test_attention_body_mixes_resources_and_is_permutation_equivariant() -> None:
+    learner, fragment = learner_and_episode(problem().with_value("model.body", "attention"))
+    seen, _ = learner._inputs_and_gains("shared", fragment)  # (rows, R, S)
     network = learner.policies["shared"].torso
     changed = seen.clone()
     changed[:, 1] += 1.0
@@ -143,19 +143,19 @@ def test_a_body_for_rows_sees_a_resource_beside_the_others() -> None:
     torch.testing.assert_close(turned.flip(1), before)
 
 
-def test_a_problem_without_queues_is_refused() -> None:
+def test_scenario_without_queues_is_rejected() -> None:
     config = problem(dynamics={"kind": "tests.training.test_market.Machines"})
-    with pytest.raises(CapabilityError, match="learns what waiting in a queue is worth"):
+    with pytest.raises(CapabilityError, match="learns the value of waiting in a queue"):
         Market(config, Team.of(VectorEnvironment(config.environment, 1)))
 
 
-def test_what_has_no_effect_is_left_at_its_default() -> None:
-    asked = {
+def test_irrelevant_settings_are_reset_to_their_defaults() -> None:
+    requested = {
         "environment": {"observation_type": "graph", "mechanism": "equal", "reward_function": "fairness"},
         "model": {"type": "market", "gamma": 0.5},
         "training": {"gae_lambda": 0.3},
     }
-    config = build_config(asked)
+    config = build_config(requested)
     assert config.environment.observation_type == "partial"
     assert config.environment.mechanism == "proportional"
     assert config.environment.reward_function == "efficiency"
@@ -165,7 +165,7 @@ def test_what_has_no_effect_is_left_at_its_default() -> None:
     )
 
 
-def test_a_body_has_settings_of_its_own(capsys: pytest.CaptureFixture[str]) -> None:
+def test_body_settings_are_applied_and_validated(capsys: pytest.CaptureFixture[str]) -> None:
     model = {"type": "market", "body": "gnn", "num_heads": 2, "hidden_sizes": [6], "message_size": 3}
     config = build_config({"model": model})
     assert (config.model.num_heads, config.model.message_size) == (2, Config().model.message_size)
@@ -175,7 +175,7 @@ def test_a_body_has_settings_of_its_own(capsys: pytest.CaptureFixture[str]) -> N
         build_config({"model": {"type": "market", "body": "atention"}})
 
 
-def test_settings_that_follow_from_others_are_not_complained_about(
+def test_derived_settings_cause_no_warning(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     config = build_config("rllib_configs/market.yaml")
@@ -184,18 +184,18 @@ def test_settings_that_follow_from_others_are_not_complained_about(
     assert problem().coordination.protocol == "centralized"
 
 
-def test_nobody_else_bids() -> None:
+def test_bid_actions_require_the_market_model() -> None:
     config = build_config({"environment": {"action_type": "bids"}})
     with pytest.raises(ConfigurationError, match=r"'bids' needs model\.type market, got actor_critic"):
         build_algorithm(config, partial(VectorEnvironment, config.environment))
 
 
-def test_bundles_are_refused() -> None:
+def test_leontief_coupling_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="coupling: must be 'additive' where agents trade"):
         problem(coupling="leontief")
 
 
-def test_trained_agents_earn_more_than_greedy_ones_that_share() -> None:
+def test_trained_agents_beat_the_greedy_baseline_with_agreement() -> None:
     config = build_config(
         None,
         {
@@ -221,7 +221,7 @@ def test_trained_agents_earn_more_than_greedy_ones_that_share() -> None:
     assert trained > 1.05 * greedy
 
 
-def test_after_an_episode_that_time_cut_off_others_begin() -> None:
+def test_new_episodes_start_after_a_timed_out_fragment() -> None:
     config = problem().with_value("training.num_envs", 2)
     algorithm, resumed = (
         build_algorithm(config, partial(VectorEnvironment, config.environment)) for _ in range(2)

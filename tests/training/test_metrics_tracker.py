@@ -1,4 +1,4 @@
-"""Recorded numbers: their summary, their file, and what is no number."""
+"""`MetricsTracker`: summaries, export and input validation."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from camac_dra.training.metrics import MetricsTracker
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 
 
-def tracker() -> MetricsTracker:
-    made = MetricsTracker()
+def filled_tracker() -> MetricsTracker:
+    tracker = MetricsTracker()
     for value in (1, np.float32(2.0), math.nan, 6.0):
-        made.record("training/episode_rewards", value)
-    made.record("loss", np.array(0.5))
-    made.set_value("training/success_rate", 0.3)
-    made.set_value("training/success_rate", 0.9)
-    return made
+        tracker.record("training/episode_rewards", value)
+    tracker.record("loss", np.array(0.5))
+    tracker.set_value("training/success_rate", 0.3)
+    tracker.set_value("training/success_rate", 0.9)
+    return tracker
 
 
-def test_the_summary_is_flat_and_leaves_out_what_is_not_finite() -> None:
-    summary = tracker().get_summary()
+def test_summary_is_flat_and_ignores_non_finite_values() -> None:
+    summary = filled_tracker().get_summary()
     name = "training/episode_rewards"
     assert summary[f"{name}/mean"] == 3.0
     assert summary[f"{name}/std"] == pytest.approx(math.sqrt(14 / 3))
@@ -35,17 +35,17 @@ def test_the_summary_is_flat_and_leaves_out_what_is_not_finite() -> None:
     assert all(type(value) is float for value in summary.values())
 
 
-def test_reset_forgets() -> None:
-    made = tracker()
-    made.reset()
-    assert (made.get_summary(), made.series("loss")) == ({}, [])
-    made.record("training/success_rate", 1.0)  # may be a series now
-    assert made.series("training/success_rate") == [1.0]
+def test_reset_clears_all_metrics() -> None:
+    tracker = filled_tracker()
+    tracker.reset()
+    assert (tracker.get_summary(), tracker.series("loss")) == ({}, [])
+    tracker.record("training/success_rate", 1.0)  # may be a series now
+    assert tracker.series("training/success_rate") == [1.0]
 
 
-def test_json_has_sections_and_comes_back(tmp_path: Path) -> None:
+def test_json_export_has_sections_and_round_trips(tmp_path: Path) -> None:
     path = tmp_path / "results" / "metrics.json"
-    tracker().export(path)
+    filled_tracker().export(path)
     content = json.loads(path.read_text())
     assert content == {
         "training": {"episode_rewards": [1.0, 2.0, None, 6.0], "success_rate": 0.9},
@@ -53,11 +53,11 @@ def test_json_has_sections_and_comes_back(tmp_path: Path) -> None:
     }
     again = MetricsTracker()
     again.load_dict(content)
-    assert again.get_summary() == tracker().get_summary()
+    assert again.get_summary() == filled_tracker().get_summary()
 
 
-def test_csv_is_a_table(tmp_path: Path) -> None:
-    tracker().export(tmp_path / "metrics.csv")
+def test_csv_export_has_one_row_per_value(tmp_path: Path) -> None:
+    filled_tracker().export(tmp_path / "metrics.csv")
     lines = (tmp_path / "metrics.csv").read_text().splitlines()
     assert lines[0] == "metric,index,value"
     assert lines[1:5] == [f"training/episode_rewards,{i},{v}" for i, v in enumerate([1.0, 2.0, "nan", 6.0])]
@@ -76,16 +76,16 @@ def test_csv_is_a_table(tmp_path: Path) -> None:
         (lambda t: t.export("metrics.xml"), "must end in .json or .csv, got 'metrics.xml'"),
     ],
 )
-def test_bad_input_is_refused_and_changes_nothing(call: Any, match: str) -> None:
-    made = tracker()
+def test_invalid_input_is_rejected_without_side_effects(call: Any, match: str) -> None:
+    tracker = filled_tracker()
     with pytest.raises(ConfigurationError, match=match):
-        call(made)
-    assert made.get_summary() == tracker().get_summary()
+        call(tracker)
+    assert tracker.get_summary() == filled_tracker().get_summary()
 
 
-def test_foreign_content_is_refused_and_changes_nothing() -> None:
-    made = tracker()
+def test_load_dict_rejects_malformed_content_without_side_effects() -> None:
+    tracker = filled_tracker()
     for content in ({"loss": "high"}, {"a": {"b": {"c": [1]}}}, [1]):
         with pytest.raises(CheckpointError, match="metrics must be numbers and lists of them by name"):
-            made.load_dict(content)  # type: ignore[arg-type]
-    assert made.get_summary() == tracker().get_summary()
+            tracker.load_dict(content)  # type: ignore[arg-type]
+    assert tracker.get_summary() == filled_tracker().get_summary()

@@ -1,4 +1,4 @@
-"""Minibatches and figures of an update."""
+"""Minibatch splitting, and the metrics of an update."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ def test_every_epoch_uses_every_row_once(sizes: dict[str, int], size: int) -> No
     for epoch in range(3):
         part = taken[epoch * per_epoch : (epoch + 1) * per_epoch]
         for name, n in sizes.items():
-            found = [m[name] for m in part if name in m]
-            assert sorted(torch.cat([f["actions"] for f in found]).tolist()) == list(range(n))
-            assert all(torch.equal(f["y"], f["actions"] * 2) for f in found)
-            assert max(len(f["y"]) for f in found) <= size
+            parts = [m[name] for m in part if name in m]
+            assert sorted(torch.cat([f["actions"] for f in parts]).tolist()) == list(range(n))
+            assert all(torch.equal(f["y"], f["actions"] * 2) for f in parts)
+            assert max(len(f["y"]) for f in parts) <= size
         epochs.append([m["a"]["y"].tolist() for m in part])
     assert epochs[0] != epochs[1]
 
 
-def test_figures_are_means_over_minibatches() -> None:
+def test_update_metrics_are_averaged_over_minibatches() -> None:
     learner = learner_of()
     g = torch.Generator().manual_seed(0)
     batch = {
@@ -40,9 +40,9 @@ def test_figures_are_means_over_minibatches() -> None:
         "advantages": torch.randn(96, generator=g),
         "targets": torch.randn(96, generator=g),
     }
-    seen: list[Any] = []
+    results: list[Any] = []
     original = learner.loss
-    learner.loss = lambda *arguments: seen.append(original(*arguments)) or seen[-1]  # type: ignore
+    learner.loss = lambda *arguments: results.append(original(*arguments)) or results[-1]  # type: ignore
     metrics = learner.update(minibatches({"shared": batch}, 2, 32, g), 96)["shared"]
-    assert len(seen) == 6
-    assert metrics["loss"] == pytest.approx(sum(loss.item() for loss, _ in seen) / 6, rel=1e-5)
+    assert len(results) == 6
+    assert metrics["loss"] == pytest.approx(sum(loss.item() for loss, _ in results) / 6, rel=1e-5)

@@ -1,4 +1,4 @@
-"""A new algorithm and a new network are a class and a line each."""
+"""Adding an algorithm or a network takes one class and one registry entry."""
 
 from __future__ import annotations
 
@@ -12,16 +12,14 @@ from torch import nn
 from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel
 from camac_dra.models.factory import make_actor
-from camac_dra.training.algorithms.learner import UpdateMetrics, Fragment, Learner
+from camac_dra.training.algorithms.learner import Fragment, Learner, UpdateMetrics
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.schema import model as schema
 from tests.training.small_algorithms import Make
 
 
 class CrossEntropy(Learner):
-    """Imitates the better half of what was done: those whose distance to the target was least (Rubinstein
-    1999, in one line).
-    """
+    """A minimal cross-entropy method (Rubinstein 1999): imitates the better half of the sampled actions."""
 
     default_num_epochs = 5
 
@@ -50,7 +48,7 @@ class CrossEntropy(Learner):
 
 
 class Tiny(BaseModel):
-    """One layer."""
+    """A single linear layer."""
 
     def __init__(self, input_size: int, output_size: int) -> None:
         super().__init__(input_size, output_size)
@@ -60,7 +58,7 @@ class Tiny(BaseModel):
         return self.layer(state)
 
 
-def test_an_algorithm_is_a_class_and_a_line(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newly_registered_algorithm_learns(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(schema.ALGORITHMS, "cross_entropy", f"{__name__}.CrossEntropy")
     assert validated({"model": {"type": "cross_entropy"}}).model.type == "cross_entropy"
     algorithm = make(kind="cross_entropy", num_envs=32, num_epochs=None, learning_rate=0.01)
@@ -71,7 +69,7 @@ def test_an_algorithm_is_a_class_and_a_line(make: Make, monkeypatch: pytest.Monk
     assert np.mean(distances[-50:]) < 0.85 * np.mean(distances[:50])
 
 
-def test_a_network_is_a_class_and_a_line(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newly_registered_network_is_used(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(schema.NETWORKS, "tiny", f"{__name__}.Tiny")
     assert validated({"model": {"type": "tiny"}}).model.type == "tiny"
     algorithm = make(kind="tiny")

@@ -1,4 +1,4 @@
-"""Online learning on arrays: it adapts, agents are independent, and the guard keeps bad weights out."""
+"""Online learning without Ray: adaptation, independence of agents, and rejection of bad updates."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def policy(tmp_path_factory: pytest.TempPathFactory) -> JointPolicy:
 
 @pytest.fixture(scope="module")
 def observations(policy: JointPolicy) -> np.ndarray:
-    """Return what the frozen agents see in the first held-out week, (T, N, F)."""
+    """Return the frozen agents' observations (T, N, F) in the first held-out week."""
     env = VectorEnvironment(policy.config.environment.held_out())
     env.reset(0)
     return np.stack([env.step_requests(policy.requests(env)).observations[0] for _ in range(168)])
@@ -34,7 +34,7 @@ def learner_of(policy: JointPolicy, agents: Sequence[int] = (0, 1, 2), rate: flo
     return OnlineLearner(networks_of(policy, agents), agents, OnlineSettings(24, rate, 0))
 
 
-def taught(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.ndarray]:
+def train_on(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.ndarray]:
     for seen in observations:
         learner.observe(seen)
         if learner.update_is_due:
@@ -59,22 +59,22 @@ def test_every_episode_starts_from_the_trained_weights(policy: JointPolicy) -> N
     np.testing.assert_allclose(learning.requests(env), policy.requests(env), atol=1e-5)
 
 
-def test_an_agent_learns_the_same_alone_as_beside_others(
+def test_agent_learns_independently_of_the_other_agents(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
     others_differ = observations.copy()
     others_differ[:, [0, 2], Column.TARIFF] *= 0.5
-    together = taught(learner_of(policy), others_differ)
-    alone = taught(learner_of(policy, [1]), observations[:, [1]])
+    together = train_on(learner_of(policy), others_differ)
+    alone = train_on(learner_of(policy, [1]), observations[:, [1]])
     assert alone["accepted"][0] > 0
     for name, values in alone.items():
         np.testing.assert_allclose(together[name][[1]], values, atol=1e-3, err_msg=name)
 
 
-def test_it_continues_exactly_from_its_state(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_restored_learner_continues_exactly(policy: JointPolicy, observations: np.ndarray) -> None:
     resumed = learner_of(policy)
-    resumed.set_state(taught(learner_of(policy), observations[:65]))
-    np.testing.assert_equal(taught(resumed, observations[65:]), taught(learner_of(policy), observations))
+    resumed.set_state(train_on(learner_of(policy), observations[:65]))
+    np.testing.assert_equal(train_on(resumed, observations[65:]), train_on(learner_of(policy), observations))
 
 
 def test_the_first_update_needs_a_day_and_the_history_is_bounded(
@@ -86,74 +86,70 @@ def test_the_first_update_needs_a_day_and_the_history_is_bounded(
         learner.observe(observations[0] + step)
         due += [step] * learner.update_is_due
     assert due[:3] == [24, 36, 48]
-    remembered = learner.get_state()["history"][0, :, 0, Column.PRICE_KNOWN] - 1.0
-    assert remembered.tolist() == [*range(1001 - 28 * 24, 1001)]
+    stored = learner.get_state()["history"][0, :, 0, Column.PRICE_KNOWN] - 1.0
+    assert stored.tolist() == [*range(1001 - 28 * 24, 1001)]
 
 
 @pytest.mark.parametrize("rate", [1e3, 1e30])
-def test_wild_weights_never_act(policy: JointPolicy, rate: float) -> None:
+def test_diverged_candidates_are_rejected(policy: JointPolicy, rate: float) -> None:
     in_training = VectorEnvironment(policy.config.environment)
     in_training.reset(0)
     seen = np.stack(
         [in_training.step_requests(policy.requests(in_training)).observations[0] for _ in range(200)]
     )
-    state = taught(learner_of(policy, rate=rate), seen)
+    state = train_on(learner_of(policy, rate=rate), seen)
     assert state["accepted"].tolist() == [0, 0, 0]
     np.testing.assert_array_equal(state["acting.output_weight"], state["trained.output_weight"])
     assert np.isfinite(state["candidate.output_weight"]).all()
 
 
 @pytest.mark.parametrize("factor", [np.nan, np.inf, 1e9, -1e9])
-def test_it_still_learns_with_faulty_prices_in_the_history(
+def test_learning_tolerates_faulty_prices_in_the_history(
     policy: JointPolicy, observations: np.ndarray, factor: float
 ) -> None:
     faulty = observations.copy()
     faulty[30:36, :, Column.TARIFF] *= factor
-    state = taught(learner_of(policy), faulty)
+    state = train_on(learner_of(policy), faulty)
     assert (state["accepted"] > 0).all()
     assert all(np.isfinite(values).all() for name, values in state.items() if name != "history")
 
 
-def test_nothing_is_accepted_in_the_first_two_days(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_updates_are_rejected_in_the_first_two_days(policy: JointPolicy, observations: np.ndarray) -> None:
     learner = learner_of(policy)
-    assert taught(learner, observations[:47])["accepted"].tolist() == [0, 0, 0]
-    assert taught(learner, observations[47:48])["accepted"].tolist() == [1, 1, 1]
+    assert train_on(learner, observations[:47])["accepted"].tolist() == [0, 0, 0]
+    assert train_on(learner, observations[47:48])["accepted"].tolist() == [1, 1, 1]
 
 
-def test_nothing_is_accepted_in_a_nearly_full_pool(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_updates_are_rejected_in_a_nearly_full_pool(policy: JointPolicy, observations: np.ndarray) -> None:
     crowded = observations.copy()
     crowded[:, :, Column.POOL_LOAD] = 3.0 * (np.array([0.7, 0.9, 0.9]) - 0.7)
-    assert (taught(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
+    assert (train_on(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
 
 
 @pytest.mark.parametrize("known", [slice(4), slice(30), slice(0, None, 2), np.arange(168) % 6 > 0])
-def test_nothing_is_accepted_on_a_few_or_broken_prices(
+def test_updates_are_rejected_with_few_or_intermittent_prices(
     policy: JointPolicy, observations: np.ndarray, known: slice | np.ndarray
 ) -> None:
     patchy = observations.copy()
     patchy[:, :, Column.PRICE_KNOWN] = 0.0
     patchy[known, :, Column.PRICE_KNOWN] = 1.0
-    assert taught(learner_of(policy), patchy)["accepted"].tolist() == [0, 0, 0]
+    assert train_on(learner_of(policy), patchy)["accepted"].tolist() == [0, 0, 0]
 
 
-def test_weights_that_fit_better_but_save_nothing_are_not_accepted(
-    policy: JointPolicy, observations: np.ndarray
-) -> None:
+def test_updates_that_save_nothing_are_rejected(policy: JointPolicy, observations: np.ndarray) -> None:
     cannot_wait = observations.copy()
     cannot_wait[:, 0, Column.PATIENCE] = 1.0
-    assert (taught(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
+    assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
 
 
-def test_short_steps_still_allow_a_trial_in_the_bounded_history(
-    policy: JointPolicy, observations: np.ndarray
-) -> None:
+def test_updates_are_accepted_with_one_minute_steps(policy: JointPolicy, observations: np.ndarray) -> None:
     learner = OnlineLearner(networks_of(policy, [0]), [0], OnlineSettings(1440, 0.03, 0))
-    assert taught(learner, np.tile(observations[:, :1], (35, 1, 1)))["accepted"][0] > 0
+    assert train_on(learner, np.tile(observations[:, :1], (35, 1, 1)))["accepted"][0] > 0
 
 
-def test_nothing_is_accepted_without_a_known_price(policy: JointPolicy, observations: np.ndarray) -> None:
+def test_updates_are_rejected_without_known_prices(policy: JointPolicy, observations: np.ndarray) -> None:
     unknown = observations.copy()
     unknown[:, :, Column.PRICE_KNOWN] = 0.0
     learner = learner_of(policy)
-    assert taught(learner, unknown)["accepted"].tolist() == [0, 0, 0]
+    assert train_on(learner, unknown)["accepted"].tolist() == [0, 0, 0]
     assert np.isnan(learner.update().loss).all()

@@ -1,4 +1,4 @@
-"""Optimisers: the kinds are torch's, steps are clipped, and what is not finite changes nothing."""
+"""`Optimizer`: agreement with torch, gradient clipping, and handling of non-finite values."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from torch import nn
 from camac_dra.training.algorithms.optimization import OPTIMIZERS, Optimizer
 from camac_dra.utils.errors import ConfigurationError, TrainingDivergedError
 
-TORCHS: dict[str, Any] = {
+TORCH_OPTIMIZERS: dict[str, Any] = {
     "adam": lambda p: torch.optim.Adam(p, lr=0.1, eps=1e-5),
     "adamw": lambda p: torch.optim.AdamW(p, lr=0.1, eps=1e-5),
     "sgd": lambda p: torch.optim.SGD(p, lr=0.1, momentum=0.9),
@@ -29,21 +29,21 @@ def loss_of(module: nn.Module) -> torch.Tensor:
 
 
 @pytest.mark.parametrize("kind", OPTIMIZERS)
-def test_each_kind_is_torchs_own_on_the_same_parameters(kind: str) -> None:
-    ours = network()
-    theirs = network()
-    optimizer = Optimizer(ours, kind, 0.1)
-    stock = TORCHS[kind](theirs.parameters())
+def test_each_optimizer_matches_its_torch_counterpart(kind: str) -> None:
+    actual = network()
+    expected = network()
+    optimizer = Optimizer(actual, kind, 0.1)
+    stock = TORCH_OPTIMIZERS[kind](expected.parameters())
     for _ in range(5):
-        optimizer.step(loss_of(ours))
+        optimizer.step(loss_of(actual))
         stock.zero_grad()
-        loss_of(theirs).backward()
+        loss_of(expected).backward()
         stock.step()
-    for one, other in zip(ours.parameters(), theirs.parameters(), strict=True):
+    for one, other in zip(actual.parameters(), expected.parameters(), strict=True):
         torch.testing.assert_close(one, other, rtol=1e-4, atol=1e-5)
 
 
-def test_long_gradients_are_cut_and_short_ones_are_not() -> None:
+def test_only_gradients_above_the_limit_are_clipped() -> None:
     free = network()
     norm = Optimizer(free, "sgd", 1.0).step(loss_of(free))
     for limit, length in ((norm / 4, norm / 4), (norm * 4, norm)):
@@ -54,7 +54,7 @@ def test_long_gradients_are_cut_and_short_ones_are_not() -> None:
         assert moved.norm().item() == pytest.approx(length, rel=1e-4)
 
 
-def test_what_is_not_finite_changes_nothing() -> None:
+def test_non_finite_loss_or_gradient_leaves_the_weights_unchanged() -> None:
     module = network()
     optimizer = Optimizer(module)
     before = [parameter.detach().clone() for parameter in module.parameters()]
@@ -66,7 +66,7 @@ def test_what_is_not_finite_changes_nothing() -> None:
     assert all(torch.equal(*pair) for pair in zip(module.parameters(), before, strict=True))
 
 
-def test_it_goes_on_from_its_state() -> None:
+def test_restored_optimizer_continues_exactly() -> None:
     one = network()
     two = network()
     first = Optimizer(one, "adam", 0.1)
@@ -82,13 +82,13 @@ def test_it_goes_on_from_its_state() -> None:
     assert all(torch.equal(*pair) for pair in zip(one.parameters(), two.parameters(), strict=True))
 
 
-def test_unknown_kinds_are_refused() -> None:
+def test_unknown_optimizer_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"must be one of adam, .*, got 'adma'. Did you mean 'adam'"):
         Optimizer(network(), "adma")
 
 
-def test_parts_are_clipped_each_by_itself() -> None:
-    """A steep loss of one part must not shorten the steps of another."""
+def test_parts_are_clipped_separately() -> None:
+    """A large gradient in one part must not shrink the update of another."""
     module = nn.ModuleDict({"steep": nn.Linear(2, 1), "flat": nn.Linear(2, 3)})
     optimizer = Optimizer(module, "sgd", 1.0, 1.0, parts=[module["steep"], module["flat"]])
     x = torch.ones(1, 2)

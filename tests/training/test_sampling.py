@@ -1,4 +1,4 @@
-"""Fragments against the environment stepped by hand; reproducible sampling; state."""
+"""Sampling: fragments against manual stepping, reproducibility, and saved state."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def assert_equal(one: Fragment, two: Fragment) -> None:
 @pytest.mark.parametrize(
     "space", [spaces.Discrete(3), spaces.MultiDiscrete([3, 5]), spaces.Box(-1, 1, (2,), np.float32)]
 )
-def test_a_fragment_is_what_happened(space: spaces.Space) -> None:
+def test_fragment_matches_manual_stepping(space: spaces.Space) -> None:
     options = {"absent": True, "terminate": True, "action_space": space}
     runner = make_runner(**options)
     fragment = runner.sample()
@@ -66,24 +66,24 @@ def test_a_fragment_is_what_happened(space: spaces.Space) -> None:
     assert fragment.agent_steps == fragment.active.sum() < 48 * 3
 
 
-def test_episodes_must_have_begun() -> None:
+def test_step_before_begin_is_rejected() -> None:
     with pytest.raises(ActionError, match=r"no episode is running; call begin\(\) first"):
         EpisodeManager(ToyVectorEnvironment(1, 0)).step(np.zeros((1, 3), int))
 
 
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
-def test_log_probabilities_are_those_of_each_agents_policy(policies: str) -> None:
+def test_log_probabilities_come_from_each_agents_policy(policies: str) -> None:
     runner = make_runner(policies=policies, num_agents=12)
     fragment = runner.sample()
-    for i, number in enumerate(runner.policy.team.assignment):
-        actor = runner.policy.actors[number]
+    for i, index in enumerate(runner.policy.team.assignment):
+        actor = runner.policy.actors[index]
         rows = torch.from_numpy(fragment.observations[:-1, :, i]).flatten(0, 1)
         drawn = torch.from_numpy(fragment.actions[:, :, i]).flatten()
         expected = actor.head.distribution(actor(rows)).log_prob(drawn).detach()
         np.testing.assert_allclose(fragment.log_probs[:, :, i].ravel(), expected, rtol=1e-4, atol=1e-5)
 
 
-def test_the_same_seed_samples_the_same_and_others_do_not() -> None:
+def test_sampling_is_determined_by_seed_and_worker_index() -> None:
     one = make_runner()
     two = make_runner()
     other = make_runner(seed=2)
@@ -94,7 +94,7 @@ def test_the_same_seed_samples_the_same_and_others_do_not() -> None:
     assert not np.array_equal(first.observations, worker.sample().observations)
 
 
-def test_sampling_goes_on_exactly_from_its_state() -> None:
+def test_restored_runner_continues_exactly() -> None:
     runner = make_runner(absent=True)
     other = make_runner(absent=True)
     runner.sample()
@@ -105,7 +105,7 @@ def test_sampling_goes_on_exactly_from_its_state() -> None:
         assert_equal(fragment, other.sample())
 
 
-def test_global_generators_are_left_alone() -> None:
+def test_sampling_does_not_use_the_global_generators() -> None:
     runner = make_runner()
     before = torch.get_rng_state(), np.random.get_state()[1].tolist()  # noqa: NPY002
     runner.sample()
@@ -113,7 +113,7 @@ def test_global_generators_are_left_alone() -> None:
     assert before[1] == np.random.get_state()[1].tolist()  # noqa: NPY002
 
 
-def test_plain_state_keeps_values_and_names_what_is_not_plain() -> None:
+def test_plain_state_round_trips_and_reports_unsupported_values() -> None:
     state = {"a": np.arange(3), "b": [1, None, ("x", np.float64(2.5))], "big": 2**100, "rng": b"xy"}
     there = plain(state)
     assert isinstance(there["a"], torch.Tensor)

@@ -23,14 +23,20 @@ from tests.training.small_runs import assert_equal_states
 from tests.training.toy_environment import ToyVectorEnvironment
 
 
-def make(kind: str = "actor_critic", **given: Any) -> ArrayAlgorithm:
-    settings = {"num_workers": 2, "num_envs": 3, "batch_size": 64, "normalize_observations": True, **given}
+def make(kind: str = "actor_critic", **overrides: Any) -> ArrayAlgorithm:
+    settings = {
+        "num_workers": 2,
+        "num_envs": 3,
+        "batch_size": 64,
+        "normalize_observations": True,
+        **overrides,
+    }
     factory = partial(ToyVectorEnvironment, absent=kind == "actor_critic", **KINDS[kind])
     return build_algorithm(config_of(kind, **settings), factory)
 
 
-def of_runners(algorithm: ArrayAlgorithm, what: Any) -> list[Any]:
-    return ray.get([actor.__ray_call__.remote(what) for actor in algorithm.processes.actors])
+def call_on_runners(algorithm: ArrayAlgorithm, function: Any) -> list[Any]:
+    return ray.get([actor.__ray_call__.remote(function) for actor in algorithm.processes.actors])
 
 
 def policy_weights(runner: EnvRunner) -> dict[str, torch.Tensor]:
@@ -38,13 +44,13 @@ def policy_weights(runner: EnvRunner) -> dict[str, torch.Tensor]:
 
 
 def train(algorithm: ArrayAlgorithm, lag: float = 1.0, actors: int = 2) -> None:
-    """One iteration; meanwhile the actors sample the next fragments with the weights from before it."""
+    """Run one iteration, and check that the actors sample ahead with the previous weights."""
     before = algorithm.learner.policies["shared"].acting_weights()
     steps = algorithm.counters.env_steps
     assert algorithm.train()["off_policy_lag"] == algorithm.off_policy_lag == lag
     assert algorithm.counters.env_steps == steps + 30 * actors
     assert not any(name.startswith(("target", "value")) for name in before)
-    assert all(same(weights, before) for weights in of_runners(algorithm, policy_weights))
+    assert all(same(weights, before) for weights in call_on_runners(algorithm, policy_weights))
 
 
 @pytest.mark.ray
@@ -55,28 +61,26 @@ def test_actors_sample_ahead_resume_and_are_replaced(
     try:
         for lag in (0.0, 1.0, 1.0):
             train(algorithm, lag)
-        assert of_runners(algorithm, lambda runner: torch.get_num_threads()) == [1, 1]
-        resume(algorithm)
-        throw_away(algorithm, caplog)
-        replace(algorithm)
-        lose_a_fragment(algorithm, killed=False)
-        lose_a_fragment(algorithm, killed=True)
-        replace_all(algorithm)
-        report(algorithm)
-        slow_down(algorithm, monkeypatch)
-        hang(algorithm, monkeypatch)
+        assert call_on_runners(algorithm, lambda runner: torch.get_num_threads()) == [1, 1]
+        check_resume(algorithm)
+        check_stale_fragments_are_discarded(algorithm, caplog)
+        check_killed_actor_is_replaced(algorithm)
+        check_lost_fragment_is_skipped(algorithm, killed=False)
+        check_lost_fragment_is_skipped(algorithm, killed=True)
+        check_all_actors_are_replaced(algorithm)
+        check_environment_error_is_raised(algorithm)
+        check_slow_actors_are_awaited(algorithm, monkeypatch)
+        check_hung_actor_is_skipped(algorithm, monkeypatch)
     finally:
         algorithm.stop()
 
 
 def seeds(algorithm: ArrayAlgorithm) -> list[int]:
-    return of_runners(algorithm, lambda runner: runner.env_seed)
+    return call_on_runners(algorithm, lambda runner: runner.env_seed)
 
 
-def resume(algorithm: ArrayAlgorithm) -> None:
-    """What was on the way is forgotten; new episodes, not the first ones, are sampled with the state's
-    weights.
-    """
+def check_resume(algorithm: ArrayAlgorithm) -> None:
+    """Resuming drops the fragments in flight, and samples new episodes with the restored weights."""
     state = algorithm.get_training_state()
     expected = algorithm.learner.get_state()
     before = seeds(algorithm)
@@ -89,40 +93,40 @@ def resume(algorithm: ArrayAlgorithm) -> None:
         train(algorithm, lag)
 
 
-def throw_away(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> None:
-    """Nothing is learned from what was sampled with weights of long ago."""
+def check_stale_fragments_are_discarded(algorithm: ArrayAlgorithm, caplog: pytest.LogCaptureFixture) -> None:
+    """Fragments sampled with outdated weights are not used for training."""
     weights = algorithm.learner.acting_weights()
     now = algorithm.counters.iterations
     algorithm.processes.set_weights(weights, Counters(now + 1))
     with caplog.at_level(logging.WARNING):
         assert algorithm.processes.sample() == []
-    assert "fragment of sampling process 2: weights 2 updates old, 1 are allowed" in caplog.text
+    assert "fragment from sampling process 2: weights are 2 updates old, the limit is 1" in caplog.text
     assert [each.weights_version for each in algorithm.processes.sample()] == [now + 1] * 2
     algorithm.set_training_state(algorithm.get_training_state())
     algorithm.train()
 
 
-def replace(algorithm: ArrayAlgorithm) -> None:
-    """A killed actor's fragments are missing; it comes back with new weights and new episodes."""
+def check_killed_actor_is_replaced(algorithm: ArrayAlgorithm) -> None:
+    """A killed actor misses some fragments, then returns with current weights and new episodes."""
     before = seeds(algorithm)
-    os.kill(of_runners(algorithm, lambda runner: os.getpid())[0], signal.SIGKILL)
-    miss_one_for_a_while(algorithm)
-    assert len({*before, *seeds(algorithm)}) == 3  # with its first seed it would sample its first episodes
+    os.kill(call_on_runners(algorithm, lambda runner: os.getpid())[0], signal.SIGKILL)
+    train_until_actor_rejoins(algorithm)
+    assert len({*before, *seeds(algorithm)}) == 3  # its old seed would repeat its first episodes
 
 
-def lose_a_fragment(algorithm: ArrayAlgorithm, *, killed: bool) -> None:
-    """A fragment on a node that is cut off or lost neither arrives nor fails. It is not waited for."""
+def check_lost_fragment_is_skipped(algorithm: ArrayAlgorithm, *, killed: bool) -> None:
+    """A fragment on an unreachable node neither arrives nor fails, so training continues without it."""
     processes = algorithm.processes
     never = ray.remote(num_cpus=0)(lambda: time.sleep(600)).remote()
-    processes._pending = {never if place == 0 else answer: place for answer, place in processes._pending.items()}
+    processes._pending = {never if index == 0 else ref: index for ref, index in processes._pending.items()}
     if killed:
-        replace(algorithm)
+        check_killed_actor_is_replaced(algorithm)
     else:
-        miss_one_for_a_while(algorithm)
+        train_until_actor_rejoins(algorithm)
     ray.cancel(never, force=True)
 
 
-def miss_one_for_a_while(algorithm: ArrayAlgorithm) -> None:
+def train_until_actor_rejoins(algorithm: ArrayAlgorithm) -> None:
     counters = algorithm.counters
     deadline = time.monotonic() + 120
     steps = counters.env_steps
@@ -135,9 +139,9 @@ def miss_one_for_a_while(algorithm: ArrayAlgorithm) -> None:
     train(algorithm)
 
 
-def replace_all(algorithm: ArrayAlgorithm) -> None:
-    """Where all have died at once, training waits for them."""
-    for process in of_runners(algorithm, lambda runner: os.getpid()):
+def check_all_actors_are_replaced(algorithm: ArrayAlgorithm) -> None:
+    """If all actors die at once, training waits for their replacements."""
+    for process in call_on_runners(algorithm, lambda runner: os.getpid()):
         os.kill(process, signal.SIGKILL)
     done = algorithm.counters.iterations
     deadline = time.monotonic() + 120
@@ -146,29 +150,29 @@ def replace_all(algorithm: ArrayAlgorithm) -> None:
     assert algorithm.counters.iterations == done + 3
 
 
-def report(algorithm: ArrayAlgorithm) -> None:
-    """What an environment raises is raised here."""
+def check_environment_error_is_raised(algorithm: ArrayAlgorithm) -> None:
+    """An exception in a remote environment is re-raised in the main process."""
 
     def break_it(runner: EnvRunner) -> None:
         runner.env.step = None
 
-    of_runners(algorithm, break_it)
+    call_on_runners(algorithm, break_it)
     with pytest.raises(TypeError, match="'NoneType' object is not callable"):
-        for _ in range(2):  # the first learns from what was sampled before
+        for _ in range(2):  # the first iteration uses fragments that were sampled earlier
             algorithm.train()
-    of_runners(algorithm, lambda runner: delattr(runner.env, "step"))
+    call_on_runners(algorithm, lambda runner: delattr(runner.env, "step"))
 
 
-def slow_down(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Processes that have become slow are waited for again, also after a pause."""
+def check_slow_actors_are_awaited(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The timeout adapts to actors that have become slow, even with pauses between iterations."""
 
     def sleep_first(runner: EnvRunner) -> None:
         step = runner.env.step
         runner.env.step = lambda actions: time.sleep(0.1) or step(actions)
 
-    of_runners(algorithm, sleep_first)
+    call_on_runners(algorithm, sleep_first)
     with monkeypatch.context() as patched:
-        patched.setattr(module, "LATE", 0.1)
+        patched.setattr(module, "STRAGGLER_TIMEOUT", 0.1)
         deadline = time.monotonic() + 60
         sampled = []
         while sampled[-3:] != [60] * 3 and time.monotonic() < deadline:
@@ -177,11 +181,11 @@ def slow_down(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> Non
             sampled.append(algorithm.counters.env_steps - steps)
             time.sleep(0.5)
         assert sampled[-3:] == [60] * 3
-    of_runners(algorithm, lambda runner: delattr(runner.env, "step"))
+    call_on_runners(algorithm, lambda runner: delattr(runner.env, "step"))
 
 
-def hang(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A process that does not answer is waited for once."""
+def check_hung_actor_is_skipped(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A hung actor delays training only once."""
 
     def fall_asleep(runner: EnvRunner) -> None:
         runner.env.step = lambda actions: time.sleep(600)
@@ -196,7 +200,7 @@ def hang(algorithm: ArrayAlgorithm, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.ray
-def test_what_actors_sample_is_replayed(ray_cluster: Any) -> None:
+def test_remote_samples_reach_the_replay_buffer(ray_cluster: Any) -> None:
     algorithm = make("dqn", fragment_length=5, batch_size=32, n_step=3)
     try:
         for _ in range(4):
@@ -214,7 +218,7 @@ class Broken(ToyVectorEnvironment):
 
 
 @pytest.mark.ray
-def test_where_no_process_starts_the_reason_is_said(ray_cluster: Any) -> None:
+def test_startup_failure_of_all_processes_reports_the_cause(ray_cluster: Any) -> None:
     message = r"training\.num_workers: none of 2 sampling processes started: OSError: no licence here"
     with pytest.raises(ConfigurationError, match=message):
         build_algorithm(config_of(num_workers=2, num_envs=3), Broken)

@@ -33,7 +33,7 @@ def network_of(slacks: int, *costs: float) -> SlackNetwork:
     return network
 
 
-def columns_of(tariffs: list[float], patience: int = 3, **others: Any) -> torch.Tensor:
+def make_columns(tariffs: list[float], patience: int = 3, **others: Any) -> torch.Tensor:
     columns = torch.zeros(len(tariffs), NUM_COLUMNS)
     given = {"TARIFF": tariffs, "PRICE_KNOWN": 1.0, "LATE_COST": 10.0, "PATIENCE": patience, **others}
     for name, values in given.items():
@@ -42,14 +42,14 @@ def columns_of(tariffs: list[float], patience: int = 3, **others: Any) -> torch.
 
 
 def bids_at(tariff: float, *costs: float, **others: Any) -> np.ndarray:
-    """Return the bid for a queue of which a half is due, and a quarter has a slack of 1 and of 2."""
-    observation = torch.cat([columns_of([tariff], **others), torch.tensor([[0.5, 0.25, 0.25]])], 1)
+    """Return the bids for a queue with half its work due, and a quarter each at slack 1 and slack 2."""
+    observation = torch.cat([make_columns([tariff], **others), torch.tensor([[0.5, 0.25, 0.25]])], 1)
     return network_of(3, *costs)(observation).detach().numpy()[0]
 
 
-def test_a_shifted_clock_is_that_of_a_later_time() -> None:
+def test_shifted_clock_equals_the_clock_at_a_later_time() -> None:
     def columns_at(angles: torch.Tensor) -> torch.Tensor:
-        columns = columns_of([1.0, 2.0])
+        columns = make_columns([1.0, 2.0])
         clock = [angles.sin(), angles.cos(), (2 * angles).sin(), (2 * angles).cos()]
         columns[:, Column.CLOCK : Column.CLOCK + 4] = torch.stack(clock, 1)
         return columns
@@ -59,7 +59,7 @@ def test_a_shifted_clock_is_that_of_a_later_time() -> None:
     torch.testing.assert_close(shift_clock(columns_at(now), shift), columns_at(now + shift))
 
 
-def test_each_slack_offers_its_waiting_cost() -> None:
+def test_work_at_each_slack_bids_its_waiting_cost() -> None:
     expected = 0.5 * (PRICES < 9.0) + 0.25 * (PRICES < 2.0)  # the last quarter waits for a tariff of 0.5
     assert bids_at(1.0, 3.0, 0.5) == pytest.approx(expected, abs=1e-3)
 
@@ -79,7 +79,7 @@ def test_no_work_waits_for_an_unknown_price() -> None:
 
 def test_hindsight_follows_the_bids_through_the_prices() -> None:
     """With a slack of 1 work runs below 4, with a slack of 2 below 2. The prices are 3, 5, 3, 12 and 1."""
-    observed = columns_of([3.0, 4.0, 3.0, 12.0, 1.0, 0.0], PREMIUM=[0.0, 0.0, 1.0, 0.0, 0.0, 0.0])
+    observed = make_columns([3.0, 4.0, 3.0, 12.0, 1.0, 0.0], PREMIUM=[0.0, 0.0, 1.0, 0.0, 0.0, 0.0])
     found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert found.known[0, 0].tolist() == [True, True, True, True, False]
     assert found.targets[0, 0, :4, 0].tolist() == pytest.approx([5.0, 3.0, 10.0, 1.0])  # late costs 10
@@ -88,19 +88,19 @@ def test_hindsight_follows_the_bids_through_the_prices() -> None:
 
 
 def test_holding_costs_add_up() -> None:
-    observed = columns_of([5.0, 5.0, 1.0, 0.0], HOLDING_COST=0.25)
+    observed = make_columns([5.0, 5.0, 1.0, 0.0], HOLDING_COST=0.25)
     found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert found.targets[0, 0, 0].tolist() == pytest.approx([5.25, 1.5])
 
 
 @pytest.mark.parametrize("fault", [{"TARIFF": np.nan}, {"TARIFF": -1e6}, {"PRICE_KNOWN": 0.0}])
-def test_no_target_rests_on_a_faulty_step(fault: dict[str, float]) -> None:
-    observed = columns_of([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
+def test_targets_do_not_use_faulty_steps(fault: dict[str, float]) -> None:
+    observed = make_columns([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
     for name, value in fault.items():
         observed[2, Column[name]] = value
     found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
     assert found.known[0, 0].tolist() == [True, False, False, True, False]
-    assert found.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # beyond it, the estimate
+    assert found.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # estimated beyond the fault
 
 
 def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
@@ -109,15 +109,15 @@ def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
     assert len(network.knots) <= 16
     tariffs = [3.0] * 300
     tariffs[100] = 1.0
-    found = compute_hindsight(network, ObservationHistory.of(columns_of(tariffs, 200)[None, None]))
+    found = compute_hindsight(network, ObservationHistory.of(make_columns(tariffs, 200)[None, None]))
     assert found.targets[0, 0, 0].tolist() == pytest.approx(np.where(network.knots >= 100, 1.0, 3.0))
 
 
 def test_training_finds_the_cheap_hours(tmp_path: Path) -> None:
     config = shifting(tmp_path)
-    measures = evaluate(load_policy(trained_run(tmp_path)), config, 2, 5).means()
-    assert measures["cost"] / measures["served"] < 1.15  # at once it is 2.5, at best 1
-    assert measures["lost_share"] < 1e-4
+    metrics = evaluate(load_policy(trained_run(tmp_path)), config, 2, 5).means()
+    assert metrics["cost"] / metrics["served"] < 1.15  # 2.5 without waiting, 1 at best
+    assert metrics["lost_share"] < 1e-4
 
 
 def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
     ],
     ids=str,
 )
-def test_it_trains_on_generated_demand_with_several_resources(tmp_path: Path, settings: dict) -> None:
+def test_training_runs_on_generated_demand_with_several_resources(tmp_path: Path, settings: dict) -> None:
     small = {"training.num_episodes": 4, "training.num_epochs": 1, "training.output_dir": str(tmp_path)}
     config = build_config("test", {"model.type": "market", "environment.patience": 4, **small, **settings})
     with Experiment.start(config) as experiment:
@@ -170,7 +170,7 @@ def test_bids_by_slack_need_patience() -> None:
         build_config("market", {"model.bidding": "slack"})
 
 
-def test_a_stored_market_run_keeps_its_bids_beside_its_short_configuration(
+def test_stored_run_still_bids_by_queue_when_evaluated_with_a_minimal_configuration(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert load_policy(STORED).config.model.bidding == "queue"

@@ -1,4 +1,4 @@
-"""The trainer: models learn in place, numbers have the documented form, checkpoints go on exactly."""
+"""`Trainer`: in-place training, the format of its results, and exact resume from checkpoints."""
 
 from __future__ import annotations
 
@@ -54,10 +54,10 @@ def normalizing() -> PolicyNetwork:
 
 
 class OwnDQNAgent(DQNAgent):
-    """A subclass is trained as its parent is."""
+    """A subclass with no overrides."""
 
 
-def own() -> CustomModel:
+def custom() -> CustomModel:
     torch.manual_seed(0)
     return CustomModel(FEATURES, LEVELS, hidden_sizes=(16,))
 
@@ -74,7 +74,7 @@ MODELS = {
     "dqn": dqn,
     "linear": linear,
     "actor_critic": normalizing,
-    "own": own,
+    "custom": custom,
     "attention": attention,
 }
 
@@ -95,9 +95,7 @@ def same(one: dict[str, torch.Tensor], other: dict[str, torch.Tensor]) -> bool:
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_results_are_lists_of_numbers_and_the_model_has_new_weights(
-    settings: dict[str, Any], kind: str
-) -> None:
+def test_train_returns_per_episode_metrics_and_updates_the_model(settings: dict[str, Any], kind: str) -> None:
     model = MODELS[kind]()
     before = weights(model)
     trainer = trainer_of(settings, model)
@@ -105,7 +103,7 @@ def test_results_are_lists_of_numbers_and_the_model_has_new_weights(
     names = {"dqn": "dqn", "actor_critic": "actor_critic", "linear": "actor_critic"}
     assert trainer.config.model.type == names.get(kind, class_path(type(model)))
     assert {"episode_rewards", "episode_losses", "success_rate", "jain", "learning_rate"} <= set(results)
-    assert {len(values) for values in results.values()} == {6}  # two rounds of three copies
+    assert {len(values) for values in results.values()} == {6}  # two rounds of three environments
     assert np.isfinite([np.mean(values) for values in results.values()]).all()
     assert (trainer.episodes, trainer.env_steps) == (6, 6 * 8)
     assert not same(before, weights(model))
@@ -118,7 +116,7 @@ def test_results_are_lists_of_numbers_and_the_model_has_new_weights(
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_one_seed_gives_one_training(settings: dict[str, Any], kind: str) -> None:
+def test_training_is_determined_by_the_seed(settings: dict[str, Any], kind: str) -> None:
     models = [MODELS[kind]() for _ in range(3)]
     played = []
     for model, seed in zip(models, (7, 7, 8), strict=True):
@@ -136,8 +134,10 @@ def test_one_seed_gives_one_training(settings: dict[str, Any], kind: str) -> Non
         ("actor_critic", {"num_envs": 16, "num_epochs": 4, "num_episodes": 320}),
     ],
 )
-def test_it_learns_the_small_problem(settings: dict[str, Any], kind: str, learning: dict[str, Any]) -> None:
-    """From about the random policy to well above it, on held-out episodes."""
+def test_trainer_learns_the_small_problem(
+    settings: dict[str, Any], kind: str, learning: dict[str, Any]
+) -> None:
+    """The trained model clearly beats the random policy on held-out episodes."""
     settings["training"].update(learning)
     settings["model"].update(gamma=0.9, learning_rate=0.001 if kind == "dqn" else 0.005)
     trainer = trainer_of(settings, MODELS[kind]())
@@ -148,8 +148,8 @@ def test_it_learns_the_small_problem(settings: dict[str, Any], kind: str, learni
     assert trainer.evaluate(20)["efficiency"] > random + 10.0
 
 
-def test_sgd_moves_otherwise_than_adam(settings: dict[str, Any]) -> None:
-    """The optimiser of the configuration is the one that steps."""
+def test_configured_optimizer_is_used(settings: dict[str, Any]) -> None:
+    """SGD and Adam end up with different weights."""
     moved = []
     for optimizer in ("adam", "sgd"):
         settings["training"]["optimizer"] = optimizer
@@ -159,7 +159,7 @@ def test_sgd_moves_otherwise_than_adam(settings: dict[str, Any]) -> None:
     assert not same(*moved)
 
 
-def test_epsilon_falls_per_step_and_the_learning_rate_over_the_call(settings: dict[str, Any]) -> None:
+def test_epsilon_decays_per_step_and_the_learning_rate_over_each_call(settings: dict[str, Any]) -> None:
     halved = 0.5 ** (1 / settings["environment"]["max_episode_length"])  # once per episode
     exploring = {"epsilon_decay": halved, "epsilon_end": 0.1}
     settings["training"].update(num_envs=1, learning_rate_schedule="linear", **exploring)
@@ -173,16 +173,16 @@ def test_epsilon_falls_per_step_and_the_learning_rate_over_the_call(settings: di
     assert one["learning_rate"] == pytest.approx(0.01 * (1 - 7 / settings["training"]["num_episodes"]))
 
 
-def test_early_stopping_ends_a_training_that_no_longer_rises(settings: dict[str, Any]) -> None:
+def test_early_stopping_ends_training_when_the_score_plateaus(settings: dict[str, Any]) -> None:
     settings["training"].update(early_stopping=True, evaluation_interval=1, early_stopping_patience=8)
     trainer = trainer_of(settings, dqn())
     trainer.score = lambda: 1.0  # type: ignore[method-assign]
-    assert len(trainer.train(40)["episode_rewards"]) == 12  # 4 with the best score, and 8 without a better
+    assert len(trainer.train(40)["episode_rewards"]) == 12  # 4 with the best score, then 8 with no gain
     settings["training"]["early_stopping"] = False
     assert len(trainer_of(settings, dqn()).train(16)["episode_rewards"]) == 16
 
 
-def test_a_training_that_diverges_leaves_finite_weights(settings: dict[str, Any]) -> None:
+def test_divergence_leaves_the_weights_finite(settings: dict[str, Any]) -> None:
     settings["model"]["learning_rate"] = 1e30
     settings["training"].update(grad_clip=None, optimizer="sgd")
     model = dqn(dueling=False)
@@ -192,20 +192,20 @@ def test_a_training_that_diverges_leaves_finite_weights(settings: dict[str, Any]
     assert all(torch.isfinite(value).all() for value in weights(model).values())
 
 
-def test_a_subclass_is_trained_as_its_parent_is(settings: dict[str, Any]) -> None:
+def test_dqn_agent_subclass_is_trained(settings: dict[str, Any]) -> None:
     model = OwnDQNAgent(FEATURES, LEVELS, hidden_sizes=(8,), seed=0)
     before = copy.deepcopy(model.online.state_dict())
     trainer_of(settings, model).train(2)
     assert any((value != before[name]).any() for name, value in model.online.state_dict().items())
 
 
-def test_a_reward_of_ones_own_is_what_is_learned(settings: dict[str, Any]) -> None:
+def test_custom_reward_function_is_used(settings: dict[str, Any]) -> None:
     settings["environment"].update(reward_fn=lambda agent, allocation, resources: 1.0, credit="individual")
     results = trainer_of(settings, dqn()).train(2)
     assert results["episode_rewards"] == [60.0, 60.0]
 
 
-def test_a_policy_is_loaded_although_its_reward_was_a_lambda(settings, tmp_path):
+def test_checkpoint_with_a_lambda_reward_loads_as_a_policy(settings, tmp_path):
     settings["environment"].update(reward_fn=lambda agent, allocation, resources: 1.0)
     model = dqn()
     trainer_of(settings, model).save_checkpoint(tmp_path / "checkpoint")
@@ -223,7 +223,7 @@ class Squashing(BaseModel):
         return self.layer(self.squash(state))
 
 
-def test_a_model_whose_option_is_a_lambda_is_trained(settings):
+def test_model_with_a_lambda_option_is_trained(settings):
     model = Squashing(FEATURES, LEVELS, lambda state: state.tanh())
     before = weights(model)
     trainer_of(settings, model).train(2)
@@ -241,19 +241,21 @@ def test_two_trainers_of_one_model_both_train_it(settings: dict[str, Any]) -> No
 
 
 @pytest.mark.parametrize("kind", ["dqn", "actor_critic"])
-def test_episodes_one_by_one_share_what_plays_them(
+def test_train_episode_reuses_its_environments(
     settings: dict[str, Any], kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Making environments and networks anew takes longer than an episode."""
+    """Rebuilding the environments and networks would take longer than an episode."""
     model = MODELS[kind]()
     make = VectorEnvironment.__init__
     trainer = trainer_of(settings, model)
-    made = []
+    constructions = []
     seen = []
-    monkeypatch.setattr(VectorEnvironment, "__init__", lambda *a, **k: made.append(1) or make(*a, **k))
+    monkeypatch.setattr(
+        VectorEnvironment, "__init__", lambda *a, **k: constructions.append(1) or make(*a, **k)
+    )
     for episode in range(1, 5):
         before = weights(model)
-        seen.append((trainer.train_episode()["episode_rewards"], len(made)))
+        seen.append((trainer.train_episode()["episode_rewards"], len(constructions)))
         assert not same(weights(model), before)
         assert trainer.episodes == episode
         acting = trainer._algorithm.env_runner.policy.actors[0].acting_weights()
@@ -266,8 +268,8 @@ def test_episodes_one_by_one_share_what_plays_them(
 # Evaluation
 
 
-def test_training_and_evaluation_speak_of_the_same_rewards(settings: dict[str, Any]) -> None:
-    """Agents learn from what is credited to them, which is on a scale of its own."""
+def test_training_and_evaluation_report_rewards_on_the_same_scale(settings: dict[str, Any]) -> None:
+    """The credit-assigned rewards that agents learn from are on a different scale."""
     trainer = trainer_of(settings, dqn())
     results = trainer.train(4)
     assert results["episode_rewards"] == pytest.approx(results["efficiency"])
@@ -277,23 +279,23 @@ def test_training_and_evaluation_speak_of_the_same_rewards(settings: dict[str, A
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_evaluation_is_the_same_every_time_and_explores_nothing(settings: dict[str, Any], kind: str) -> None:
+def test_evaluation_is_deterministic(settings: dict[str, Any], kind: str) -> None:
     trainer = trainer_of(settings, MODELS[kind]())
-    found = trainer.evaluate(num_episodes=5)
-    assert found == trainer.evaluate(num_episodes=5)
-    assert 0.0 <= found["success_rate"] <= 1.0
-    assert found["avg_reward"] == pytest.approx(found["efficiency"])
-    assert trainer.metrics_tracker.get_summary()["evaluation/avg_reward"] == found["avg_reward"]
+    metrics = trainer.evaluate(num_episodes=5)
+    assert metrics == trainer.evaluate(num_episodes=5)
+    assert 0.0 <= metrics["success_rate"] <= 1.0
+    assert metrics["avg_reward"] == pytest.approx(metrics["efficiency"])
+    assert trainer.metrics_tracker.get_summary()["evaluation/avg_reward"] == metrics["avg_reward"]
     assert trainer.episodes == 0
 
 
-def test_more_episodes_than_there_is_memory_for_are_refused(settings: dict[str, Any]) -> None:
+def test_evaluation_too_large_for_memory_is_rejected(settings: dict[str, Any]) -> None:
     with pytest.raises(ConfigurationError, match=r"num_episodes 1000000000: would need about .* GiB"):
         trainer_of(settings, dqn()).evaluate(10**9)
 
 
-def test_a_model_evaluates_as_its_own_best_actions(settings: dict[str, Any]) -> None:
-    """One that always asks for nothing is as good as nothing served."""
+def test_evaluation_uses_the_greedy_actions(settings: dict[str, Any]) -> None:
+    """A model whose greedy action requests nothing is never served."""
     model = dqn(dueling=False)
     with torch.no_grad():
         model.online.advantage.weight.zero_()
@@ -302,7 +304,9 @@ def test_a_model_evaluates_as_its_own_best_actions(settings: dict[str, Any]) -> 
 
 
 @pytest.mark.parametrize("action_type", ["multi_discrete", "continuous"])
-def test_other_actions_are_trained_and_evaluated(settings: dict[str, Any], action_type: str) -> None:
+def test_multi_discrete_and_continuous_actions_are_supported(
+    settings: dict[str, Any], action_type: str
+) -> None:
     settings["environment"]["action_type"] = action_type
     env = Environment(settings["environment"])
     outputs = 2 * LEVELS if action_type == "multi_discrete" else 2
@@ -315,7 +319,7 @@ def test_other_actions_are_trained_and_evaluated(settings: dict[str, Any], actio
 # Checkpoints
 
 
-def test_a_checkpoint_replaces_nothing_but_a_checkpoint(settings: dict[str, Any], tmp_path: Path) -> None:
+def test_save_checkpoint_overwrites_only_checkpoints(settings: dict[str, Any], tmp_path: Path) -> None:
     trainer = trainer_of(settings, dqn())
     trainer.save_checkpoint(tmp_path / "mine")
     trainer.save_checkpoint(tmp_path / "mine")
@@ -326,10 +330,10 @@ def test_a_checkpoint_replaces_nothing_but_a_checkpoint(settings: dict[str, Any]
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_a_checkpoint_is_a_policy_that_acts_as_the_model(
+def test_policy_loaded_from_a_checkpoint_acts_like_the_model(
     settings: dict[str, Any], kind: str, tmp_path: Path
 ) -> None:
-    settings["model"]["recurrent_size"] = 8  # what a configuration says of other networks is nothing to it
+    settings["model"]["recurrent_size"] = 8  # the model overrides the configured network settings
     trainer = trainer_of(settings, MODELS[kind]())
     trainer.train(2)
     trainer.save_checkpoint(tmp_path / "checkpoint")
@@ -338,7 +342,7 @@ def test_a_checkpoint_is_a_policy_that_acts_as_the_model(
     assert evaluate(again, trainer.config.held_out(), 3, seed).means() == trainer.evaluate(3)
 
 
-def test_ppo_goes_on_from_a_checkpoint_to_the_last_bit(settings: dict[str, Any], tmp_path: Path) -> None:
+def test_ppo_resumes_bit_exactly(settings: dict[str, Any], tmp_path: Path) -> None:
     first = normalizing()
     second = normalizing()
     straight = trainer_of(settings, first)
@@ -354,9 +358,7 @@ def test_ppo_goes_on_from_a_checkpoint_to_the_last_bit(settings: dict[str, Any],
     assert same(weights(first), weights(second))
 
 
-def test_dqn_goes_on_from_a_checkpoint_but_for_what_it_remembers(
-    settings: dict[str, Any], tmp_path: Path
-) -> None:
+def test_dqn_resumes_with_an_empty_replay_buffer(settings: dict[str, Any], tmp_path: Path) -> None:
     model = dqn()
     again = dqn(seed=1)
     trainer = trainer_of(settings, model)
@@ -367,13 +369,15 @@ def test_dqn_goes_on_from_a_checkpoint_but_for_what_it_remembers(
     resumed.load_checkpoint(tmp_path / "checkpoint")
     assert same(weights(model), weights(again))
     assert resumed.episodes == 4
-    trainer.load_checkpoint(tmp_path / "checkpoint")  # forgets what it remembers
+    trainer.load_checkpoint(tmp_path / "checkpoint")  # clears its replay buffer
     assert resumed.train(2)["episode_rewards"] == trainer.train(2)["episode_rewards"]
     names = {path.name for path in (tmp_path / "checkpoint").iterdir()}
     assert {"model_weights.pt", "optimizer_state.pt", "config.yaml", "metrics.json"} <= names
 
 
-def test_foreign_checkpoints_are_refused_and_change_nothing(settings: dict[str, Any], tmp_path: Path) -> None:
+def test_incompatible_checkpoints_are_rejected_without_side_effects(
+    settings: dict[str, Any], tmp_path: Path
+) -> None:
     trainer_of(settings, dqn(double=False)).save_checkpoint(tmp_path / "other")
     trainer_of(settings, dqn()).save_checkpoint(tmp_path / "damaged")
     with (tmp_path / "damaged" / "model_weights.pt").open("r+b") as file:
@@ -401,15 +405,15 @@ def test_foreign_checkpoints_are_refused_and_change_nothing(settings: dict[str, 
 @pytest.mark.parametrize(
     ("change", "match"),
     [
-        ({"environment": {"num_agents": 7}}, r"environment must be that of env, .*num_agents 3, got 7"),
+        ({"environment": {"num_agents": 7}}, r"environment must match env, .*num_agents 3, got 7"),
         (
             {"model": {"action_size": 4, "state_size": 70}},
-            r"environment must be that of env, .*observation_size 64, got 70",
+            r"environment must match env, .*observation_size 64, got 70",
         ),
         ({"model": {"gama": 0.9}}, "model.gama: is not a setting. Did you mean"),
     ],
 )
-def test_contradictions_are_refused(
+def test_contradictory_or_unknown_settings_are_rejected(
     settings: dict[str, Any], change: dict[str, dict[str, Any]], match: str
 ) -> None:
     env = Environment(settings["environment"])
@@ -419,14 +423,14 @@ def test_contradictions_are_refused(
         Trainer(env, dqn(), settings)
 
 
-def test_a_section_without_content_is_left_out(settings: dict[str, Any]) -> None:
-    """As a file has it that names its sections first."""
+def test_empty_environment_section_is_ignored(settings: dict[str, Any]) -> None:
+    """A YAML section with a heading but no entries loads as None."""
     env = Environment(settings["environment"])
     trainer = Trainer(env, dqn(), {**settings, "environment": None})
     assert trainer.config.environment.num_agents == env.core.num_agents == 3
 
 
-def test_edges_that_env_was_given_are_there_in_training(settings: dict[str, Any]) -> None:
+def test_edges_added_to_env_are_used_in_training(settings: dict[str, Any]) -> None:
     settings["environment"].update(num_agents=5, topology="ring", observation_type="graph")
     env = Environment(settings["environment"])
     env.topology.add_edge("agent_0", "agent_2", 0.5)
@@ -439,7 +443,7 @@ def test_edges_that_env_was_given_are_there_in_training(settings: dict[str, Any]
     assert trainer.evaluate(1)
 
 
-def test_weights_for_scaled_observations_are_loaded_before_a_trainer_is_made(
+def test_weights_with_normalisation_must_be_loaded_before_creating_the_trainer(
     settings: dict[str, Any], tmp_path: Path
 ) -> None:
     env = Environment(settings["environment"])
@@ -450,12 +454,12 @@ def test_weights_for_scaled_observations_are_loaded_before_a_trainer_is_made(
     other = dqn(seed=1)
     early = Trainer(env, other, settings)
     other.load(tmp_path / "checkpoint" / "model_weights.pt")
-    with pytest.raises(ModelError, match="load weights before you make one"):
+    with pytest.raises(ModelError, match="Load weights before creating the Trainer"):
         early.evaluate(1)
     assert Trainer(env, other, settings).evaluate(2) == trainer.evaluate(2)
 
 
-def test_a_dqn_agent_learns_at_its_own_rate_unless_the_configuration_has_one(
+def test_configured_learning_rate_overrides_the_dqn_agents_rate(
     settings: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     env = Environment(settings["environment"])
@@ -464,10 +468,10 @@ def test_a_dqn_agent_learns_at_its_own_rate_unless_the_configuration_has_one(
     assert "learning_rate" not in caplog.text
     settings["model"]["learning_rate"] = 0.003
     assert Trainer(env, model, settings).train(1)["learning_rate"] == [0.003]
-    assert "model.learning_rate: 0.003 is taken, and not the 0.02" in caplog.text
+    assert "model.learning_rate: 0.003 overrides the DQNAgent's own rate of 0.02" in caplog.text
 
 
-def test_debug_messages_say_what_happened(
+def test_debug_log_covers_training_evaluation_and_saving(
     settings: dict[str, Any], caplog: pytest.LogCaptureFixture, tmp_path: Path
 ) -> None:
     caplog.set_level("DEBUG", "camac_dra")
@@ -475,23 +479,23 @@ def test_debug_messages_say_what_happened(
     trainer.train(1)
     trainer.evaluate(2)
     trainer.save_checkpoint(tmp_path / "saved")
-    for said in ("Iteration: ", "2 episodes from seed", "Wrote the checkpoint"):
-        assert said in caplog.text
+    for message in ("Iteration: ", "2 episodes from seed", "Wrote the checkpoint"):
+        assert message in caplog.text
 
 
-def test_a_critic_sees_what_the_model_sees(settings: dict[str, Any]) -> None:
+def test_centralized_critic_is_rejected(settings: dict[str, Any]) -> None:
     settings["training"]["critic"] = "centralized"
     with pytest.raises(ConfigurationError, match=r"training\.critic: must be 'local' with a Trainer"):
-        trainer_of(settings, own())
+        trainer_of(settings, custom())
 
 
-def test_the_model_that_is_given_wins_over_the_type(settings: dict[str, Any]) -> None:
+def test_model_object_overrides_the_configured_type(settings: dict[str, Any]) -> None:
     settings["model"]["type"] = "actor_critic"
     assert trainer_of(settings, dqn()).config.model.type == "dqn"
 
 
-def test_models_that_do_not_fit_are_refused(settings: dict[str, Any]) -> None:
-    with pytest.raises(ModelError, match="must score actions to be trained, got a AttentionNetwork without"):
+def test_incompatible_models_are_rejected(settings: dict[str, Any]) -> None:
+    with pytest.raises(ModelError, match="must score actions to be trained, got a AttentionNetwork with no"):
         trainer_of(settings, AttentionNetwork(FEATURES))
     with pytest.raises(ModelError, match=r"must decide on Discrete\(4\), .* a DQNAgent for other actions"):
         trainer_of(settings, DQNAgent(FEATURES, 5))
@@ -500,7 +504,9 @@ def test_models_that_do_not_fit_are_refused(settings: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("numbers", [(0, 5), (3, 0), (2.5, 5), (True, 5)])
-def test_numbers_below_one_are_refused(settings: dict[str, Any], numbers: tuple[Any, Any]) -> None:
+def test_episode_and_step_counts_must_be_positive_integers(
+    settings: dict[str, Any], numbers: tuple[Any, Any]
+) -> None:
     trainer = trainer_of(settings, dqn())
     with pytest.raises(ConfigurationError, match="must be a whole number of at least 1, got"):
         trainer.train(*numbers)

@@ -1,4 +1,4 @@
-"""The user's code in what a `Trainer` is given is used, or the user is told that it is not."""
+"""A `Trainer` either runs the user's overrides, or warns that it does not."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STEPS = 5
 FEATURES = 64
 LEVELS = 4
 PROBLEM = {"num_agents": AGENTS, "max_episode_length": STEPS, "action_size": LEVELS}
-FINE = -1000.0
+PENALTY = -1000.0
 
 
 @pytest.fixture(autouse=True)
@@ -45,8 +45,8 @@ def dqn() -> DQNAgent:
     return DQNAgent(FEATURES, LEVELS, hidden_sizes=(8,), seed=0)
 
 
-def fragments_of(trainer: Trainer) -> list[Fragment]:
-    """Return a list that collects what the trainer learns from."""
+def record_fragments(trainer: Trainer) -> list[Fragment]:
+    """Return a list that collects the fragments that the trainer learns from."""
     seen: list[Fragment] = []
     learn = trainer._learner.learn
 
@@ -58,18 +58,18 @@ def fragments_of(trainer: Trainer) -> list[Fragment]:
     return seen
 
 
-def fined(answer: Any) -> Any:
-    observations, rewards, dones, info = answer
-    return observations, dict.fromkeys(rewards, FINE), dones, info
+def penalized(step_result: Any) -> Any:
+    observations, rewards, dones, info = step_result
+    return observations, dict.fromkeys(rewards, PENALTY), dones, info
 
 
-class Fining(Environment):
+class Penalizing(Environment):
     def step(self, actions: Any) -> Any:
-        return fined(super().step(actions))
+        return penalized(super().step(actions))
 
 
 class Logging(Environment):
-    """Holds a lock, so it cannot be copied; its ``reset`` takes no seed."""
+    """An environment that holds a lock, so it cannot be copied, and whose ``reset`` takes no seed."""
 
     def __init__(self, config: Any) -> None:
         super().__init__(config)
@@ -80,9 +80,9 @@ class Logging(Environment):
         return super().reset()
 
     def step(self, actions: Any) -> Any:
-        answer = super().step(actions)
-        self.log.append(sum(answer[1].values()))
-        return answer
+        step_result = super().step(actions)
+        self.log.append(sum(step_result[1].values()))
+        return step_result
 
 
 class Wrapper:
@@ -93,9 +93,9 @@ class Wrapper:
         return getattr(self.env, name)
 
 
-class FiningWrapper(Wrapper):
+class PenalizingWrapper(Wrapper):
     def step(self, actions: Any) -> Any:
-        return fined(self.env.step(actions))
+        return penalized(self.env.step(actions))
 
 
 def with_step(change: Callable[[Any], Any]) -> Environment:
@@ -107,41 +107,41 @@ def with_step(change: Callable[[Any], Any]) -> Environment:
 
 # Environments
 
-FINING: dict[str, Callable[[], Any]] = {
-    "subclass": lambda: Fining(PROBLEM),
-    "instance": lambda: with_step(fined),
-    "wrapper": lambda: FiningWrapper(Environment(PROBLEM)),
-    "wrapped_subclass": lambda: Wrapper(Fining(PROBLEM)),
+PENALIZING_ENVS: dict[str, Callable[[], Any]] = {
+    "subclass": lambda: Penalizing(PROBLEM),
+    "instance": lambda: with_step(penalized),
+    "wrapper": lambda: PenalizingWrapper(Environment(PROBLEM)),
+    "wrapped_subclass": lambda: Wrapper(Penalizing(PROBLEM)),
 }
 
 
 @pytest.mark.parametrize("model", [policy, dqn])
-@pytest.mark.parametrize("name", FINING)
-def test_the_rewards_of_an_own_step_are_learned_and_reported(name: str, model: Any) -> None:
-    trainer = Trainer(FINING[name](), model(), {"training": {"num_epochs": 1, "num_envs": 2}})
-    fragments = fragments_of(trainer)
-    total = FINE * AGENTS * STEPS
+@pytest.mark.parametrize("name", PENALIZING_ENVS)
+def test_rewards_from_a_custom_step_are_learned_and_reported(name: str, model: Any) -> None:
+    trainer = Trainer(PENALIZING_ENVS[name](), model(), {"training": {"num_epochs": 1, "num_envs": 2}})
+    fragments = record_fragments(trainer)
+    total = PENALTY * AGENTS * STEPS
     assert trainer.train(4)["episode_rewards"] == [total] * 4
     assert trainer.train_episode()["episode_rewards"] == total
-    assert all((fragment.rewards == FINE).all() for fragment in fragments)
+    assert all((fragment.rewards == PENALTY).all() for fragment in fragments)
     assert trainer.evaluate(2)["avg_reward"] == total
     assert trainer.score() == total
 
 
-def test_saving_warns_that_commands_would_play_without_an_own_step(tmp_path, caplog):
+def test_saving_warns_that_the_checkpoint_lacks_the_custom_step(tmp_path, caplog):
     Trainer(Environment(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "plain")
     assert not caplog.text
-    Trainer(Fining(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "own")
-    assert "settings of Fining, but not its code" in caplog.text
+    Trainer(Penalizing(PROBLEM), policy(), {}).save_checkpoint(tmp_path / "own")
+    assert "settings of Penalizing, but not its code" in caplog.text
 
 
 def test_a_step_patched_on_the_class_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     step = Environment.step
-    monkeypatch.setattr(Environment, "step", lambda self, actions: fined(step(self, actions)))
-    assert Trainer(Environment(PROBLEM), policy(), {}).evaluate(1)["avg_reward"] == FINE * AGENTS * STEPS
+    monkeypatch.setattr(Environment, "step", lambda self, actions: penalized(step(self, actions)))
+    assert Trainer(Environment(PROBLEM), policy(), {}).evaluate(1)["avg_reward"] == PENALTY * AGENTS * STEPS
 
 
-def test_agents_learn_what_an_own_step_pays_for() -> None:
+def test_agents_learn_the_action_that_a_custom_step_rewards() -> None:
     class Paying(Environment):
         def step(self, actions: Any) -> Any:
             observations, _, dones, info = super().step(actions)
@@ -157,11 +157,11 @@ def test_agents_learn_what_an_own_step_pays_for() -> None:
 
 
 @pytest.mark.parametrize("protocol", ["none", "centralized"])
-def test_a_step_that_only_logs_sees_earnings_and_agents_learn_from_credited_rewards(protocol: str) -> None:
+def test_logging_step_sees_raw_rewards_while_agents_learn_from_credited_rewards(protocol: str) -> None:
     config = {"environment": PROBLEM, "coordination": {"protocol": protocol}}
     env = Logging(config)
     trainer = Trainer(env, policy(), config)
-    fragments = fragments_of(trainer)
+    fragments = record_fragments(trainer)
     reward = trainer.train_episode()["episode_rewards"]
     assert reward == pytest.approx(sum(env.log))
 
@@ -172,7 +172,7 @@ def test_a_step_that_only_logs_sees_earnings_and_agents_learn_from_credited_rewa
     assert credited.sum() != pytest.approx(reward)
 
 
-def test_a_step_that_only_logs_is_evaluated_as_its_parent_is_on_held_out_data() -> None:
+def test_logging_subclass_matches_its_parent_on_held_out_data() -> None:
     config = build_config("cloud", {"environment.max_episode_length": STEPS, "model.type": "actor_critic"})
     assert config.held_out() != config
     env = Logging(config.environment)
@@ -184,7 +184,7 @@ def test_a_step_that_only_logs_is_evaluated_as_its_parent_is_on_held_out_data() 
     assert env.core.config == config.environment
 
 
-def test_one_seed_gives_one_training_with_new_episodes_and_no_workers() -> None:
+def test_sequential_training_is_reproducible_and_does_not_repeat_episodes() -> None:
     training = {"num_envs": 1, "num_workers": 1, "early_stopping": True, "evaluation_interval": 1}
     config = {"training": {**training, "evaluation_episodes": 1}}
     first, second = (Trainer(Logging(PROBLEM), policy(), config).train(3, 4) for _ in range(2))
@@ -202,19 +202,19 @@ def test_overridden_observations_and_their_space_are_used() -> None:
         Trainer(env, policy(), {}).train(1)
     env.observation_space = spaces.Box(0.0, 1.0, (2,))
     trainer = Trainer(env, policy(2), {})
-    fragments = fragments_of(trainer)
+    fragments = record_fragments(trainer)
     trainer.train(1)
     assert (fragments[0].observations == 1.0).all()
 
 
-def test_an_episode_that_an_own_step_ends_is_terminated_and_one_cut_off_is_not() -> None:
+def test_custom_step_terminates_episodes_but_num_steps_only_truncates() -> None:
     class Short(Environment):
         def step(self, actions: Any) -> Any:
             observations, rewards, _, info = super().step(actions)
             return observations, rewards, {"__all__": self.core.state.time == 2}, info
 
     trainer = Trainer(Short(PROBLEM), policy(), {})
-    fragments = fragments_of(trainer)
+    fragments = record_fragments(trainer)
     assert len(trainer.train(3)["episode_rewards"]) == 3
     assert trainer.env_steps == 3 * 2
     assert fragments[0].terminated.sum() == 3 * AGENTS
@@ -232,7 +232,7 @@ def test_an_episode_that_an_own_step_ends_is_terminated_and_one_cut_off_is_not()
         (lambda a: ({"agent_2": np.full(FEATURES, 1e39)}, *a[1:]), "finite observations.*'agent_2'"),
     ],
 )
-def test_wrong_answers_of_an_own_step_are_refused(change: Any, message: str) -> None:
+def test_invalid_results_from_a_custom_step_are_rejected(change: Any, message: str) -> None:
     env = with_step(change)
     rewarder = env.core.rewarder
     with pytest.raises(ConfigurationError, match=message):
@@ -240,10 +240,10 @@ def test_wrong_answers_of_an_own_step_are_refused(change: Any, message: str) -> 
     assert env.core.rewarder is rewarder
 
 
-class FiningCore(VectorEnvironment):
+class PenalizingCore(VectorEnvironment):
     def step(self, actions: np.ndarray) -> Any:
         result = super().step(actions)
-        result.rewards[:] = FINE
+        result.rewards[:] = PENALTY
         return result
 
 
@@ -252,12 +252,12 @@ CHANGES: dict[str, Callable[[Environment], Any]] = {
     "limit": lambda env: env.core.constraints.agent_limit.fill(1.0),
     "agreement": lambda env: setattr(env.core, "agreement", lambda requests, context: 0.1 * requests),
     "other_core": lambda env: setattr(env, "core", Environment({**env.config, "holding_cost": 0.9}).core),
-    "core": lambda env: setattr(env, "core", FiningCore(env.core.config, autoreset=False)),
+    "core": lambda env: setattr(env, "core", PenalizingCore(env.core.config, autoreset=False)),
 }
 
 
 @pytest.mark.parametrize("name", CHANGES)
-def test_changes_after_the_trainer_was_made_count_as_in_a_loop_by_hand(name: str, tmp_path: Path) -> None:
+def test_later_changes_to_env_give_the_same_result_as_a_manual_loop(name: str, tmp_path: Path) -> None:
     env = Environment({**PROBLEM, "max_episode_length": 30, "constraints": {"agent_limits": {"cpu": 1e6}}})
     agent = dqn()
     with torch.no_grad():
@@ -274,7 +274,7 @@ def test_changes_after_the_trainer_was_made_count_as_in_a_loop_by_hand(name: str
     load_policy(tmp_path / "checkpoint")
 
 
-def test_added_methods_and_plain_wrappers_train_exactly_as_before(caplog: pytest.LogCaptureFixture) -> None:
+def test_added_methods_and_plain_wrappers_do_not_affect_training(caplog: pytest.LogCaptureFixture) -> None:
     class Extended(Environment):
         def describe(self) -> str:
             return "mine"
@@ -288,10 +288,10 @@ def test_added_methods_and_plain_wrappers_train_exactly_as_before(caplog: pytest
     assert not caplog.text
 
 
-def test_changes_without_effect_are_named(caplog: pytest.LogCaptureFixture) -> None:
+def test_ineffective_changes_cause_warnings(caplog: pytest.LogCaptureFixture) -> None:
     class Requesting(Environment):
         def step_requests(self, requests: Any) -> Any:
-            return fined(super().step_requests(requests))
+            return penalized(super().step_requests(requests))
 
     env = Requesting(PROBLEM)
     env.config["seed"] = 99
@@ -301,7 +301,7 @@ def test_changes_without_effect_are_named(caplog: pytest.LogCaptureFixture) -> N
         assert name in caplog.text
 
 
-def test_an_object_that_is_no_environment_is_refused() -> None:
+def test_non_environment_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="env must be an Environment"):
         Trainer(PROBLEM, policy(), {})  # type: ignore[arg-type]
 
@@ -318,7 +318,7 @@ def test_the_forward_of_a_policy_network_is_trained_and_saved(tmp_path: Path) ->
     model = Forbidding(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, seed=0)
     before = copy.deepcopy(model.state_dict())
     trainer = Trainer(Environment(PROBLEM), model, {})
-    fragments = fragments_of(trainer)
+    fragments = record_fragments(trainer)
     trainer.train(4)
     assert set(fragments[0].actions.flat) == {2, 3}
     assert not any(torch.equal(value, before[name]) for name, value in model.state_dict().items())
@@ -348,7 +348,7 @@ def test_training_and_acting_use_the_same_outputs(negate):
         assert torch.equal(policy.actors[0](states).t(), model.outputs(states))
 
 
-def test_a_checkpoint_that_was_trained_without_that_forward_loads(tmp_path, monkeypatch, caplog):
+def test_checkpoint_trained_without_the_custom_forward_still_loads(tmp_path, monkeypatch, caplog):
     def trainer_of(seed):
         model = Forbidding(FEATURES, LEVELS, hidden_sizes=(8,), normalize_observations=True, seed=seed)
         return Trainer(Environment(PROBLEM), model, {})
@@ -367,7 +367,7 @@ def test_a_checkpoint_that_was_trained_without_that_forward_loads(tmp_path, monk
     assert later.episodes == 8
 
 
-def test_a_dqn_agent_with_other_q_values_is_refused() -> None:
+def test_dqn_agent_with_modified_q_values_is_rejected() -> None:
     class Negated(DQNAgent):
         def forward(self, state: torch.Tensor) -> torch.Tensor:
             return -super().forward(state)
@@ -377,9 +377,7 @@ def test_a_dqn_agent_with_other_q_values_is_refused() -> None:
 
 
 @pytest.mark.parametrize("method", ["update", "select_action", "forward"])
-def test_a_method_of_a_model_that_is_not_called_is_named(
-    method: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_unused_model_override_causes_a_warning(method: str, caplog: pytest.LogCaptureFixture) -> None:
     subclass = type(
         "Own",
         (DQNAgent,),
@@ -391,7 +389,7 @@ def test_a_method_of_a_model_that_is_not_called_is_named(
     assert f"Own overrides {method}" in caplog.text
 
 
-def test_methods_of_a_trainer_that_train_does_not_call_are_named(caplog: pytest.LogCaptureFixture) -> None:
+def test_unused_trainer_overrides_cause_warnings(caplog: pytest.LogCaptureFixture) -> None:
     class Own(Trainer):
         def train_episode(self) -> dict[str, float]:
             return super().train_episode()

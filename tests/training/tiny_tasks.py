@@ -1,4 +1,4 @@
-"""Tiny tasks of known optimum, each of which needs one thing: memory, attention, masks of actions."""
+"""Tiny tasks with known optima. Each needs one capability: memory, attention or action masking."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ NEIGHBOURS = 4
 
 
 class CueTask(FixedLengthEnvironment):
-    """One agent is shown -1 or 1 in the first step, and after ``DELAY`` more steps has to say which.
+    """A memory task: one agent sees a cue of -1 or 1, and must report it ``DELAY`` steps later.
 
-    Observations are ``[cue, is this the last step]``. The return is 1 for the right answer, else 0: whoever
-    forgets has 0.5 (the T-maze of Bakker 2001, without the walking).
+    Observations are ``[cue, is last step]``. The return is 1 for the right answer and 0 otherwise, so an
+    agent without memory averages 0.5. This is the T-maze of Bakker (2001), without the corridor.
     """
 
     def __init__(self, num_envs: int, seed: int) -> None:
@@ -37,11 +37,11 @@ class CueTask(FixedLengthEnvironment):
 
 
 class MarkedNeighbourTask(FixedLengthEnvironment):
-    """One agent sees its own empty row, four neighbours' with a number 0, 1 or 2, one of them marked, and a
-    row behind the mask that shows a mark and another number; the marked neighbour's number is the answer.
+    """An attention task: one agent must report the number (0, 1 or 2) of the marked one of four neighbours.
 
-    Observations are (6, 6): ``[mark, unit vector of the number, is own, is real]`` per row. The return is 1
-    for the right answer, else 0; a guess has a third.
+    It also sees its own empty row, and a masked decoy row with a mark and a wrong number. Observations are
+    (6, 6), with ``[mark, one-hot number, is own, is real]`` in each row. The return is 1 for the right answer
+    and 0 otherwise, so guessing averages a third.
     """
 
     def __init__(self, num_envs: int, seed: int) -> None:
@@ -59,14 +59,14 @@ class MarkedNeighbourTask(FixedLengthEnvironment):
         return np.take_along_axis(self.state, 1 + self.state[:, :1], axis=1)[:, 0]
 
     def _observe(self) -> np.ndarray:
-        copies = np.arange(self.num_envs)
+        envs = np.arange(self.num_envs)
         rows = np.zeros((self.num_envs, 1, 2 + NEIGHBOURS, 6), np.float32)
         rows[:, 0, 0, 4:] = 1.0
         rows[:, 0, 1 : 1 + NEIGHBOURS, 1:4] = np.eye(3)[self.state[:, 1:-1]]
         rows[:, 0, 1 : 1 + NEIGHBOURS, 5] = 1.0
-        rows[copies, 0, 1 + self.state[:, 0], 0] = 1.0
-        rows[:, 0, -1, 0] = 1.0  # nobody's row, and wrong
-        rows[copies, 0, -1, 1 + (self.answer + self.state[:, -1]) % 3] = 1.0
+        rows[envs, 0, 1 + self.state[:, 0], 0] = 1.0
+        rows[:, 0, -1, 0] = 1.0  # the masked decoy
+        rows[envs, 0, -1, 1 + (self.answer + self.state[:, -1]) % 3] = 1.0
         return rows
 
     def _play(self, actions: np.ndarray) -> np.ndarray:
@@ -74,14 +74,15 @@ class MarkedNeighbourTask(FixedLengthEnvironment):
 
 
 class ForbiddenActionTask(FixedLengthEnvironment):
-    """One agent, three actions that pay 3, 2 and 1, of which one is impossible in each episode and would pay
-    10. Agents see nothing, and are to take the best one that is possible.
+    """A masking task: one agent must pick the best valid action, from a constant observation.
+
+    The three actions pay 3, 2 and 1. In each episode, one of them is masked and would pay 10.
     """
 
     PAY = np.array([3.0, 2.0, 1.0])
 
     def __init__(self, num_envs: int, seed: int) -> None:
-        self.taken = 0  # impossible actions, ever
+        self.taken = 0  # total number of masked actions taken
         super().__init__(num_envs, seed, num_agents=1, observation_shape=(1,), num_actions=3, length=1)
 
     def _draw(self) -> np.ndarray:
@@ -99,7 +100,7 @@ class ForbiddenActionTask(FixedLengthEnvironment):
 
     @property
     def best(self) -> np.ndarray:
-        """(B,) what the best possible action pays."""
+        """(B,) the reward of the best valid action."""
         return np.where(self.state == 0, 2.0, 3.0)
 
     def _observe(self) -> np.ndarray:

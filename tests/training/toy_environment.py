@@ -1,7 +1,7 @@
-"""A small environment with exact, obvious rules, as arrays and as RLlib's dicts, for tests of training.
+"""A small environment with simple, exact rules for training tests, with array and RLlib dict interfaces.
 
-Agent i of a copy holds a number in [-1, 1]; actions move it by up to 0.2 either way; the reward is 1 minus
-the distance to a target that the agent sees. Observations are ``[number, target, step / length, copy,
+Each agent holds a number in [-1, 1], which its actions move by up to 0.2 in either direction. The reward is 1
+minus the distance to a visible target. Observations are ``[number, target, step / length, environment index,
 mean number of the present agents, presence, agent]``.
 """
 
@@ -19,11 +19,12 @@ FEATURES = 7
 
 
 class ToyVectorEnvironment:
-    """B copies; episodes of copy b last ``length + b % 3`` steps.
+    """B environments, where episodes in environment b last ``length + b % 3`` steps.
 
-    ``absent``: agent 1 is away in steps 2 and 3 of every episode and agent 2 from step ``length - 2`` on.
-    ``terminate``: agent 0 is done for good in step 4. ``noise``: targets are drawn, else they are fixed.
-    ``poison``: from this step of the environment's life on, rewards are NaN. ``first_copy`` numbers them.
+    With ``absent``, agent 1 is absent in steps 2 and 3 of every episode, and agent 2 from step ``length - 2``
+    onwards. With ``terminate``, agent 0 terminates in step 4. With ``noise``, targets are random rather than
+    fixed. Rewards are NaN from step ``poison`` onwards, counted across episodes. ``first_copy`` is the index
+    of the first environment.
     """
 
     def __init__(
@@ -56,18 +57,19 @@ class ToyVectorEnvironment:
         if seed is not None:
             self._rng = np.random.default_rng(seed)
         shape = (self.num_envs, len(self.agent_ids))
-        self.number, self.target = np.zeros(shape), np.zeros(shape)  # (B, N)
+        self.number = np.zeros(shape)  # (B, N)
+        self.target = np.zeros(shape)  # (B, N)
         self.clock = np.zeros(self.num_envs, dtype=np.int64)  # (B,)
         self._begin(np.ones(self.num_envs, bool))
         return self._observe()
 
-    def _begin(self, copies: np.ndarray) -> None:
-        self.clock[copies] = 0
+    def _begin(self, mask: np.ndarray) -> None:
+        self.clock[mask] = 0
         agents = np.arange(len(self.agent_ids))
-        fixed = np.cos(agents + 1.0) * np.ones((int(copies.sum()), 1))
+        fixed = np.cos(agents + 1.0) * np.ones((int(mask.sum()), 1))
         drawn = self._rng.uniform(-1, 1, fixed.shape)
-        self.number[copies] = 0.0
-        self.target[copies] = drawn if self._options[2] else fixed
+        self.number[mask] = 0.0
+        self.target[mask] = drawn if self._options[2] else fixed
 
     @property
     def present(self) -> np.ndarray:
@@ -136,8 +138,8 @@ class ToyVectorEnvironment:
             episodes=episodes,
         )
 
-    def done_for_good(self, agent: int) -> bool:
-        """Whether an agent of copy 0 terminated before the episode that just ended did."""
+    def terminated_early(self, agent: int) -> bool:
+        """Return whether an agent of environment 0 terminated before the end of the last episode."""
         return self._options[1] and agent == 0
 
     def get_state(self) -> dict[str, Any]:
@@ -150,7 +152,8 @@ class ToyVectorEnvironment:
         }
 
     def set_state(self, state: dict[str, Any]) -> None:
-        self.number, self.target = state["number"].copy(), state["target"].copy()
+        self.number = state["number"].copy()
+        self.target = state["target"].copy()
         self.clock = state["clock"].copy()
         self._age = state["age"]
         self._rng.bit_generator.state = state["rng"]
@@ -160,7 +163,7 @@ class ToyVectorEnvironment:
 
 
 class ToyMultiAgentEnv(MultiAgentEnv):
-    """One copy as RLlib's dicts: absent agents are left out, but not of an episode's last observations."""
+    """One toy environment with RLlib's dict interface. Absent agents appear only in final observations."""
 
     def __init__(self, config: dict[str, Any]) -> None:
         super().__init__()
@@ -169,23 +172,23 @@ class ToyMultiAgentEnv(MultiAgentEnv):
         self.observation_spaces = dict.fromkeys(self.agents, self.core.single_observation_space)
         self.action_spaces = dict.fromkeys(self.agents, self.core.single_action_space)
 
-    def _seen(self, observations: np.ndarray, who: np.ndarray) -> dict[str, np.ndarray]:
+    def _by_agent(self, observations: np.ndarray, who: np.ndarray) -> dict[str, np.ndarray]:
         return {a: o for a, o, there in zip(self.possible_agents, observations, who, strict=True) if there}
 
     def reset(self, *, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
         observations = self.core.reset()
-        return self._seen(observations[0], self.core.present[0]), {}
+        return self._by_agent(observations[0], self.core.present[0]), {}
 
     def step(self, action_dict: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
         actions = np.array([[action_dict.get(a, 0) for a in self.possible_agents]])
         result = self.core.step(actions)
         over = bool(result.done[0])
         terminated = {a: True for a, t in zip(self.possible_agents, result.terminated[0], strict=True) if t}
-        gone = np.array([self.core.done_for_good(i) for i in range(len(self.agents))])
+        gone = np.array([self.core.terminated_early(i) for i in range(len(self.agents))])
         if over:
-            observations = self._seen(result.final_observations[0], ~gone)
+            observations = self._by_agent(result.final_observations[0], ~gone)
         else:
-            observations = self._seen(result.observations[0], result.present[0] | result.terminated[0])
+            observations = self._by_agent(result.observations[0], result.present[0] | result.terminated[0])
         rewards = {
             a: r
             for a, r, t in zip(self.possible_agents, result.rewards[0], result.active[0], strict=True)

@@ -1,1 +1,1 @@
-"""What learns: one file per algorithm, plain torch, and what they share."""
+"""Learning algorithms in plain torch, one per file, and their shared base classes."""

@@ -1,13 +1,13 @@
-"""Learning what winning is worth, where the highest bid gets all: hosts bid for a pod, orders for a machine.
+"""Learns the value of winning in winner-takes-all auctions, such as hosts bidding for a pod.
 
-To get something now is worth what comes of it, against what comes of not getting it. After an episode both
-are known: who won, and what everybody earned from then on. A critic says what an agent can expect, its bid
-says what winning adds to that, and both are fitted to the returns by least squares.
+The value of winning is the return after a win minus the return after a loss. After an episode, both the
+winners and everyone's returns are known. The critic predicts an agent's expected return, the bid predicts the
+gain from winning, and both are fitted to the returns by least squares.
 
-Left at that, agents learn to snatch from each other. So who wins pays what the next one would have gained by
-it, as in an auction at the second price (Vickrey 1961): what is left to the winner is what all gain.
+On its own, this would teach agents to take wins from each other. The winner therefore pays the runner-up's
+gain, as in a second-price auction (Vickrey 1961), so that its net reward is the gain of the whole team.
 
-Axes: T steps, B copies, N agents.
+Axes: T steps, B environments, N agents.
 """
 
 from __future__ import annotations
@@ -22,134 +22,137 @@ import torch
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, as_tensor
+from camac_dra.training.algorithms.learner import Batch, Fragment, UpdateMetrics, as_tensor
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
-_NOISE = 0.3  # of bids around what winning is worth; both in standard deviations of the returns
+_NOISE = 0.3  # standard deviation of bids around the value of winning, in standard deviations of the returns
 
 
 class Auction(PPO):
-    """Has PPO's networks and returns, but what the policy says is a value, and no action to be reinforced."""
+    """Uses PPO's networks and returns, but fits the policy's output as a value rather than reinforcing it."""
 
     whole_episodes = True
     default_num_epochs = 8
 
     def __init__(self, config: Config, team: Team, policies: Mapping[str, ActorCritic] | None = None) -> None:
-        """Take over the networks, or make them.
+        """Use the networks in ``policies``, or create new ones.
 
         Raises:
-            CapabilityError: nobody wins anything in this problem, or episodes are over with the first winner.
+            CapabilityError: the mechanism is not ``highest_bid``, or episodes last only one step.
         """
         if config.environment.mechanism != "highest_bid":
             raise CapabilityError(
-                "model.type: 'auction' learns what winning is worth, and needs environment.mechanism "
-                f"'highest_bid', got {config.environment.mechanism!r}: where agents can share take market"
+                "model.type: 'auction' learns the value of winning, and needs environment.mechanism "
+                f"'highest_bid', got {config.environment.mechanism!r}. Use 'market' if agents can share"
             )
         if config.environment.max_episode_length < 2:
             raise CapabilityError(
-                "model.type: 'auction' learns from what comes after a contest, and needs "
+                "model.type: 'auction' learns from the steps after an auction, and needs "
                 "environment.max_episode_length of at least 2, got 1"
             )
-        # Bids meet of those who draw on the same capacities.
+        # Agents compete only if they draw on the same capacities.
         membership = Constraints.from_config(config.environment).membership  # (K, N)
         self._group = np.unique(membership, axis=1, return_inverse=True)[1].ravel()  # (N,)
         super().__init__(config, team, policies)
 
     def make_policy(self, generator: torch.Generator) -> ActorCritic:
-        """Return bids and critic."""
+        """Return the bidding network and its critic."""
         policy = super().make_policy(generator)
-        assert policy.log_std is not None  # bids are numbers
+        assert policy.log_std is not None  # bids are continuous
         policy.log_std.data.fill_(math.log(_NOISE))
         return policy
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the copies, 32 unless ``training.num_envs`` says another number, and a whole episode."""
+        """Return the number of environments (32 by default) and the episode length."""
         return config.training.num_envs or 32, config.environment.max_episode_length
 
     @staticmethod
     def watch(env: Any) -> tuple[np.ndarray, np.ndarray]:
-        """Return which resource each agent (B, N) can bid for, -1 for none, and who won in the last step."""
-        most = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
-        return np.where(most.any(axis=2), most.argmax(axis=2), -1), env.state.last_grant.any(axis=2)
+        """Return the resource that each agent can bid for (-1 if none) and the last winners, both (B, N)."""
+        max_request = np.broadcast_to(env.state.offer.most, env.state.last_grant.shape)
+        return np.where(max_request.any(axis=2), max_request.argmax(axis=2), -1), env.state.last_grant.any(
+            axis=2
+        )
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Let winners pay, and learn from what is left; nothing comes after the end of an episode."""
+        """Charge the winners, and train on the net rewards. The end of an episode counts as termination."""
         for name in self.policies:
             self.initialize_return_scale(name, fragments)  # payments are in the critic's units
-        settled = [
-            replace(f, terminated=f.terminated | f.done[:, :, None], rewards=f.rewards - self._paid(f))
+        charged = [
+            replace(f, terminated=f.terminated | f.done[:, :, None], rewards=f.rewards - self._payments(f))
             for f in fragments
         ]
-        return super().learn(settled, env_steps)
+        return super().learn(charged, env_steps)
 
     @torch.no_grad()
-    def _paid(self, fragment: Fragment) -> np.ndarray:
-        """Return what winners pay (T, B, N): what winning was worth to the best of those who lost to them."""
-        worth = np.zeros(fragment.rewards.shape, np.float32)
+    def _payments(self, fragment: Fragment) -> np.ndarray:
+        """Return the winners' payments (T, B, N): the highest value of winning among the losing bidders."""
+        win_value = np.zeros(fragment.rewards.shape, np.float32)
         for name, policy in self.policies.items():
             agents = self.team.members(name)
             scaler = policy.return_scaler
+            assert scaler is not None
             x = as_tensor(fragment.observations[:-1, :, agents], policy.device)
             bids = policy.head.distribution(policy(x.flatten(0, 2))).mode()[:, 0]
             gain = scaler.to_returns(bids) - scaler.to_returns(torch.zeros_like(bids))
-            worth[:, :, agents] = gain.unflatten(0, x.shape[:3]).cpu().numpy()
-        contest, won = self._contests(fragment)
-        highest = np.full(contest.max() + 2, -np.inf, np.float32)  # of each contest; the last one is none
-        lost = (contest >= 0) & ~won
-        np.maximum.at(highest, contest[lost], worth[lost])
-        price = highest[contest]
+            win_value[:, :, agents] = gain.unflatten(0, x.shape[:3]).cpu().numpy()
+        auction, won = self._auctions(fragment)
+        highest = np.full(auction.max() + 2, -np.inf, np.float32)  # per auction, plus a slot for index -1
+        lost = (auction >= 0) & ~won
+        np.maximum.at(highest, auction[lost], win_value[lost])
+        price = highest[auction]
         return np.where(won & np.isfinite(price), price, 0.0)
 
     def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
-        """Return the rows of those who won, and of as many who lost, see `_sample_pairs`, and some of anybody."""
+        """Return the winner-loser pairs from `_sample_pairs`, plus a random sample of all rows."""
         batch = super().batch_of(name, fragments)
         agents = self.team.members(name)
         if len(batch["actions"]) < 2:
             return batch
-        won = [self._sample_pairs(fragment)[:, :, agents][fragment.active[:, :, agents]] for fragment in fragments]
+        won = [
+            self._sample_pairs(fragment)[:, :, agents][fragment.active[:, :, agents]]
+            for fragment in fragments
+        ]
         batch["won"] = torch.from_numpy(np.concatenate(won)).to(batch["targets"].device)
-        fought = batch["won"].nonzero()[:, 0]
-        anybody = torch.randint(len(batch["won"]), (max(2, len(fought) // 2),), generator=self.generator)
-        rows = torch.cat([fought, anybody.to(fought.device)])
+        paired = batch["won"].nonzero()[:, 0]
+        extra = torch.randint(len(batch["won"]), (max(2, len(paired) // 2),), generator=self.generator)
+        rows = torch.cat([paired, extra.to(paired.device)])
         return {column: values[rows] for column, values in batch.items()}
 
     def _sample_pairs(self, fragment: Fragment) -> np.ndarray:
-        """Return a half for who won, minus a half for one of those who lost to it, drawn at random, and 0 for
-        all others (T, B, N) float32.
+        """Return labels (T, B, N) float32: 0.5 for each winner, -0.5 for one random loser, and 0 otherwise.
 
-        So whoever is seen here has won as often as not, and what the critic gets wrong about it does not show
-        in the difference.
+        The labelled rows hold as many wins as losses, so the critic's errors cancel out of the difference.
         """
-        contest, won = (column.ravel() for column in self._contests(fragment))
-        winners, losers = (np.flatnonzero((contest >= 0) & side) for side in (won, ~won))
+        auction, won = (column.ravel() for column in self._auctions(fragment))
+        winners, losers = (np.flatnonzero((auction >= 0) & side) for side in (won, ~won))
         losers = losers[torch.randperm(len(losers), generator=self.generator).numpy()]
-        contests, first = np.unique(contest[losers], return_index=True)
-        winners = winners[np.isin(contest[winners], contests)]
-        out = np.zeros(won.size, np.float32)
-        out[winners] = 0.5
-        out[losers[first[np.searchsorted(contests, contest[winners])]]] = -0.5
-        return out.reshape(fragment.rewards.shape)
+        auctions, first = np.unique(auction[losers], return_index=True)
+        winners = winners[np.isin(auction[winners], auctions)]
+        labels = np.zeros(won.size, np.float32)
+        labels[winners] = 0.5
+        labels[losers[first[np.searchsorted(auctions, auction[winners])]]] = -0.5
+        return labels.reshape(fragment.rewards.shape)
 
-    def _contests(self, fragment: Fragment) -> tuple[np.ndarray, np.ndarray]:
-        """Return a number for each contest, the same for all who bid in it, -1 for who does not, and who won,
-        both (T, B, N).
-        """
-        asked, won = (np.stack(column) for column in zip(*fragment.seen, strict=True))
+    def _auctions(self, fragment: Fragment) -> tuple[np.ndarray, np.ndarray]:
+        """Return each agent's auction index (-1 if it does not bid) and whether it won, both (T, B, N)."""
+        resource, won = (np.stack(column) for column in zip(*fragment.seen, strict=True))
         won = np.append(won[1:], np.zeros_like(won[:1]), axis=0)
-        asked[-1] = -1  # nobody knows who wins in the last step
-        place = (
-            np.arange(asked[..., 0].size).reshape(*asked.shape[:2], 1) * (self._group.max() + 1) + self._group
+        resource[-1] = -1  # the winners of the last step are unknown
+        group_index = (
+            np.arange(resource[..., 0].size).reshape(*resource.shape[:2], 1) * (self._group.max() + 1)
+            + self._group
         )
-        return np.where(asked < 0, -1, place * self.config.environment.num_resources + asked), won
+        return np.where(resource < 0, -1, group_index * self.config.environment.num_resources + resource), won
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the mean squared error of what comes of winning and of losing."""
+        """Return the mean squared error of the predicted returns after winning and after losing."""
         distribution, values = self.policies[name].evaluate(batch)
-        worth = distribution.mode()[:, 0]
-        error = values + batch["won"] * worth - batch["targets"]
+        win_value = distribution.mode()[:, 0]
+        error = values + batch["won"] * win_value - batch["targets"]
         with torch.no_grad():
             explained = 1.0 - error.var() / batch["targets"].var().clamp(min=1e-8)
-        return error.square().mean(), {"value_of_winning": worth.mean(), "explained_variance": explained}
+        return error.square().mean(), {"value_of_winning": win_value.mean(), "explained_variance": explained}

@@ -1,11 +1,10 @@
-"""Evolution strategies (Salimans et al. 2017): many policies play the same episodes, and the weights move
-towards those that earned more.
+"""Evolution strategies (Salimans et al. 2017).
 
-A whole episode is judged by what all agents earned together. There is no discounting and no critic, and
-nobody has to know whose action brought what. That suits problems in which an action shows its worth late,
-such as job shops, and networks of few weights.
+Perturbed policies run the same episodes, and the weights move towards those with the higher team return. This
+needs no discounting, critic or credit assignment. It suits small networks, and problems such as job shops in
+which an action pays off much later.
 
-Axes: M members of the population, D weights of a policy.
+Axes: M population members, D weights of a policy.
 """
 
 from __future__ import annotations
@@ -21,22 +20,22 @@ from torch.func import functional_call, vmap
 from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, Learner
+from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics
 from camac_dra.utils.errors import CapabilityError
 from camac_dra.utils.schema import Config
 
-# Where nothing else is said: most episodes that a member plays in an iteration, and fewest iterations.
+# Bounds for the default number of environments.
 _MAX_EPISODES_PER_MEMBER = 8
 _MIN_ITERATIONS = 50
 
 
 class Population(Actor):
-    """A policy, and M members around it, which act in its place while it learns.
+    """A policy with M perturbed members, which act in its place during training.
 
-    Rows of observations belong to the members in order, the same number to each.
+    Observation rows are split evenly among the members, in order.
 
     Attributes:
-        noise: (M / 2, D) what the first half of the members adds to the weights, and the second subtracts.
+        noise: (M / 2, D) perturbations, which the first half of the members adds and the second subtracts.
     """
 
     ACTS = (*Actor.ACTS, "noise")
@@ -47,18 +46,19 @@ class Population(Actor):
         self.register_buffer("noise", torch.zeros(members // 2, self.weights().numel()))
 
     def weights(self) -> torch.Tensor:
-        """Return all that is learned as one vector (D,)."""
+        """Return all parameters as one vector (D,)."""
         return nn.utils.parameters_to_vector(self.parameters())
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the head's inputs (O, rows), in training those of the members."""
+        """Return the head's inputs (O, rows). In training mode, they come from the perturbed members."""
         if not self.training:
             return super().forward(observations)
         members = dict[str, torch.Tensor]()
         start = 0
         for name, value in self.named_parameters():
             noise = self.noise[:, start : start + value.numel()].unflatten(1, value.shape)
-            members[name], start = value + torch.cat([noise, -noise]), start + value.numel()
+            members[name] = value + torch.cat([noise, -noise])
+            start += value.numel()
         rows = self.scaled(observations).unflatten(0, (2 * len(self.noise), -1))  # (M, rows / M, *shape)
         return vmap(self._member, out_dims=1)(members, rows).flatten(1)
 
@@ -73,22 +73,23 @@ class Population(Actor):
         return functional_call(self.output, parts[1], features).t()
 
 
-class Evolution(Learner):
-    """Lets members of a population play whole episodes, and follows those that rank higher."""
+class Evolution(Learner[Population]):
+    """Runs complete episodes with each population member, and moves towards the higher-ranked members."""
 
-    max_lag = 0  # what was played tells of the members that played it
+    max_lag = 0  # returns are only meaningful for the members that produced them
     whole_episodes = True
     on_gpu = False
 
     def __init__(self, config: Config, team: Team, policies: Mapping[str, Population] | None = None) -> None:
-        """Take over the networks, or make them.
+        """Use the networks in ``policies``, or create new ones.
 
         Raises:
-            CapabilityError: agents see a row for each action, whose order means nothing.
+            CapabilityError: the observations have one row per action, in arbitrary order.
         """
         if team.rows and len(team.observation_shape) > 1:
             raise CapabilityError(
-                "model.type: 'evolution' chooses among levels: where agents see a row per action take choice"
+                "model.type: 'evolution' chooses among levels, but these agents observe one row per action. "
+                "Use 'choice'"
             )
         super().__init__(config, team, policies)
         self._resample_noise()
@@ -99,34 +100,40 @@ class Evolution(Learner):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the copies, the same number for every member, and a whole episode."""
+        """Return the number of environments (a multiple of the population size) and the episode length."""
         members = config.training.population or 2
-        copies = config.training.num_envs
-        if copies is None:
-            copies = members * min(_MAX_EPISODES_PER_MEMBER, config.training.num_episodes // (members * _MIN_ITERATIONS))
-        return members * max(1, -(-copies // members)), config.environment.max_episode_length
+        requested = config.training.num_envs
+        if requested is None:
+            requested = members * min(
+                _MAX_EPISODES_PER_MEMBER, config.training.num_episodes // (members * _MIN_ITERATIONS)
+            )
+        return members * max(1, (requested + members - 1) // members), config.environment.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Move the weights towards the members that earned more in the same episodes."""
+        """Move the weights towards the members with higher returns on the same episodes."""
         self.scale_observations(fragments)
         members = 2 * len(next(iter(self.policies.values())).noise)
         steps = self.sampled(self.config)[1]
-        whole = [fragment for fragment in fragments if len(fragment.done) == steps]  # else time was up
-        earned = [fragment.rewards.sum((0, 2)).reshape(members, -1) for fragment in whole]  # (M, episodes)
+        complete = [fragment for fragment in fragments if len(fragment.done) == steps]  # not timed out
+        returns = [
+            fragment.rewards.sum((0, 2)).reshape(members, -1) for fragment in complete
+        ]  # (M, episodes)
         batches = []
-        if earned:
-            ranks = rankdata(np.concatenate(earned, axis=1), axis=0).mean(axis=1)  # (M,)
-            ahead = torch.from_numpy(ranks[: members // 2] - ranks[members // 2 :]).float() / members
-            batches = [{name: {"direction": ahead @ policy.noise} for name, policy in self.policies.items()}]
+        if returns:
+            ranks = rankdata(np.concatenate(returns, axis=1), axis=0).mean(axis=1)  # (M,)
+            rank_gap = torch.from_numpy(ranks[: members // 2] - ranks[members // 2 :]).float() / members
+            batches = [
+                {name: {"direction": rank_gap @ policy.noise} for name, policy in self.policies.items()}
+            ]
         metrics = self.update(batches, env_steps)
         self._resample_noise()
         return metrics
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return what falls where the weights go the way of the better members."""
+        """Return a surrogate loss whose negative gradient points towards the better members."""
         return -(self.policies[name].weights() @ batch["direction"]), {}
 
     def _resample_noise(self) -> None:
-        """Draw the members of the next iteration."""
+        """Sample the perturbations for the next iteration."""
         for policy in self.policies.values():
             policy.noise.normal_(0.0, self.config.training.spread, generator=self.generator)

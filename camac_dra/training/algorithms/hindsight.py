@@ -1,10 +1,11 @@
-"""The cost of waiting, worked out afterwards from the public prices.
+"""Waiting costs computed in hindsight from the public prices.
 
-Work that waits runs in the first later step whose price is below its bid, or is late. Following that rule
-backwards through recorded prices gives a target for every step and slack, as in the least-squares method of
-Longstaff and Schwartz (2001) for optimal stopping. Training and online learning both fit these targets.
+Waiting work runs in the first later step whose price is below its bid, or else misses its deadline. Applying
+that rule backwards through the recorded prices gives a target for every step and slack, as in the
+least-squares method of Longstaff and Schwartz (2001) for optimal stopping. Both training and online learning
+fit these targets.
 
-Axes: n networks, Q price sequences of each, T steps, C columns of an observation, K knots.
+Axes: n networks, Q price sequences per network, T steps, C observation columns, K knots.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from camac_dra.models.networks.slack import SOFTNESS, SlackNetwork
 
 @dataclass(frozen=True)
 class ObservationHistory:
-    """Consecutive observations without their queues, and the price that each step turned out to have."""
+    """Consecutive observations, without their queue columns, and the realised price of each step."""
 
     columns: torch.Tensor  # (n, Q, T, C), zero in steps that are not valid
     prices: torch.Tensor  # (n, Q, T) tariff plus premium
@@ -28,7 +29,7 @@ class ObservationHistory:
 
     @classmethod
     def of(cls, observed: torch.Tensor) -> ObservationHistory:
-        """Return the history in T + 1 observed columns (n, Q, T + 1, C); a row of NaN marks a gap."""
+        """Build a history from T + 1 rows of observed columns (n, Q, T + 1, C). A row of NaN marks a gap."""
         columns = observed[:, :, :-1]
         prices = columns[..., Column.TARIFF] + observed[:, :, 1:, Column.PREMIUM]
         plausible = columns[..., Column.TARIFF] > -columns[..., Column.LATE_COST]
@@ -36,27 +37,29 @@ class ObservationHistory:
         return cls(columns.where(valid[..., None], 0.0), prices.where(valid, 0.0), valid)
 
     def last(self, steps: int) -> ObservationHistory:
-        """Return the last steps."""
-        return ObservationHistory(self.columns[:, :, -steps:], self.prices[:, :, -steps:], self.valid[:, :, -steps:])
+        """Return the most recent ``steps`` steps."""
+        return ObservationHistory(
+            self.columns[:, :, -steps:], self.prices[:, :, -steps:], self.valid[:, :, -steps:]
+        )
 
     def settled(self, patience: int) -> torch.Tensor:
-        """Return in which steps (n, Q, T) new work met only recorded prices until its deadline."""
+        """Return a mask (n, Q, T) of the steps that have valid prices up to their work's deadline."""
         padded = torch.nn.functional.pad(self.valid, (0, patience - 1), value=False)
         return padded.unfold(2, patience, 1).all(-1)
 
 
 @dataclass(frozen=True)
 class Hindsight:
-    """The outcome of one network's bids under recorded prices, in price scales."""
+    """The result of replaying a network's bids against recorded prices, in units of its price scale."""
 
     targets: torch.Tensor  # (n, Q, T, K) the cost of work that waits in a step, by its slack
-    known: torch.Tensor  # (n, Q, T) bool, whether a target rests on any recorded price
+    known: torch.Tensor  # (n, Q, T) bool, whether a target is based on a recorded price
     costs: torch.Tensor  # (n, Q, T) the cost of work that arrives in a step
 
 
 @torch.no_grad()
 def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hindsight:
-    """Replay a network's bids against the recorded prices. Past a gap or the end, its estimates count."""
+    """Replay a network's bids against recorded prices, using its own estimates beyond gaps and the end."""
     columns = history.columns
     prices = history.prices
     scale = network.price_scale[:, None, None]
@@ -68,7 +71,7 @@ def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hin
     known[:, :, -1] = False
     by_knot = estimates.movedim(-1, 0).contiguous()  # (K, n, Q, T)
     targets = by_knot.clone()
-    cost = torch.minimum(prices, late_cost)  # of work with the slack that the loop has reached
+    cost = torch.minimum(prices, late_cost)  # cost of work with the loop's current slack
     costs = cost
     for slack in range(1, network.num_slacks):
         knot = int(np.searchsorted(network.knots, slack))
@@ -79,7 +82,7 @@ def compute_hindsight(network: SlackNetwork, history: ObservationHistory) -> Hin
         runs = torch.sigmoid((bid - prices) / (SOFTNESS * scale))
         cost = torch.lerp(waited, prices, runs)
         costs = torch.where(fresh_slack == slack, cost, costs)
-        targets[knot] = waited  # the last one written is that of the knot itself
+        targets[knot] = waited  # the last write is for the knot's own slack
     return Hindsight((targets / scale).movedim(0, -1), known, costs / scale)
 
 

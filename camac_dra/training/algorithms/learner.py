@@ -1,8 +1,8 @@
-"""What all algorithms have in common: from fragments of experience to new weights, in plain torch.
+"""The base class of all algorithms, which turn fragments of experience into new weights in plain torch.
 
-An algorithm is a `Learner`: it makes the networks of a policy (`make_policy`), and learns from fragments
-(`learn`). One whose loss is lowered minibatch by minibatch also has a `loss`, and calls `update`. Its name
-stands in ``ALGORITHMS`` of ``utils/schema/model.py``. ``rllib/`` brings the fragments.
+An algorithm is a `Learner` that builds a policy's networks (`make_policy`) and learns from fragments
+(`learn`). If it minimises a loss over minibatches, it also defines `loss` and calls `update`. Algorithms are
+registered in ``ALGORITHMS`` in ``utils/schema/model.py``. The fragments come from ``training/rollout/``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from importlib import import_module
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 import numpy as np
 import torch
@@ -23,7 +23,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.devices import move_to
 from camac_dra.models.files import arrays_of, plain
 from camac_dra.models.robust_moments import RobustMoments
-from camac_dra.models.scaling import RunningMoments
+from camac_dra.models.scaling import ReturnScaler, RunningMoments
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.optimization import LearningScheduler, Optimizer
 from camac_dra.utils.config.requirements import sampled
@@ -33,76 +33,77 @@ from camac_dra.utils.schema.model import ALGORITHMS, SLACK_MARKET
 from camac_dra.utils.time_limit import seconds_left
 
 Batch = dict[str, torch.Tensor]  # columns (rows, ...)
-UpdateMetrics = dict[str, Any]  # by name: numbers, or tensors ()
+UpdateMetrics = dict[str, Any]  # numbers or scalar tensors, by name
+PolicyT = TypeVar("PolicyT", bound=Actor)
 
-RETURN_WINDOW = 20  # iterations after which returns are forgotten by the units of values
-TINY_REWARD = 0.1  # rewards below it would drown in the outputs of an untrained critic
-FINAL_SHARE = 0.01  # of the learning rate, where an exponential decay ends
+RETURN_WINDOW = 20  # iterations of returns that the return scaler averages over
+TINY_REWARD = 0.1  # smaller rewards would be drowned out by the outputs of an untrained critic
+FINAL_SHARE = 0.01  # fraction of the initial learning rate at which exponential decay ends
 
 
 @dataclass(slots=True)
 class Fragment:
-    """T steps of B copies and N agents, and what is needed to bootstrap at every cut."""
+    """A rollout of T steps in B environments with N agents, with the data to bootstrap at every cut-off."""
 
-    observations: np.ndarray  # (T + 1, B, N, *shape) float32; the last ones are of the next decision
+    observations: np.ndarray  # (T + 1, B, N, *shape) float32; the last row follows the last step
     actions: np.ndarray  # (T, B, N, *action_shape) int64 or float32, before scaling to the bounds
-    log_probs: np.ndarray  # (T, B, N) float32, or (T, B, N, C) where action components are credited each
-    rewards: np.ndarray  # the same
+    log_probs: np.ndarray  # (T, B, N) float32, or (T, B, N, C) with factored credit
+    rewards: np.ndarray  # same shape as log_probs
     terminated: np.ndarray  # (T, B, N) bool
-    active: np.ndarray  # (T, B, N) bool, whether the row belongs into a batch
-    done: np.ndarray  # (T, B) bool, whether the copy was reset after the step
-    final_observations: np.ndarray  # (D, N, *shape), last ones of the episodes that ended, by (t, copy)
-    episodes: list[dict[str, float]]  # measures of these
-    masks: np.ndarray | None = None  # (T + 1, B, N, O) bool, which actions were possible; None: all
-    final_masks: np.ndarray | None = None  # (D, N, O) bool, the same after the last observations of episodes
-    memory: np.ndarray | None = None  # (B, N, M) what was remembered before the first step, where networks do
-    seen: tuple[Any, ...] = ()  # (T,) what `Learner.watch` returned
-    returns: np.ndarray | None = None  # (D, N) what each agent was rewarded in the episodes that ended
+    active: np.ndarray  # (T, B, N) bool, whether the row is used for training
+    done: np.ndarray  # (T, B) bool, whether the environment was reset after the step
+    final_observations: np.ndarray  # (D, N, *shape) of the D finished episodes, ordered by (t, env)
+    episodes: list[dict[str, float]]  # metrics of the finished episodes
+    masks: np.ndarray | None = None  # (T + 1, B, N, O) bool, the valid actions; None if all are valid
+    final_masks: np.ndarray | None = None  # (D, N, O) bool, action masks of the final observations
+    memory: np.ndarray | None = None  # (B, N, M) hidden state before the first step, if recurrent
+    seen: tuple[Any, ...] = ()  # (T,) the results of `Learner.watch`
+    returns: np.ndarray | None = None  # (D, N) per-agent returns of the finished episodes
     worker_index: int = 0
-    weights_version: int = 0  # updates that the weights had seen which acted
-    seconds: float = 0.0  # that sampling took
-    forgotten: np.ndarray | None = None  # (T, B, N) bool, whose hidden state was cleared after the step
+    weights_version: int = 0  # number of updates applied to the sampling weights
+    seconds: float = 0.0  # sampling time
+    forgotten: np.ndarray | None = None  # (T, B, N) bool, whether the hidden state was reset after the step
 
     @property
     def env_steps(self) -> int:
-        """T * B."""
+        """The number of environment steps, T * B."""
         return int(self.done.size)
 
     @property
     def agent_steps(self) -> int:
-        """Rows that belong into a batch."""
+        """The number of active rows."""
         return int(np.count_nonzero(self.active))
 
     def observed_by(self, agents: slice | np.ndarray) -> np.ndarray:
-        """Return the observations (rows, *shape) of these agents' decisions."""
+        """Return the observations (rows, *shape) of these agents in the steps in which they were active."""
         observations = self.observations[:-1, :, agents]
         active = self.active[:, :, agents]
         return observations.reshape(-1, *observations.shape[3:]) if active.all() else observations[active]
 
 
-class Learner(ABC):
-    """Learns policies from fragments of experience, with an optimiser each.
+class Learner(ABC, Generic[PolicyT]):
+    """Trains policies on fragments of experience, with one optimiser per policy.
 
-    A loss or gradient that is not finite raises ``TrainingDivergedError`` before the optimiser steps.
+    A non-finite loss or gradient raises ``TrainingDivergedError`` before the optimiser step.
 
     Attributes:
-        config: the whole configuration, which says how is learned.
-        team: who acts, what they see and do, and which policy decides for whom.
-        policies: the networks by the policy's name.
-        generator: what orders minibatches, and draws whatever a loss draws.
+        config: the full configuration.
+        team: the agents, their spaces, and the mapping from agents to policies.
+        policies: the networks, by policy name.
+        generator: the random generator for minibatch order and for any sampling inside a loss.
     """
 
-    max_lag: ClassVar[int] = 1  # updates between the weights that sample and those that learn from it first
-    on_gpu: ClassVar[bool] = True  # whether it can learn on one
-    whole_episodes: ClassVar[bool] = False  # whether fragments begin with episodes, and end with them
-    reused_iterations: ClassVar[int] = 0  # iterations before the present one whose fragments are learned from too
-    default_num_epochs: ClassVar[int] = 1  # what ``training.num_epochs`` is where the configuration leaves it open
+    max_lag: ClassVar[int] = 1  # maximum lag of the sampling weights, in updates
+    on_gpu: ClassVar[bool] = True  # whether the algorithm can train on a GPU
+    whole_episodes: ClassVar[bool] = False  # whether fragments must consist of complete episodes
+    reused_iterations: ClassVar[int] = 0  # number of earlier iterations whose fragments are reused
+    default_num_epochs: ClassVar[int] = 1  # used if ``training.num_epochs`` is not set
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, Any] | None = None) -> None:
-        """Take over the networks; None: make them, with weights drawn from ``training.seed``.
+    def __init__(self, config: Config, team: Team, policies: Mapping[str, PolicyT] | None = None) -> None:
+        """Use the networks in ``policies``, or create new ones seeded from ``training.seed``.
 
         Raises:
-            ConfigurationError: there is no GPU for ``training.num_gpus``.
+            ConfigurationError: ``training.num_gpus`` is set, but there is no GPU.
         """
         wants_gpu = self.on_gpu and config.training.num_gpus > 0
         if wants_gpu and not torch.cuda.device_count():
@@ -114,11 +115,13 @@ class Learner(ABC):
         self.team = team
         self.device = "cuda" if wants_gpu else "cpu"
         seeds = np.random.SeedSequence([config.training.seed, 2**31 + 1]).generate_state(len(team.policies))
-        made = policies or {
+        networks = policies or {
             name: self.make_policy(torch.Generator().manual_seed(int(seed)))
             for name, seed in zip(team.policies, seeds, strict=True)
         }
-        self.policies: dict[str, Any] = {name: move_to(policy, self.device) for name, policy in made.items()}
+        self.policies: dict[str, PolicyT] = {
+            name: move_to(policy, self.device) for name, policy in networks.items()
+        }
         self.optimizers = {
             name: Optimizer(
                 policy,
@@ -136,61 +139,61 @@ class Learner(ABC):
             for name, policy in self.policies.items()
             if policy.observation_scaler is not None
         }
-        scalers = {name: getattr(policy, "return_scaler", None) for name, policy in self.policies.items()}
+        scalers = {name: _return_scaler(policy) for name, policy in self.policies.items()}
         self._return_moments = {
             name: RunningMoments.empty(1) if scaler is None else scaler.moments()
             for name, scaler in scalers.items()
         }
         self.set_schedules(0)
 
-    # What an algorithm says
+    # Methods for subclasses to override
 
     @abstractmethod
-    def make_policy(self, generator: torch.Generator) -> Actor:
-        """Return the networks of one policy, with weights drawn from ``generator``."""
+    def make_policy(self, generator: torch.Generator) -> PolicyT:
+        """Return the networks of one policy, initialised from ``generator``."""
 
     @abstractmethod
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Learn from new fragments; return figures worth a curve by policy.
+        """Train on new fragments, and return the per-policy metrics.
 
-        ``env_steps`` are those of the training with these fragments. Call `scale_observations` where networks
-        scale what they see, and `set_schedules` or `update`.
+        ``env_steps`` is the run's total, including these fragments. Implementations must call `update` or
+        `set_schedules`, and also `scale_observations` if their networks normalise observations.
         """
 
     def remember(self, fragment: Fragment) -> None:
-        """Keep what later iterations learn from, where there are some that are ``learned_again``."""
+        """Store a fragment for later iterations. Required if ``reused_iterations`` is positive."""
         raise NotImplementedError
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the loss () of a policy on a minibatch, and figures worth a curve."""
+        """Return a policy's scalar loss on a minibatch, and the metrics to log."""
         raise NotImplementedError
 
     @staticmethod
     def watch(env: Any) -> Any:
-        """Return what else of the environment fragments are to hold, in ``seen``, before every step."""
+        """Return extra environment data to store in `Fragment.seen`. Called before every step."""
         return None
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the copies of the environment in a sampling process, and the steps of each in a fragment."""
+        """Return the number of environments per sampling process, and the fragment length."""
         return sampled(config)
 
-    def parts(self, policy: Any) -> Sequence[nn.Module | nn.Parameter]:
-        """Return the parts of a policy whose gradients are clipped by themselves."""
+    def parts(self, policy: PolicyT) -> Sequence[nn.Module | nn.Parameter]:
+        """Return the parts of a policy whose gradients are clipped separately."""
         return (policy,)
 
-    def after_step(self) -> None:  # noqa: B027 (not all have more to do)
-        """Do what follows every minibatch."""
+    def after_step(self) -> None:
+        """Run after the optimiser steps of every minibatch. Does nothing by default."""
 
-    # What they share
+    # Shared machinery
 
     @property
     def num_epochs(self) -> int:
-        """How often a row is learned from."""
+        """The number of times each row is trained on."""
         return self.config.training.num_epochs or self.default_num_epochs
 
     def set_schedules(self, env_steps: int) -> None:
-        """Bring what changes while training goes on to where it is after so many steps."""
+        """Set the scheduled hyperparameters to their values at ``env_steps``."""
         self.env_steps = env_steps
         kind = self.config.training.learning_rate_schedule
         start = self.config.model.learning_rate
@@ -200,11 +203,11 @@ class Learner(ABC):
             optimizer.learning_rate = rate
 
     def update(self, minibatches: Iterable[dict[str, Batch]], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Make a step on the `loss` of every minibatch; return the means of all figures by policy.
+        """Take an optimiser step on the `loss` of each minibatch, and return each policy's mean metrics.
 
-        ``env_steps`` are those of the training after this update. It ends early where the time is over.
+        ``env_steps`` is the run's total after this update. The update ends early at the time limit.
         """
-        seen: dict[str, list[UpdateMetrics]] = {name: [] for name in self.policies}
+        history: dict[str, list[UpdateMetrics]] = {name: [] for name in self.policies}
         for policy in self.policies.values():
             policy.train()
         for minibatch in minibatches:
@@ -213,7 +216,7 @@ class Learner(ABC):
                     loss, metrics = self.loss(name, batch)
                     norm = self.optimizers[name].step(loss)
                 metrics = {"loss": loss, "gradient_norm": norm, **metrics}
-                seen[name].append({k: v.detach() if torch.is_tensor(v) else v for k, v in metrics.items()})
+                history[name].append({k: v.detach() if torch.is_tensor(v) else v for k, v in metrics.items()})
             self.after_step()
             if seconds_left() <= 0.0:
                 break
@@ -222,14 +225,17 @@ class Learner(ABC):
                 **{key: sum(float(row[key]) for row in rows) / len(rows) for key in rows[0]},
                 "learning_rate": self.optimizers[name].learning_rate,
             }
-            for name, rows in seen.items()
+            for name, rows in history.items()
             if rows
         }
         self.set_schedules(env_steps)
         return means
 
     def check_weights_finite(self) -> None:
-        """Raise where the optimiser's last step led out of the finite numbers, which no loss has seen yet."""
+        """Raise ``TrainingDivergedError`` if a weight is not finite.
+
+        No loss is computed after the last optimiser step, so its divergence would otherwise go unnoticed.
+        """
         for name, policy in self.policies.items():
             for parameter, value in policy.named_parameters():
                 if not torch.isfinite(value).all():
@@ -239,52 +245,60 @@ class Learner(ABC):
                     )
 
     def scale_observations(self, fragments: list[Fragment]) -> None:
-        """Scale each policy's observations by all that its agents have seen so far, until the next call.
+        """Update each policy's observation scaler with its agents' observations in these fragments.
+
+        The statistics cover the whole run, and stay fixed until the next call.
 
         Raises:
             TrainingDivergedError: an observation is not finite.
         """
         for name, moments in self._observation_moments.items():
             policy = self.policies[name]
+            assert policy.observation_scaler is not None
             with name_policy_in_errors(name):
                 for fragment in fragments:
-                    seen = as_tensor(fragment.observed_by(self.team.members(name)))
+                    observed = as_tensor(fragment.observed_by(self.team.members(name)))
                     moments = moments.add(
-                        policy.observation_scaler.rows(seen.reshape(-1, *policy.input_shape))
+                        policy.observation_scaler.rows(observed.reshape(-1, *policy.input_shape))
                     )
                 policy.observation_scaler.set_moments(moments.without_outliers())
             self._observation_moments[name] = moments
 
     def reward_unit(self, name: str, fragments: list[Fragment]) -> float:
-        """Return the size of a policy's largest reward if that is tiny but not 0, else 1."""
+        """Return a policy's largest absolute reward if it is tiny but not 0, and 1 otherwise."""
         agents = self.team.members(name)
-        largest = max(float(np.abs(fragment.rewards[:, :, agents]).max(initial=0.0)) for fragment in fragments)
+        largest = max(
+            float(np.abs(fragment.rewards[:, :, agents]).max(initial=0.0)) for fragment in fragments
+        )
         return largest if 0.0 < largest < TINY_REWARD else 1.0
 
     def initialize_return_scale(self, name: str, fragments: list[Fragment]) -> None:
-        """Have a policy's untrained critic predict in the `reward_unit`; call it before values are used.
+        """Scale a policy's untrained critic to the `reward_unit`. Call this before computing values.
 
-        Returns are bootstrapped from the critic, so tiny rewards would take hundreds of iterations to show.
+        Returns are bootstrapped from the critic, so tiny rewards would otherwise take hundreds of iterations
+        to have an effect.
         """
-        scaler = self.policies[name].return_scaler
+        scaler = _return_scaler(self.policies[name])
         if scaler is not None and not self._return_moments[name].count:
             scaler.std.fill_(self.reward_unit(name, fragments))
 
     def scale_returns(self, name: str, returns: torch.Tensor, layers: Iterable[Sequence[nn.Linear]]) -> None:
-        """Have the units of a policy's values follow such returns, see `ReturnScaler.set_moments`."""
+        """Update a policy's return scaler with new returns; see `ReturnScaler.set_moments`."""
         new = RunningMoments.of(returns.reshape(-1, 1))
-        most = RETURN_WINDOW * returns.numel()
-        self._return_moments[name] = self._return_moments[name].merge(new, max_count=most)
-        self.policies[name].return_scaler.set_moments(self._return_moments[name], layers)
+        max_count = RETURN_WINDOW * returns.numel()
+        self._return_moments[name] = self._return_moments[name].merge(new, max_count=max_count)
+        scaler = _return_scaler(self.policies[name])
+        assert scaler is not None
+        scaler.set_moments(self._return_moments[name], layers)
 
     # State
 
     def acting_weights(self) -> dict[str, Any]:
-        """Return what acting needs of the weights, by policy."""
+        """Return the weights needed for inference, by policy."""
         return {name: policy.acting_weights() for name, policy in self.policies.items()}
 
     def get_state(self) -> dict[str, Any]:
-        """Return weights, optimisers, normalisers and generator: copies, plain values and tensors only."""
+        """Return a copy of the weights, optimisers, normalisers and generator as plain data."""
         return {
             "weights": {name: plain(policy.state_dict()) for name, policy in self.policies.items()},
             "optimizers": {name: optimizer.state_dict() for name, optimizer in self.optimizers.items()},
@@ -296,9 +310,9 @@ class Learner(ABC):
         }
 
     def set_state(self, state: dict[str, Any], env_steps: int) -> None:
-        """Continue exactly from what ``get_state`` returned, at ``env_steps`` of the schedules.
+        """Restore a state from `get_state` exactly, and set the schedules to ``env_steps``.
 
-        Raises ``KeyError`` where a policy is missing and ``RuntimeError`` where its network is another one.
+        Raises ``KeyError`` if a policy is missing, and ``RuntimeError`` if its network does not match.
         """
         for name, policy in self.policies.items():
             policy.load_state_dict(state["weights"][name])
@@ -310,19 +324,24 @@ class Learner(ABC):
         self.set_schedules(env_steps)
 
     def get_memory(self) -> dict[str, Any] | None:
-        """Return what is remembered to be learned from again, where that belongs into checkpoints."""
+        """Return the replay data to save in a checkpoint, or None if there is none to save."""
         return None
 
-    def set_memory(self, memory: dict[str, Any] | None) -> None:  # noqa: B027 (not all remember)
-        """Remember what `get_memory` returned; raise ``CheckpointError`` where it does not fit."""
+    def set_memory(self, memory: dict[str, Any] | None) -> None:
+        """Restore replay data from `get_memory`. Raises ``CheckpointError`` if it is incompatible."""
 
     def lost_on_resume(self) -> str | None:
-        """Say what a training that was just resumed begins without, None where nothing is missing."""
+        """Return a warning about state that was not restored, or None if nothing is missing."""
         return None
+
+
+def _return_scaler(policy: Actor) -> ReturnScaler | None:
+    """Return a policy's return scaler, or None if it has no critic or does not normalise returns."""
+    return getattr(policy, "return_scaler", None)
 
 
 def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
-    """Return the moments of a policy's observations in a learner's state."""
+    """Return a policy's observation moments from a saved learner state."""
     if "observation_moments" in state:  # checkpoints up to version 3 have plain moments, for all policies
         return RobustMoments.continuing(RunningMoments(**arrays_of(state["observation_moments"])))
     return RobustMoments(**arrays_of(state["observation_sums"][name]))
@@ -330,7 +349,7 @@ def _stored_moments(state: Mapping[str, Any], name: str) -> RobustMoments:
 
 @contextmanager
 def name_policy_in_errors(name: str) -> Iterator[None]:
-    """Say of a divergence in the block which policy it is about."""
+    """Prefix any ``TrainingDivergedError`` raised in the block with the policy's name."""
     try:
         yield
     except TrainingDivergedError as error:
@@ -338,24 +357,27 @@ def name_policy_in_errors(name: str) -> Iterator[None]:
 
 
 def total_env_steps(config: Config) -> int:
-    """Return the steps of the whole training, counted over all copies, which schedules refer to."""
+    """Return the run's total number of steps over all environments, which is the length of its schedules."""
     return config.training.num_episodes * config.environment.max_episode_length
 
 
 def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
-    """Return the algorithm of a ``model.type``: networks that are no algorithm's own are trained by PPO."""
+    """Return the learner class for a ``model.type``. Types that only name a network are trained with PPO."""
     path = SLACK_MARKET if bidding == "slack" else ALGORITHMS.get(kind, ALGORITHMS["actor_critic"])
     module, _, name = path.rpartition(".")
     return getattr(import_module(module), name)
 
 
 def learner_of(config: Config) -> type[Learner]:
-    """Return the algorithm that trains a configuration's model."""
+    """Return the learner class that trains a configuration's model."""
     return learner_class(config.model.type, config.model.bidding)
 
 
 def as_tensor(array: np.ndarray, device: Any = "cpu") -> torch.Tensor:
-    """Return a tensor on the array's memory; nobody writes to it, so Ray's read-only memory will do."""
+    """Return an array as a tensor that shares its memory on the CPU.
+
+    Callers never write to the tensor, so read-only arrays from Ray's object store are accepted.
+    """
     with warnings.catch_warnings():
         if not array.flags.writeable:
             warnings.filterwarnings("ignore", message="The given NumPy array is not writable")

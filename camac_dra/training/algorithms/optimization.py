@@ -1,4 +1,4 @@
-"""Steps against a gradient, and values that change while training goes on."""
+"""An optimiser with gradient clipping and divergence checks, and hyperparameter schedules."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OPTIMIZERS: dict[str, Any] = {
 
 
 class Optimizer:
-    """Steps the parameters of a module: differentiate, refuse what is not finite, clip, step."""
+    """Wraps a torch optimiser. Each step backpropagates, checks for non-finite values, clips and updates."""
 
     def __init__(
         self,
@@ -33,18 +33,19 @@ class Optimizer:
         *,
         parts: Sequence[nn.Module | nn.Parameter] = (),
     ) -> None:
-        """Take over the module's parameters.
+        """Create an optimiser for the module's trainable parameters.
 
         Args:
-            module: whose parameters.
+            module: the module to optimise.
             kind: one of adam (Kingma and Ba 2015), sgd (with momentum 0.9), rmsprop, adamw (with weight decay
                 0.01, Loshchilov and Hutter 2019).
-            learning_rate: step size.
-            grad_clip: largest global norm of the gradient; None: none.
-            parts: of the module, whose gradients are clipped each by itself; none: all of it as one.
+            learning_rate: the step size.
+            grad_clip: the maximum gradient norm, or None for no clipping.
+            parts: submodules or parameters whose gradients are clipped separately. By default, the whole
+                module is clipped together.
 
         Raises:
-            ConfigurationError: the kind is not known.
+            ConfigurationError: ``kind`` is unknown.
         """
         check_one_of("optimizer", kind, OPTIMIZERS, ConfigurationError)
         groups = [[p] if isinstance(p, nn.Parameter) else list(p.parameters()) for p in parts or (module,)]
@@ -54,7 +55,7 @@ class Optimizer:
 
     @property
     def learning_rate(self) -> float:
-        """Step size from now on."""
+        """The current learning rate."""
         return float(self._optimizer.param_groups[0]["lr"])
 
     @learning_rate.setter
@@ -62,10 +63,10 @@ class Optimizer:
         self._optimizer.param_groups[0]["lr"] = value
 
     def step(self, loss: torch.Tensor) -> float:
-        """Move the parameters against the gradient of ``loss``; return the gradient's norm before clipping.
+        """Take one gradient step on ``loss``, and return the gradient norm before clipping.
 
         Raises:
-            TrainingDivergedError: the loss or the gradient is not finite; the parameters are as they were.
+            TrainingDivergedError: the loss or the gradient is not finite. The parameters are left unchanged.
         """
         if not math.isfinite(value := loss.item()):
             raise TrainingDivergedError(f"the loss must be finite, got {value}")
@@ -76,9 +77,9 @@ class Optimizer:
         norm = math.hypot(*norms)
         if not math.isfinite(norm):
             raise TrainingDivergedError(f"the gradient must be finite, got norm {norm}")
-        for group, length in zip(gradients, norms, strict=True):
-            if self._grad_clip is not None and length > self._grad_clip:
-                torch._foreach_mul_(group, self._grad_clip / length)
+        for group, group_norm in zip(gradients, norms, strict=True):
+            if self._grad_clip is not None and group_norm > self._grad_clip:
+                torch._foreach_mul_(group, self._grad_clip / group_norm)
         self._optimizer.step()
         return norm
 
@@ -87,42 +88,42 @@ class Optimizer:
         return plain(self._optimizer.state_dict())
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
-        """Go on from what `state_dict` returned."""
-        self._optimizer.load_state_dict(plain(state))  # torch would keep its tensors
+        """Restore a state from `state_dict`."""
+        self._optimizer.load_state_dict(plain(state))  # copied, since torch would share the tensors
 
 
 def _total_norm(gradients: list[torch.Tensor]) -> float:
-    """Return torch's ``get_total_norm`` of gradients on one device, without grouping them first."""
+    """Return the total norm of gradients on one device, like ``get_total_norm`` but without its grouping."""
     if not gradients:
         return 0.0
     return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients))).item()
 
 
 class LearningScheduler:
-    """A value that goes from ``start`` to ``end`` while ``duration`` steps are done, and then stays.
+    """A value that moves from ``start`` to ``end`` over ``duration`` steps, and then stays constant.
 
-    With p the share that is done, ``linear`` is ``start + p (end - start)``, ``cosine`` is
-    ``end + (start - end) (1 + cos(pi p)) / 2`` (Loshchilov and Hutter 2017), ``exponential`` is
-    ``start (end / start)^p``; ``constant`` stays at ``start``.
+    With p the completed fraction, ``linear`` is ``start + p (end - start)``, ``cosine`` is
+    ``end + (start - end) (1 + cos(pi p)) / 2`` (Loshchilov and Hutter 2017), and ``exponential`` is
+    ``start (end / start)^p``. ``constant`` stays at ``start``.
     """
 
     def __init__(self, kind: str, start: float, end: float = 0.0, *, duration: float = 1.0) -> None:
         kinds = ("constant", "linear", "exponential", "cosine")
-        check_one_of("kind of a schedule", kind, kinds, ConfigurationError)
+        check_one_of("schedule kind", kind, kinds, ConfigurationError)
         self.kind = kind
         self.start = start
         self.end = end
         self.duration = duration
 
     def value(self, done: float) -> float:
-        """Return the value after so many steps."""
+        """Return the value after ``done`` steps."""
         start = self.start
         end = self.end
-        share = min(max(done / self.duration, 0.0), 1.0)
+        progress = min(max(done / self.duration, 0.0), 1.0)
         if self.kind == "constant":
             return start
         if self.kind == "linear":
-            return start + share * (end - start)
+            return start + progress * (end - start)
         if self.kind == "exponential":
-            return start * (end / start) ** share
-        return end + (start - end) * 0.5 * (1.0 + math.cos(math.pi * share))
+            return start * (end / start) ** progress
+        return end + (start - end) * 0.5 * (1.0 + math.cos(math.pi * progress))

@@ -1,7 +1,7 @@
-"""PPO (Schulman et al. 2017) and plain policy gradients (Williams 1992), from fragments to losses.
+"""PPO (Schulman et al. 2017) and the vanilla policy gradient (Williams 1992). The loss is `PPO.loss`.
 
-Axes: T steps, B copies, n agents of a policy out of N, D episodes that ended. Where the components of an
-action are credited each, rewards, values, advantages and log-probabilities have a last axis for them.
+Axes: T steps, B environments, N agents of which n belong to one policy, D finished episodes. With factored
+credit, rewards, values, advantages and log-probabilities have an extra last axis for the action components.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from camac_dra.models.factory import make_actor, make_critic
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler, stacked
 from camac_dra.training.algorithms.learner import (
     Batch,
-    UpdateMetrics,
     Fragment,
     Learner,
+    UpdateMetrics,
     as_tensor,
     name_policy_in_errors,
     total_env_steps,
@@ -29,18 +29,18 @@ from camac_dra.training.algorithms.learner import (
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.utils.errors import TrainingDivergedError
 
-VALUE_WEIGHT = 0.5  # of the value loss beside that of the policy
-MIN_ADVANTAGE_STD = 1e-4  # reward units: advantages that vary less are noise, and are not blown up
+VALUE_WEIGHT = 0.5  # weight of the value loss relative to the policy loss
+MIN_ADVANTAGE_STD = 1e-4  # in reward units; smaller variation is noise, and must not be amplified
 
 
 class ActorCritic(Actor):
     """An `Actor` and its critic.
 
     Attributes:
-        value: the critic; its attribute ``output`` is the last, linear layer.
-        return_scaler: the units of its values, which are returns without one.
-        sees_everybody: whether it sees the own rows of all agents besides.
-        reads_features: whether it goes on from what the policy remembers.
+        value: the critic. Its ``output`` attribute is its final linear layer.
+        return_scaler: converts the critic's outputs to returns; None if they are not normalised.
+        centralized_critic: whether the critic also sees every agent's own features.
+        critic_uses_hidden_state: whether the critic's input is the policy's hidden state.
     """
 
     def __init__(
@@ -58,20 +58,19 @@ class ActorCritic(Actor):
         self.critic_uses_hidden_state = self.memory_size > 0 and not centralized_critic
 
     def evaluate(self, batch: Batch) -> tuple[ActionDistribution, torch.Tensor]:
-        """Return the distributions of actions, and the values (rows,) or, where action components are
-        credited each, (rows, D).
+        """Return the action distribution and the values: (rows,), or (rows, D) with factored credit.
 
-        Columns are (rows, ...), ``observations`` scaled. Where the network has memory they are sequences,
-        (S, T, ...), with what was remembered before them, ``memory`` (S, M), and where episodes begin,
-        ``starts`` (S, T); results are of the steps that count, ``active`` (S, T).
+        Columns are (rows, ...), and ``observations`` are already scaled. For a recurrent network, columns are
+        sequences (S, T, ...), ``memory`` (S, M) is the initial hidden state, and ``starts`` (S, T) marks the
+        episode starts. The results then cover only the steps in which ``active`` (S, T) is true.
         """
         x = batch["observations"]
         masks = batch.get("masks")
         joint = batch.get("joint")
         if "memory" in batch:
-            memories = self.torso.sequence(x.transpose(0, 1), batch["memory"], batch["starts"].t())
+            hidden = self.torso.sequence(x.transpose(0, 1), batch["memory"], batch["starts"].t())
             active = batch["active"]
-            features = memories.transpose(0, 1)[active]
+            features = hidden.transpose(0, 1)[active]
             x = x[active]
             masks, joint = (None if c is None else c[active] for c in (masks, joint))
         else:
@@ -83,9 +82,9 @@ class ActorCritic(Actor):
         return self.head.distribution(inputs), values
 
     def values(self, x: torch.Tensor, joint: torch.Tensor | None = None) -> torch.Tensor:
-        """Return the values (rows,) or (rows, D) of scaled observations, or of features where it reads those.
+        """Return the values, (rows,) or (rows, D), of scaled observations or of hidden states.
 
-        ``joint`` is (rows, N * F), everybody's own scaled row, for a critic that sees them.
+        For a centralised critic, ``joint`` (rows, N * F) holds every agent's own scaled features.
         """
         if joint is not None:
             x = torch.cat([self_features(x, self.input_shape), joint], dim=1)
@@ -94,30 +93,30 @@ class ActorCritic(Actor):
 
 
 def self_features(x: torch.Tensor, input_shape: tuple[int, ...]) -> torch.Tensor:
-    """Return what agents see of themselves (..., F) in scaled observations (..., *input_shape)."""
+    """Return each agent's features about itself (..., F) from scaled observations (..., *input_shape)."""
     return x[..., 0, :-1] if len(input_shape) == 2 else x
 
 
-class PPO(Learner):
-    """Estimates values and advantages of new fragments, and makes several epochs of minibatches of them."""
+class PPO(Learner[ActorCritic]):
+    """Proximal policy optimisation: estimates advantages with GAE, then trains for several epochs."""
 
     default_num_epochs = 4
-    clips = True  # the surrogate; else it is the plain policy gradient
+    clips = True  # whether to use the clipped surrogate rather than the vanilla policy gradient
     entropy_coeff: float
 
     def make_policy(self, generator: torch.Generator) -> ActorCritic:
-        """Return policy and critic."""
+        """Return the actor and critic of one policy."""
         training = self.config.training
         actor = make_actor(self.config, self.team, generator)
         if training.factored_credit:
             actor.head = factored_head(self.team.action_space)
-        values = math.prod(actor.head.action_shape) if actor.head.by_component else 1
-        critic = make_critic(self.config, self.team, values, generator)
+        num_values = math.prod(actor.head.action_shape) if actor.head.by_component else 1
+        critic = make_critic(self.config, self.team, num_values, generator)
         scaler = ReturnScaler() if training.normalize_returns else None
         return ActorCritic(actor, critic, scaler, training.critic == "centralized")
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
-        """Turn fragments into a batch, make epochs of minibatches of it, and renew the normalisers."""
+        """Build a batch per policy, train on it for several epochs, and update the normalisers."""
         batches = {}
         for name in self.policies:
             with name_policy_in_errors(name):
@@ -133,14 +132,13 @@ class PPO(Learner):
         return metrics
 
     def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
-        """Return the columns of one policy: what its agents saw (scaled) and did, with advantages and value
-        targets; see `ActorCritic.evaluate`.
+        """Return one policy's training batch: scaled observations, actions, advantages and value targets.
 
-        Advantages are standardised. Where action components are credited each, the mean is that of each
-        component and the scale that of all: a component that matters little keeps its small advantages.
-        Targets are in the critic's own units, which follow the returns (PopArt).
+        See `ActorCritic.evaluate` for the layout. Advantages are standardised. With factored credit, each
+        component is centred on its own mean but all share one scale, so a component that matters little keeps
+        its small advantages. Targets are normalised by the running statistics of the returns (PopArt).
         """
-        policy: ActorCritic = self.policies[name]
+        policy = self.policies[name]
         agents = self.team.members(name)
         model = self.config.model
         training = self.config.training
@@ -153,35 +151,37 @@ class PPO(Learner):
         if len(advantages) < 2:
             return batch
         mean = advantages.mean(0)  # () or (C,)
-        spread = float((advantages - mean).double().square().mean().sqrt())
-        min_spread = MIN_ADVANTAGE_STD * self.reward_unit(name, fragments)
-        batch["advantages"] = (batch["advantages"] - mean) / max(min_spread, spread)
+        std = float((advantages - mean).double().square().mean().sqrt())
+        min_std = MIN_ADVANTAGE_STD * self.reward_unit(name, fragments)
+        batch["advantages"] = (batch["advantages"] - mean) / max(min_std, std)
         if policy.return_scaler is not None:
             self.scale_returns(name, returns, [[policy.value.output]])
             batch["targets"] = policy.return_scaler.from_returns(batch["targets"])
         return batch
 
     def _team_scaler(self) -> ObservationScaler | None:
-        """Return the scaler of all agents' observations, each by its own policy's moments, if they scale."""
-        policies = [self.policies[self.team.policies[number]] for number in self.team.assignment]
-        scalers = [policy.observation_scaler for policy in policies]
-        return None if scalers[0] is None else stacked(scalers)
+        """Return a scaler that normalises each agent with its own policy's moments; None without scaling."""
+        policies = [self.policies[self.team.policies[index]] for index in self.team.assignment]
+        scalers = [policy.observation_scaler for policy in policies if policy.observation_scaler is not None]
+        return stacked(scalers) if scalers else None
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the loss () of a policy and its critic on a minibatch, and figures worth a curve.
+        """Return PPO's loss on a minibatch, and the metrics to log.
 
-        Where each of C action components is credited by itself, log-probabilities, values, advantages and
-        targets are (rows, C): the surrogate, clipped for each, is summed over components, the value error
-        averaged. That is the gradient with an action-dependent factored baseline (Wu et al. 2018): what a
-        component has no part in is taken out of its credit (factored policy gradients, Spooner et al. 2021).
+        The loss is the clipped surrogate loss, plus the weighted value loss, minus the entropy bonus.
+
+        With factored credit over C action components, log-probabilities, values, advantages and targets are
+        (rows, C). The surrogate is clipped per component and summed, and the value loss is averaged. This is
+        the gradient with an action-dependent factored baseline (Wu et al. 2018), in which a component gets no
+        credit for rewards that it cannot influence (factored policy gradients, Spooner et al. 2021).
         """
         training = self.config.training
         distribution, values = self.policies[name].evaluate(batch)
-        actions, log_probs, advantages, targets = (
+        actions, old_log_prob, advantages, targets = (
             counted(batch, column) for column in ("actions", "log_probs", "advantages", "targets")
         )
         log_prob = distribution.log_prob(actions)
-        log_ratio = log_prob - log_probs
+        log_ratio = log_prob - old_log_prob
         ratio = log_ratio.exp()
         surrogate = advantages * log_prob
         if self.clips:
@@ -193,19 +193,19 @@ class PPO(Learner):
         entropy = distribution.entropy().mean()
         loss = policy_loss + VALUE_WEIGHT * value_loss - self.entropy_coeff * entropy
         with torch.no_grad():
-            unexplained, spread = torch.stack([error, targets]).flatten(1).var(1)
+            error_variance, target_variance = torch.stack([error, targets]).flatten(1).var(1)
             metrics = {
                 "policy_loss": policy_loss,
                 "value_loss": value_loss,
                 "entropy": entropy,
-                # Schulman's estimate of KL(sampling policy || current one)
+                # Schulman's estimate of KL(sampling policy || current policy)
                 "kl_from_sampling": (ratio - 1.0 - log_ratio).sum() / len(actions),
-                "explained_variance": 1.0 - unexplained / spread.clamp(min=1e-8),
+                "explained_variance": 1.0 - error_variance / target_variance.clamp(min=1e-8),
             }
         return loss, metrics
 
     def set_schedules(self, env_steps: int) -> None:
-        """Bring learning rate and entropy bonus to where they are after so many steps."""
+        """Set the learning rate and the entropy coefficient to their values at ``env_steps``."""
         super().set_schedules(env_steps)
         start = self.config.training.entropy_coeff
         end = self.config.training.entropy_coeff_end
@@ -214,13 +214,13 @@ class PPO(Learner):
 
 
 class PolicyGradient(PPO):
-    """The plain gradient, one epoch: with ``training.gae_lambda`` 1 it is REINFORCE with a baseline."""
+    """The vanilla policy gradient, for one epoch. With ``gae_lambda`` 1, it is REINFORCE with a baseline."""
 
     default_num_epochs = 1
     clips = False
 
 
-# From a fragment to rows with advantages and value targets
+# Advantages and value targets
 
 
 def columns_of(
@@ -231,22 +231,27 @@ def columns_of(
     gae_lambda: float,
     team_scaler: ObservationScaler | None = None,
 ) -> Batch:
-    """Return the columns of a fragment for the policy of the agents ``who``, with plain advantages, and
-    targets in real units.
+    """Return a fragment's training columns for ``agents``, with advantages and value targets in reward units.
 
-    Rows of inactive agents are left out; rows are ordered by time, copy, agent. Where the network has memory,
-    columns are sequences (B * n, T, ...) instead. ``team_scaler`` scales the observations of all agents for
-    a critic that sees them; None: the policy's own scaler does.
+    Rows are ordered by time, environment and agent, and inactive rows are dropped. For a recurrent network,
+    the columns are sequences (B * n, T, ...) instead. ``team_scaler`` scales all agents' observations for a
+    centralised critic; if it is None, the policy's own scaler is used.
 
     Raises:
         TrainingDivergedError: rewards, observations or values are not finite.
     """
     active = fragment.active[:, :, agents]  # (T, B, n)
-    x, joint = _seen(policy, fragment.observations, agents, team_scaler)  # (T + 1, B, n, ...)
-    finals, final_joint = _seen(policy, fragment.final_observations[None], agents, team_scaler)  # (1, D, n, ...)
-    after, ended = _hidden_states(policy, fragment, x, finals, agents) if policy.critic_uses_hidden_state else (x, finals)
-    values = _returns(policy, after, joint)
-    final_values = _returns(policy, ended, final_joint)[0]
+    x, joint = _scaled_inputs(policy, fragment.observations, agents, team_scaler)  # (T + 1, B, n, ...)
+    finals, final_joint = _scaled_inputs(
+        policy, fragment.final_observations[None], agents, team_scaler
+    )  # (1, D, n, ...)
+    inputs, final_inputs = (
+        _hidden_states(policy, fragment, x, finals, agents)
+        if policy.critic_uses_hidden_state
+        else (x, finals)
+    )
+    values = _predict_returns(policy, inputs, joint)
+    final_values = _predict_returns(policy, final_inputs, final_joint)[0]
     advantages = generalized_advantages(
         fragment.rewards[:, :, agents],
         values,
@@ -271,7 +276,7 @@ def columns_of(
     if fragment.masks is not None:
         arrays["masks"] = fragment.masks[:-1, :, agents]
     if policy.memory_size:
-        arrays |= {"starts": _starts(fragment, agents)[:-1], "active": active}
+        arrays |= {"starts": _episode_starts(fragment, agents)[:-1], "active": active}
     columns = {name: as_tensor(array, policy.device) for name, array in arrays.items()}
     columns["observations"] = x[:-1]
     if joint is not None:
@@ -284,26 +289,27 @@ def columns_of(
 
 
 def counted(batch: Batch, name: str) -> torch.Tensor:
-    """Return a column by row: of sequences, the steps that count."""
+    """Return a column as rows. For a batch of sequences, only the active steps are included."""
     return batch[name][batch["active"]] if "memory" in batch else batch[name]
 
 
-def _seen(
+def _scaled_inputs(
     policy: ActorCritic,
     observations: np.ndarray,
     agents: slice | np.ndarray,
     team_scaler: ObservationScaler | None,
 ) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return scaled observations (T, B, n, ...) and, for a critic that sees everybody, all own rows
-    (T, B, n, N * F).
+    """Return the scaled observations (T, B, n, ...) and the centralised critic's input (T, B, n, N * F).
+
+    The second result is None for a local critic.
     """
-    given = as_tensor(observations, policy.device)
+    raw = as_tensor(observations, policy.device)
     if not policy.centralized_critic:
-        given = given[:, :, agents]
+        raw = raw[:, :, agents]
     if team_scaler is None:
-        x = policy.scaled(given.flatten(0, 2)).unflatten(0, given.shape[:3])
+        x = policy.scaled(raw.flatten(0, 2)).unflatten(0, raw.shape[:3])
     else:
-        x = team_scaler(given.reshape(*given.shape[:3], *policy.input_shape))
+        x = team_scaler(raw.reshape(*raw.shape[:3], *policy.input_shape))
     if not policy.centralized_critic:
         return x, None
     joint = self_features(x, policy.input_shape).flatten(2)
@@ -312,15 +318,15 @@ def _seen(
 
 
 @torch.no_grad()
-def _returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor | None) -> np.ndarray:
-    """Return the returns (T, B, n, ...) that are expected after what the critic reads (T, B, n, ...)."""
+def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor | None) -> np.ndarray:
+    """Return the critic's predicted returns (T, B, n, ...) for its inputs (T, B, n, ...), in reward units."""
     values = policy.values(x.flatten(0, 2), None if joint is None else joint.flatten(0, 2))
     returns = values if policy.return_scaler is None else policy.return_scaler.to_returns(values)
     return returns.unflatten(0, x.shape[:3]).cpu().numpy()
 
 
-def _starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
-    """Return where the hidden state starts anew (T + 1, B, n); before the first step it is the fragment's."""
+def _episode_starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
+    """Return a mask (T + 1, B, n) of hidden-state resets. Step 0 continues from the fragment's own state."""
     assert fragment.forgotten is not None
     forgotten = fragment.forgotten[:, :, agents]
     return np.concatenate([np.zeros_like(forgotten[:1]), forgotten])
@@ -330,16 +336,14 @@ def _starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
 def _hidden_states(
     policy: ActorCritic, fragment: Fragment, x: torch.Tensor, finals: torch.Tensor, agents: slice | np.ndarray
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return what is remembered after observations (T + 1, B, n, M), and after the last ones of episodes
-    (1, D, n, M).
-    """
+    """Return the hidden states after each observation (T + 1, B, n, M) and each final one (1, D, n, M)."""
     assert fragment.memory is not None
     memory = as_tensor(fragment.memory[:, agents], policy.device).flatten(0, 1)  # (B * n, M)
-    starts = as_tensor(_starts(fragment, agents), policy.device)
-    memories = policy.torso.sequence(x.flatten(1, 2), memory, starts.flatten(1, 2)).unflatten(1, x.shape[1:3])
-    before = memories[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
-    _, ended = policy.torso.remember(finals.flatten(0, 2), before.flatten(0, 1))
-    return memories, ended.unflatten(0, finals.shape[:3])
+    starts = as_tensor(_episode_starts(fragment, agents), policy.device)
+    hidden = policy.torso.sequence(x.flatten(1, 2), memory, starts.flatten(1, 2)).unflatten(1, x.shape[1:3])
+    before = hidden[:-1][as_tensor(fragment.done, policy.device)]  # (D, n, M)
+    _, final_hidden = policy.torso.remember(finals.flatten(0, 2), before.flatten(0, 1))
+    return hidden, final_hidden.unflatten(0, finals.shape[:3])
 
 
 def generalized_advantages(
@@ -353,53 +357,55 @@ def generalized_advantages(
     gamma: float,
     gae_lambda: float,
 ) -> np.ndarray:
-    """Return advantages (T, B, N) float32 (Schulman et al. 2016); value targets are ``advantages + values``.
+    """Return generalised advantage estimates (T, B, N) float32 (Schulman et al. 2016).
 
-    ``rewards``, ``terminated`` and ``active`` are (T, B, N); ``done`` is (T, B); ``values`` is (T + 1, B, N),
-    the last row being those of the next decision; ``final_values`` is (D, N): of the last observations of the
-    D episodes with ``done``, in order of (t, copy).
+    The value targets are ``advantages + values``. ``rewards``, ``terminated`` and ``active`` are (T, B, N),
+    and ``done`` is (T, B). ``values`` is (T + 1, B, N); its last row holds the bootstrap values.
+    ``final_values`` (D, N) holds the values of the final observations of the D finished episodes, ordered by
+    (t, env).
 
-    An agent that terminated is not bootstrapped; one whose episode was only cut off is, from the episode's
-    last observation, and nothing flows across the cut. Steps in which an agent took no part are passed over:
-    the successor of its row is its next active row, as if no time had gone by. Where the fragment or the
-    episode ends while it is away, the bootstrap is the value of what it would have seen. Entries of inactive
-    rows have no meaning.
+    A terminated agent is not bootstrapped. A truncated agent is bootstrapped from the episode's final
+    observation, and no advantage crosses the episode boundary. Inactive steps are skipped: a row's successor
+    is the agent's next active row, with no extra discounting. If the fragment or episode ends while the agent
+    is inactive, it is bootstrapped from the observation that it would have received. The results for inactive
+    rows are undefined.
     """
     if rewards.ndim == 4:
         terminated = terminated[..., None]
         active = active[..., None]
     first = np.cumsum([0, *done.sum(1)])  # (T + 1,) episodes that ended before each step
     advantages = np.zeros(rewards.shape, np.float32)
-    value, advantage = values[-1].copy(), np.zeros_like(values[-1])  # (B, N) of each successor
+    value = values[-1].copy()  # (B, N) of each row's successor
+    advantage = np.zeros_like(values[-1])  # (B, N) of each row's successor
     for t in range(len(rewards) - 1, -1, -1):
         value[done[t]] = final_values[first[t] : first[t + 1]]
         advantage[done[t]] = 0.0
-        goes_on = ~terminated[t]
-        own = rewards[t] + gamma * goes_on * (value + gae_lambda * advantage) - values[t]
-        advantages[t] = own
+        nonterminal = ~terminated[t]
+        estimate = rewards[t] + gamma * nonterminal * (value + gae_lambda * advantage) - values[t]
+        advantages[t] = estimate
         value = np.where(active[t], values[t], value)
-        advantage = np.where(active[t], own, advantage)
+        advantage = np.where(active[t], estimate, advantage)
     return advantages
 
 
 def minibatches(
     batches: dict[str, Batch], num_epochs: int, size: int, generator: torch.Generator
 ) -> Iterator[dict[str, Batch]]:
-    """Yield minibatches by policy: epochs over the batches, each in a new order from ``generator``.
+    """Yield per-policy minibatches for ``num_epochs`` epochs, reshuffled with ``generator`` in each epoch.
 
-    Each policy's rows are dealt into equally many minibatches (fewer where it has few rows), of nearly equal
-    sizes of at most ``size`` rows for the largest policy, so that every row is used once per epoch.
+    Every row is used once per epoch. All policies get the same number of nearly equal minibatches, or fewer
+    if they have very few rows. The largest policy's minibatches have at most ``size`` rows.
     """
     lengths = {name: len(batch["actions"]) for name, batch in batches.items()}
-    per_epoch = max(-(-length // size) for length in lengths.values())
+    per_epoch = max(math.ceil(length / size) for length in lengths.values())
     for _ in range(num_epochs):
-        dealt = {}
+        splits = {}
         for name, length in lengths.items():
-            count = min(per_epoch, max(1, length // 2))  # two rows each at least: a variance is taken of them
-            dealt[name] = torch.randperm(length, generator=generator).tensor_split(count)
+            count = min(per_epoch, max(1, length // 2))  # at least two rows each, to compute a variance
+            splits[name] = torch.randperm(length, generator=generator).tensor_split(count)
         for k in range(per_epoch):
             yield {
                 name: {key: c.index_select(0, parts[k].to(c.device)) for key, c in batches[name].items()}
-                for name, parts in dealt.items()
+                for name, parts in splits.items()
                 if k < len(parts)
             }

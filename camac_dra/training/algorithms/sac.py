@@ -1,13 +1,12 @@
 """Soft actor-critic (Haarnoja et al. 2018) for continuous actions.
 
-What it shares with DQN is in ``replay_learner.py``.
+The code shared with DQN is in ``replay_learner.py``.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from typing import Any
 
 import torch
 from torch import nn
@@ -20,15 +19,15 @@ from camac_dra.models.scaling import ReturnScaler
 from camac_dra.models.team import Team
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.training.algorithms.learner import Batch, UpdateMetrics
-from camac_dra.training.algorithms.replay_learner import ReplayLearner
+from camac_dra.training.algorithms.replay_learner import ReplayLearner, ReplayNetworks
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ModelConfig
 
-INITIAL_TEMPERATURE = 0.1  # weight of the entropy at the start
+INITIAL_TEMPERATURE = 0.1  # initial weight of the entropy term
 
 
 class TwinCritics(nn.Module):
-    """Two values of what is seen and done (Fujimoto et al. 2018)."""
+    """Two independent Q-networks over observations and actions (Fujimoto et al. 2018)."""
 
     def __init__(self, inputs: int, model: ModelConfig, generator: torch.Generator) -> None:
         super().__init__()
@@ -43,13 +42,13 @@ class TwinCritics(nn.Module):
         return self.first(both)[:, 0], self.second(both)[:, 0]
 
 
-class SACNetworks(Actor):
+class SACNetworks(ReplayNetworks[TwinCritics]):
     """A squashed Gaussian policy, twin critics, their targets, and the temperature."""
 
     head: SquashedGaussianHead
 
     def __init__(self, actor: Actor, model: ModelConfig, normalize: bool, generator: torch.Generator) -> None:
-        """Add to an actor what it learns with; ``normalize`` values."""
+        """Add critics and a temperature to an actor. With ``normalize``, the values are normalised."""
         super().__init__(actor.head, actor.input_shape, actor.torso, actor.output, actor.observation_scaler)
         inputs = self.input_shape[0] + self.head.action_shape[0]
         self.valued, self.target = (TwinCritics(inputs, model, generator) for _ in range(2))
@@ -59,14 +58,14 @@ class SACNetworks(Actor):
         self.return_scaler = ReturnScaler() if normalize else None
 
 
-class SAC(ReplayLearner):
-    """Learns a squashed Gaussian policy, twin critics and the temperature, with one optimiser step for all.
+class SAC(ReplayLearner[SACNetworks]):
+    """Trains a squashed Gaussian policy, twin critics and the temperature in a single optimiser step.
 
-    The losses of the three have gradients by their own parameters only, so that their sum is one loss.
+    Each of the three losses has gradients only for its own parameters, so they can be summed.
     """
 
-    def __init__(self, config: Config, team: Team, policies: Mapping[str, Any] | None = None) -> None:
-        """Take over the networks, or make them."""
+    def __init__(self, config: Config, team: Team, policies: Mapping[str, SACNetworks] | None = None) -> None:
+        """Use the networks in ``policies``, or create new ones."""
         super().__init__(config, team, policies)
         self.target_entropy = -float(next(iter(self.policies.values())).head.action_shape[0])  # nats
 
@@ -76,30 +75,30 @@ class SAC(ReplayLearner):
         return SACNetworks(actor, self.config.model, self.config.training.normalize_returns, generator)
 
     def parts(self, policy: SACNetworks) -> Sequence[nn.Module | nn.Parameter]:
-        """Return what is clipped by itself, so that a steep loss of one does not shorten others' steps."""
+        """Return the separately clipped parts, so that one steep loss does not shrink the other updates."""
         acting = nn.Sequential(policy.torso, policy.output)  # type: ignore[arg-type]
-        return policy.log_temperature, acting, policy.valued.first, policy.valued.second
+        return policy.log_temperature, acting, policy.online.first, policy.online.second
 
     def _act(self, networks: SACNetworks, x: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Draw actions (rows, D) for scaled observations, with log-probabilities (rows,) and gradients."""
+        """Sample differentiable actions (rows, D) and log-probabilities (rows,) for scaled observations."""
         return networks.head.distribution(networks.from_features(networks.torso(x))).sample(self.generator)
 
     def loss(self, name: str, batch: Batch) -> tuple[torch.Tensor, UpdateMetrics]:
-        """Return the losses of both critics, policy and temperature together."""
-        networks: SACNetworks = self.policies[name]
+        """Return the sum of the critic, policy and temperature losses, and the metrics to log."""
+        networks = self.policies[name]
         x = networks.scaled(batch["states"])
         temperature = networks.log_temperature.detach().exp()
 
-        targets = self.targets(name, batch)  # (rows,) real units
+        targets = self.targets(name, batch)  # (rows,) in reward units
         if networks.return_scaler is not None:
             targets = networks.return_scaler.from_returns(targets)
-        values = torch.stack(networks.valued(x, batch["actions"]))  # (2, rows) of the two critics
+        values = torch.stack(networks.online(x, batch["actions"]))  # (2, rows) of the two critics
         critic_loss = 2.0 * functional.smooth_l1_loss(values, targets.expand_as(values))
 
         actions, log_probs = self._act(networks, x)
-        frozen = {key: value.detach() for key, value in networks.valued.named_parameters()}
-        worth = torch.minimum(*torch.func.functional_call(networks.valued, frozen, (x, actions)))
-        policy_loss = (temperature * log_probs - worth).mean()
+        frozen = {key: value.detach() for key, value in networks.online.named_parameters()}
+        q_value = torch.minimum(*torch.func.functional_call(networks.online, frozen, (x, actions)))
+        policy_loss = (temperature * log_probs - q_value).mean()
 
         surplus = log_probs.detach().mean() + self.target_entropy
         temperature_loss = -(networks.log_temperature * surplus).sum()
@@ -114,8 +113,8 @@ class SAC(ReplayLearner):
 
     @torch.no_grad()
     def targets(self, name: str, batch: Batch) -> torch.Tensor:
-        """Return what the values of what was done should be (rows,), in real units."""
-        networks: SACNetworks = self.policies[name]
+        """Return the soft TD targets (rows,) of the chosen actions, in reward units."""
+        networks = self.policies[name]
         x = networks.scaled(batch["next_states"])
         actions, log_probs = self._act(networks, x)
         soft = torch.minimum(*networks.target(x, actions)) - networks.log_temperature.exp() * log_probs
@@ -125,5 +124,5 @@ class SAC(ReplayLearner):
 
     @staticmethod
     def value_layers(network: TwinCritics) -> list[list[nn.Linear]]:
-        """Return the last layer of either critic."""
+        """Return the output layer of each critic."""
         return [[network.first.output], [network.second.output]]

@@ -1,4 +1,4 @@
-"""Training of agents that bid by slack: play episodes, then fit the waiting costs in hindsight.
+"""Trains agents that bid by slack: runs episodes, then fits the waiting costs in hindsight.
 
 Axes: T steps, B parallel environments, N agents, R resources, C columns, Q sequences.
 """
@@ -15,17 +15,17 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.training.algorithms.hindsight import ObservationHistory, compute_hindsight, squared_error
-from camac_dra.training.algorithms.learner import Batch, UpdateMetrics, Fragment, Learner, as_tensor
+from camac_dra.training.algorithms.learner import Batch, Fragment, Learner, UpdateMetrics, as_tensor
 from camac_dra.utils.schema import Config
 
-_MINIBATCHES = 20  # per epoch; it does not grow with the agents, who all see much the same prices
+_MINIBATCHES = 20  # per epoch, regardless of the number of agents, since they all see similar prices
 _MAX_ROWS = 16_384  # per epoch and policy
 _NUM_ENVS = 8
 _MAX_CLOCK_SHIFT = 2.0 * math.pi / 12.0  # two hours, as an angle
 
 
-class SlackMarket(Learner):
-    """Approximate policy iteration on the waiting costs: each epoch looks back with the latest weights."""
+class SlackMarket(Learner[Actor]):
+    """Approximate policy iteration on the waiting costs. Each epoch recomputes the hindsight targets."""
 
     whole_episodes = True
     on_gpu = False
@@ -37,10 +37,10 @@ class SlackMarket(Learner):
 
     @classmethod
     def sampled(cls, config: Config) -> tuple[int, int]:
-        """Return the number of environments, fewer with many agents, and the length of an episode."""
+        """Return the number of environments (fewer with many agents) and the episode length."""
         problem = config.environment
-        fitting = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
-        return config.training.num_envs or fitting, problem.max_episode_length
+        default = max(1, min(_NUM_ENVS, 2_000 // (problem.num_agents * problem.num_resources)))
+        return config.training.num_envs or default, problem.max_episode_length
 
     def learn(self, fragments: list[Fragment], env_steps: int) -> dict[str, UpdateMetrics]:
         """Fit every policy to the episodes that its agents finished."""
@@ -58,7 +58,7 @@ class SlackMarket(Learner):
         return error.mean(), {"waiting_cost": batch["targets"].mean()}
 
     def _sequences(self, name: str, fragments: list[Fragment]) -> torch.Tensor:
-        """Return the columns (Q, T + 1, C) that a policy's agents saw, by episode, agent and resource."""
+        """Return a policy's observed columns (Q, T + 1, C), one sequence per episode, agent and resource."""
         network: SlackNetwork = self.policies[name].torso
         parts = []
         for fragment in fragments:
@@ -95,7 +95,7 @@ class SlackMarket(Learner):
 
 
 def shift_clock(columns: torch.Tensor, angles: torch.Tensor) -> torch.Tensor:
-    """Return columns (rows, C) whose time of day is later by angles (rows,); a day is 2 pi."""
+    """Return columns (rows, C) with the time of day advanced by ``angles`` (rows,). One day is 2 pi."""
     shifted = columns.clone()
     for harmonic, first in enumerate((Column.CLOCK, Column.CLOCK + 2), 1):
         sine = columns[:, first]

@@ -1,4 +1,4 @@
-"""Training and evaluation on the user's own environment object, when copies of it cannot be made."""
+"""Training and evaluation directly on the user's environment object, for when it cannot be vectorised."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ from camac_dra.utils.time_limit import refuse_late
 
 
 class SequentialAlgorithm(ArrayAlgorithm):
-    """Learns from a round of whole episodes of the user's environment in each iteration."""
+    """Trains on one round of complete episodes of the user's environment per iteration."""
 
     def __init__(self, config: Config, env: Environment, learner: Learner) -> None:
-        """``config`` must ask for one copy, no workers, and fragments that are whole episodes."""
+        """``config`` must specify one environment, no workers, and fragments of complete episodes."""
         length = config.environment.max_episode_length
         num_episodes = learner.sampled(config)[1] // length
         self._credit = _TrainingCredit(env.core, config.training.deferral_price)
@@ -38,7 +38,8 @@ class SequentialAlgorithm(ArrayAlgorithm):
         super().__init__(config, lambda num_envs, seed: self._env, learner)
 
     def train(self) -> dict[str, Any]:
-        """Play a new round and learn from it; see `ArrayAlgorithm.train`."""
+        """Run a new round of episodes and train on it; see `ArrayAlgorithm.train`."""
+        assert self.env_runner is not None
         self.env_runner.reset_episodes(self.counters.iterations)
         with self._credit.recording():
             result = super().train()
@@ -47,22 +48,22 @@ class SequentialAlgorithm(ArrayAlgorithm):
 
 
 class _TrainingCredit:
-    """Works out the rewards that agents learn from in copies, while the user's ``step`` sees the usual ones.
+    """Computes the credit-assigned training rewards, while the user's ``step`` sees the ordinary rewards.
 
-    They are used as long as that ``step`` passes rewards on unchanged, so that a subclass which only logs
-    learns what its parent does. From the first changed reward on, agents learn from what ``step`` returns.
+    They are used as long as ``step`` passes the rewards through unchanged, so a subclass that only logs
+    learns the same as its parent. Once ``step`` changes a reward, agents learn from its rewards instead.
     """
 
     def __init__(self, core: VectorEnvironment, deferral_price: float | None) -> None:
         self._core = core
         self._deferral_price = deferral_price
-        self._paid: np.ndarray | None = None  # (N,) the core's rewards in its last step
-        self._credited = np.zeros(core.num_agents)  # (N,) the same with credit assigned
+        self._core_rewards: np.ndarray | None = None  # (N,) the core's rewards in its last step
+        self._credited = np.zeros(core.num_agents)  # (N,) those rewards after credit assignment
         self._changed = False
 
     @contextmanager
     def recording(self) -> Iterator[None]:
-        """Stand in for the core's rewarder within the block."""
+        """Intercept the core's rewarder for the duration of the block."""
         self._rewarder = self._core.rewarder
         stand_in: Any = copy.copy(self._rewarder)
         stand_in.rewards = self._rewards
@@ -73,17 +74,17 @@ class _TrainingCredit:
             self._core.rewarder = self._rewarder
 
     def assign(self, returned: np.ndarray) -> np.ndarray:
-        """Return the rewards (N,) to learn from, given those that the user's ``step`` returned."""
-        self._changed |= self._paid is None or not np.array_equal(returned, self._paid)
+        """Return the training rewards (N,), given the rewards that the user's ``step`` returned."""
+        self._changed |= self._core_rewards is None or not np.array_equal(returned, self._core_rewards)
         return returned if self._changed else self._credited
 
     def _rewards(
         self, step: Step, played: Played, objective: Objective, earned: np.ndarray, totals: Totals
     ) -> Any:
-        answer = self._rewarder.rewards(step, played, objective, earned, totals)
-        self._paid = answer[0][0].copy()
+        result = self._rewarder.rewards(step, played, objective, earned, totals)
+        self._core_rewards = result[0][0].copy()
         if self._changed:
-            return answer
+            return result
         crediting = copy.copy(self._rewarder)
         if crediting.credit == "individual":
             crediting.credit = self._core.config.credit or "marginal"
@@ -91,28 +92,28 @@ class _TrainingCredit:
             objective = objective.deferring(step.state.weights, self._deferral_price)
             earned = objective.values(step.state.price, played.resolution.grants, played.outcome)
         self._credited = crediting.rewards(step, played, objective, earned, copy.deepcopy(totals))[0][0]
-        return answer
+        return result
 
 
 def evaluate_sequentially(
     policy: JointPolicy, env: Environment, num_episodes: int, seed: int
 ) -> EvaluationResult:
-    """Play the first ``num_episodes`` after ``env.reset(seed)``, and return their metrics.
+    """Run the first ``num_episodes`` episodes after ``env.reset(seed)``, and return their metrics.
 
     Raises:
-        OutOfTimeError: it takes longer than the time limit in force.
+        OutOfTimeError: the current time limit expired.
     """
-    played = SequentialEnvironment(env, num_episodes, env.core.episode_length)
+    vector_env = SequentialEnvironment(env, num_episodes, env.core.episode_length)
     rewarder = env.core.rewarder
     credit = rewarder.credit
-    rewarder.credit = "individual"  # evaluation counts what was earned
+    rewarder.credit = "individual"  # evaluation reports rewards before credit assignment
     episodes: list[dict[str, float]] = []
     try:
-        played.reset(seed)
+        vector_env.reset(seed)
         policy.seed(seed)
-        policy.begin(played)
+        policy.begin(vector_env)
         while len(episodes) < num_episodes:
-            result = played.step(policy.actions_in(played))
+            result = vector_env.step(policy.actions_in(vector_env))
             policy.forget(result.done)
             episodes += result.episodes
             refuse_late()
@@ -124,13 +125,13 @@ def evaluate_sequentially(
 
 @contextmanager
 def held_out_data(core: VectorEnvironment) -> Iterator[None]:
-    """Have a core play the days or traces that are kept apart for evaluation, within the block."""
+    """Switch a core to the held-out days or traces for the duration of the block."""
     held_out = core.config.held_out()
     if held_out == core.config:
         yield
     elif change := find_core_change(core):
         say_once(
-            f"evaluate plays the training data, because held-out episodes would lack the changed {change}"
+            f"evaluate uses the training data, because held-out episodes would lack the modified {change}"
         )
         yield
     else:

@@ -1,6 +1,4 @@
-"""What a `Trainer` needs besides a model of one's own: a configuration that describes it, and the networks
-around it.
-"""
+"""Adapts a user's model for `Trainer`: describes it in a configuration, and wraps it for training."""
 
 from __future__ import annotations
 
@@ -34,135 +32,139 @@ from camac_dra.utils.schema.topology import EdgeConfig
 
 
 def build_trainer_config(env: Environment, model: BaseModel, config: Mapping[str, Any] | Config) -> Config:
-    """Return the checked configuration with the environment's section and the model's type.
+    """Return the validated configuration, completed with the environment's settings and the model's type.
 
     Raises:
-        ConfigurationError: a setting is wrong, or contradicts the environment.
+        ConfigurationError: a setting is invalid, or contradicts the environment.
     """
     if not isinstance(model, BaseModel):
         raise ModelError(f"model must be a BaseModel, got {model!r}")
     kinds = {DQNAgent: "dqn", PolicyNetwork: "actor_critic"}
-    known = next((name for kind, name in kinds.items() if isinstance(model, kind)), None)
+    builtin_type = next((name for kind, name in kinds.items() if isinstance(model, kind)), None)
     if changes_outputs(model):
-        known = None  # only its own class can make it again
-    given = as_dict(config) if isinstance(config, Config) else config
-    whole = copy.copy(given) if isinstance(given, dict) else dict(given)
+        builtin_type = None  # only its own class can rebuild it
+    source = as_dict(config) if isinstance(config, Config) else config
+    merged = copy.copy(source) if isinstance(source, dict) else dict(source)
     problem = env.core.config
-    if given.get("environment"):  # a file may name a section and say nothing there
-        said = environment_section(given["environment"])
-        _check_same_environment(problem, said, said.model_fields_set - {"agreement"})
-    # Describe the model itself, so that `load_policy` can make it again of a checkpoint.
-    made_of = model.get_config()
+    if source.get("environment"):  # a section in a file may be empty
+        section = environment_section(source["environment"])
+        _check_same_environment(problem, section, section.model_fields_set - {"agreement"})
+    # Describe the model itself, so that `load_policy` can rebuild it from a checkpoint.
+    model_config = model.get_config()
     layers = ("hidden_sizes", "activation", "dueling")
-    described: dict[str, Any] = {"type": known, **{name: made_of[name] for name in layers if name in made_of}}
-    if known is None:
+    described: dict[str, Any] = {
+        "type": builtin_type,
+        **{name: model_config[name] for name in layers if name in model_config},
+    }
+    if builtin_type is None:
         sizes = ("input_size", "input_dim", "output_size")
         options = {
             name: import_path(value) if callable(value) else value
-            for name, value in made_of.items()
+            for name, value in model_config.items()
             if name not in sizes
         }
         described = {"type": class_path(type(model)), "options": options}
-    asked = whole.get("model") or {}
+    requested = merged.get("model") or {}
     _warn_of_ignored_layers(
-        model, {name: asked[name] for name in layers if name in described and name in asked}
+        model, {name: requested[name] for name in layers if name in described and name in requested}
     )
-    whole["model"] = {**asked, "recurrent_size": None, **described, **_learning_rate(model, asked)}
-    # A model has one value for all that an agent asks for.
-    scaled = known is not None and made_of.get("normalize_observations", False)
-    own = {"normalize_observations": scaled, "factored_credit": False, "policies": SHARED}
-    whole["training"] = {**(whole.get("training") or {}), **own}
-    whole["environment"] = problem.model_dump()
-    checked = build_config(whole)
+    merged["model"] = {**requested, "recurrent_size": None, **described, **_learning_rate(model, requested)}
+    # A user's model predicts one value per action, which rules out factored credit.
+    scaled = builtin_type is not None and model_config.get("normalize_observations", False)
+    forced = {"normalize_observations": scaled, "factored_credit": False, "policies": SHARED}
+    merged["training"] = {**(merged.get("training") or {}), **forced}
+    merged["environment"] = problem.model_dump()
+    checked = build_config(merged)
     if checked.training.critic != "local":
         raise ConfigurationError(
-            "training.critic: must be 'local' with a Trainer, whose critic sees what the model sees, got "
+            "training.critic: must be 'local' with a Trainer, whose critic has the model's inputs, got "
             f"{checked.training.critic!r}"
         )
     if checked.training.trainer != "own":
         raise ConfigurationError("training.trainer: must be 'own' with a Trainer, got 'rllib'")
-    theirs = environment_section(checked)
-    alone = {"agreement"} if problem.agreement is None else set()
-    _check_same_environment(problem, theirs, type(problem).model_fields.keys() - alone)
-    if env.core.agreement is not None and theirs.agreement is None:
+    configured = environment_section(checked)
+    ignored = {"agreement"} if problem.agreement is None else set()
+    _check_same_environment(problem, configured, type(problem).model_fields.keys() - ignored)
+    if env.core.agreement is not None and configured.agreement is None:
         raise ConfigurationError(
-            "coordination.protocol must name the protocol by which env agrees, got 'none' with a "
+            "coordination.protocol must name the agreement protocol that env uses, got 'none' with a "
             f"{type(env.core.agreement).__name__}"
         )
     return sync_config(checked, env)
 
 
 def sync_config(config: Config, env: Environment) -> Config:
-    """Return the configuration with the mechanism and the edges that ``env`` was given since it was made."""
+    """Return the configuration, updated with later changes to the mechanism and the edges of ``env``."""
     mechanism = env.core.config.mechanism
     if mechanism != config.environment.mechanism:
         config = config.with_value("environment.mechanism", mechanism)
-        config = config.with_value("coordination.conflict_resolver", None)  # its other name
+        config = config.with_value("coordination.conflict_resolver", None)  # an alias of the mechanism
     edges = [
         EdgeConfig(agents=[env.agent_ids[int(a)], env.agent_ids[int(b)]], weight=weight)
         for a, b, weight in env.topology.changes.tolist()
     ]
     if not edges:
         return config
-    if config.environment.observation_type == "graph":  # which does not grow with the number of neighbours
+    if config.environment.observation_type == "graph":  # keep the observation shape fixed
         config = config.with_value("environment.max_neighbors", env.observation_space.shape[0] - 1)
     return config.with_value("environment.topology_options.edges", edges)
 
 
-def _learning_rate(model: BaseModel, asked: Mapping[str, Any]) -> dict[str, float]:
-    """Return the rate that a `DQNAgent` was made with, unless the configuration has one of its own."""
-    usual: float = ModelConfig().learning_rate
-    rate = getattr(model, "learning_rate", usual)
-    if rate == usual or not isinstance(model, DQNAgent):
+def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, float]:
+    """Return a `DQNAgent`'s own learning rate as a setting, unless the configuration sets another rate."""
+    default: float = ModelConfig().learning_rate
+    rate = getattr(model, "learning_rate", default)
+    if rate == default or not isinstance(model, DQNAgent):
         return {}
-    if asked.get("learning_rate", usual) in (usual, rate):
+    if requested.get("learning_rate", default) in (default, rate):
         return {"learning_rate": rate}
-    say_once(
-        f"model.learning_rate: {asked['learning_rate']} is taken, and not the {rate} that the DQNAgent was "
-        "made with"
-    )
+    say_once(f"model.learning_rate: {requested['learning_rate']} overrides the DQNAgent's own rate of {rate}")
     return {}
 
 
-def _warn_of_ignored_layers(model: BaseModel, asked: Mapping[str, Any]) -> None:
-    """Say which layers somebody asked for that the model does not have."""
-    made_of = model.get_config()
-    usual = ModelConfig()
-    for name, value in plain(asked).items():
-        if value not in (made_of[name], usual.default_at(name)):
+def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> None:
+    """Warn about configured layer settings that differ from the model's actual layers."""
+    model_config = model.get_config()
+    defaults = ModelConfig()
+    for name, value in plain(requested).items():
+        if value not in (model_config[name], defaults.default_at(name)):
             say_once(
                 f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was made with "
-                f"{shown(made_of[name])}: give it {name} too"
+                f"{shown(model_config[name])}. Pass {name} to its constructor too"
             )
 
 
-def _check_same_environment(problem: EnvironmentConfig, other: EnvironmentConfig, names: Iterable[str]) -> None:
-    """Raise `ConfigurationError` where another problem is not that of the environment, in these settings."""
-    here = problem.model_dump(include=set(names))
-    theirs = other.model_dump(include=set(names))
+def _check_same_environment(
+    problem: EnvironmentConfig, other: EnvironmentConfig, names: Iterable[str]
+) -> None:
+    """Raise `ConfigurationError` if two environment configurations differ in any of the named settings."""
+    actual = problem.model_dump(include=set(names))
+    configured = other.model_dump(include=set(names))
     if differing := [
-        f"{name} {here[name]!r}, got {theirs[name]!r}" for name in here if here[name] != theirs[name]
+        f"{name} {actual[name]!r}, got {configured[name]!r}"
+        for name in actual
+        if actual[name] != configured[name]
     ]:
         raise ConfigurationError(
-            "environment must be that of env, or be left out of the configuration: env has "
-            f"{'; '.join(differing[:3])}. Make env anew where the configuration has changed since"
+            "environment must match env, or be left out of the configuration: env has "
+            f"{'; '.join(differing[:3])}. If the configuration has changed, create env again"
         )
 
 
 def wrap_model(model: BaseModel, team: Team, seed: int) -> Actor:
-    """Return what an algorithm trains, made of the model itself: what it learns is there at once.
+    """Return trainable networks that share the model's parameters, so the model is trained in place.
 
-    A `DQNAgent` and a `PolicyNetwork` bring all that is needed; any other model sees observations as they
-    are, and gets a critic that begins as a copy of it.
+    A `DQNAgent` or `PolicyNetwork` already has every network needed. Any other model receives unscaled
+    observations, and gets a critic that is initialised as a copy of it.
 
     Raises:
-        ModelError: the model is of another size, or does not score actions.
+        ModelError: the model's sizes do not match the environment, or it does not score actions.
     """
     must_take(model, team.observation_shape)
     if model.action_size is None and not isinstance(model, PolicyNetwork):
         raise ModelError(
-            f"model must score actions to be trained, got a {type(model).__name__} without: give it an "
-            "output_size, or a layer of your own"
+            f"model must score actions to be trained, got a {type(model).__name__} with no output layer. "
+            "Give it an output_size, or add your own output layer"
         )
     actor = actor_of(model, team.action_space)
     if isinstance(model, DQNAgent):
@@ -178,10 +180,10 @@ def wrap_model(model: BaseModel, team: Team, seed: int) -> Actor:
 
 
 def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learner) -> Checkpoint:
-    """Return a `Trainer`'s checkpoint in the layout of the learner's networks.
+    """Convert a `Trainer` checkpoint to the layout of the learner's networks.
 
-    Up to version 3, a `PolicyNetwork` was trained without its subclass's ``forward``. Such weights are
-    loaded into the model; the optimiser keeps its present state, since the gradients differ now.
+    In checkpoints up to version 3, a `PolicyNetwork` was trained without its subclass's ``forward``. Their
+    weights are loaded into the model, but their optimiser state is not, because the gradients differ.
     """
     networks = learner.policies[SHARED]
     if not isinstance(networks, _ThroughForward) or "output.weight" not in checkpoint.weights[SHARED]:
@@ -197,7 +199,7 @@ def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learne
 
 
 class _ThroughForward(ActorCritic):
-    """The networks of a `PolicyNetwork` whose ``forward`` is the user's, and expects raw observations."""
+    """Wraps a `PolicyNetwork` with a user-defined ``forward``, which expects raw observations."""
 
     def __init__(self, model: PolicyNetwork) -> None:
         super().__init__(model.actor, model.value, model.return_scaler)

@@ -1,4 +1,4 @@
-"""Finds the user's code in the objects given to a `Trainer`, so that none of it is skipped in silence."""
+"""Detects user overrides in the objects passed to a `Trainer`, so that none is silently skipped."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from camac_dra.models.value_networks import QNetwork
 from camac_dra.utils.config.validation import plain, say_once, shown
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
-# The methods that an episode goes through. Kept from import time, so that patching the class shows too.
+# The methods that an episode calls. They are captured at import time, to detect patches of the class too.
 _EPISODE_METHODS = {
     name: getattr(Environment, name)
     for name in ("step", "reset", "advance", "observations", "infos", "_rows", "_keep", "_by_agent")
@@ -42,7 +42,7 @@ _PROBE_ROWS = 64
 
 
 def overridden_methods(instance: Any, base: type, names: Iterable[str]) -> list[str]:
-    """Return the methods among ``names`` that a subclass of ``base``, or the instance itself, replaces."""
+    """Return the methods in ``names`` that are overridden by a subclass of ``base`` or on the instance."""
     return [name for name in names if _function(instance, name) is not getattr(base, name)]
 
 
@@ -64,8 +64,8 @@ def check_environment(env: Any) -> None:
 
 
 def find_environment_change(env: Environment) -> str | None:
-    """Return the name of something in ``env`` that copies made of its configuration would lack, or None."""
-    inner = getattr(env.step, "__self__", env)  # a wrapper that leaves step alone hands out the inner one's
+    """Return the name of a modification to ``env`` that its configuration does not capture, or None."""
+    inner = getattr(env.step, "__self__", env)  # unwraps a wrapper that only forwards step
     for name, function in _EPISODE_METHODS.items():
         if _function(env if name in ("step", "reset") else inner, name) is not function:
             return name
@@ -76,11 +76,11 @@ def find_environment_change(env: Environment) -> str | None:
 
 
 def find_core_change(core: VectorEnvironment) -> str | None:
-    """Return the name of something in a core that its configuration does not describe, or None."""
+    """Return the name of a modification to a core that its configuration does not capture, or None."""
     config = core.config
     configured = Constraints.from_config(config)
     limits = ("capacity", "agent_limit", "access")
-    usual_agreement = (
+    builtin_agreement = (
         core.agreement in (None, *AGREEMENTS.values()) or type(core.agreement) is ProtocolAgreement
     )
     unchanged = {
@@ -91,7 +91,7 @@ def find_core_change(core: VectorEnvironment) -> str | None:
         "core.constraints": all(
             np.array_equal(getattr(core.constraints, name), getattr(configured, name)) for name in limits
         ),
-        "core.agreement": usual_agreement,
+        "core.agreement": builtin_agreement,
         "preference": core._preferences.fixed is None,
         "deferral price": core._deferral_price is None,
     }
@@ -99,16 +99,18 @@ def find_core_change(core: VectorEnvironment) -> str | None:
 
 
 def _is_plain(instance: Any, kind: Any) -> bool:
-    """Return whether an object is of exactly this class, with no method replaced on the instance."""
+    """Return whether an object has exactly this class, with no method replaced on the instance."""
     return type(instance) is kind and not any(callable(getattr(kind, name, None)) for name in vars(instance))
 
 
 def warn_of_unused_changes(env: Environment) -> None:
-    """Warn of changes to an environment that have no effect on its ``step``, and so none on training."""
+    """Warn about changes to an environment that affect neither its ``step`` nor training."""
     if not isinstance(env, Environment):
         return
     name = type(env).__name__
-    if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(env, Environment, ["step"]):
+    if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(
+        env, Environment, ["step"]
+    ):
         say_once(f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step")
     problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
     records = {
@@ -130,7 +132,7 @@ def warn_of_unused_changes(env: Environment) -> None:
 
 
 def changes_outputs(model: BaseModel) -> bool:
-    """Return whether a `DQNAgent` or `PolicyNetwork` computes other outputs than its built-in layers do."""
+    """Return whether a `DQNAgent` or `PolicyNetwork` modifies the outputs of its built-in layers."""
     base = _built_in(model)
     if base is None:
         return False
@@ -150,10 +152,10 @@ def changes_outputs(model: BaseModel) -> bool:
 
 
 def check_model(model: BaseModel) -> None:
-    """Warn of overridden methods that training does not call.
+    """Warn about overridden methods that training does not call.
 
     Raises:
-        ModelError: the Q-values of a `DQNAgent` are not those of its built-in layers.
+        ModelError: a `DQNAgent` modifies the Q-values of its built-in layers.
     """
     base = _built_in(model)
     if base is None:
@@ -165,14 +167,13 @@ def check_model(model: BaseModel) -> None:
     elif base is DQNAgent:
         raise ModelError(
             f"{name}.forward must return the Q-values of the built-in layers, which a Trainer trains, got "
-            "others: put your layers into online.torso and target.torso, or derive from BaseModel, whose "
-            "forward is trained by PPO"
+            "different values. Put your layers into online.torso and target.torso, or derive from BaseModel, "
+            "whose forward is trained by PPO"
         )
     if methods := overridden_methods(model, base, skipped):
         say_once(
-            f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it acts and learns with "
-            "the model's layers, as the configuration says. To use your code, write your own loop around "
-            "env.step"
+            f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it uses the model's "
+            "layers directly. To run your code, write your own loop around env.step"
         )
 
 

@@ -1,4 +1,4 @@
-"""The deadline of a training whose sampling processes are all down."""
+"""The timeout for a run whose sampling processes are all down."""
 
 from __future__ import annotations
 
@@ -11,26 +11,26 @@ MIN_WAIT_SECONDS = 120.0
 
 
 class OutageTimer:
-    """Measures for how long no sampling process has answered."""
+    """Tracks how long all sampling processes have been unresponsive."""
 
     def __init__(self, training: TrainingConfig) -> None:
         self._training = training
         self._since: float | None = None
 
     def reset(self) -> None:
-        """Note that a process has answered."""
+        """Record that a process has responded."""
         self._since = None
 
     def check(self) -> None:
-        """Note that no process answers.
+        """Record that no process has responded, and fail if the outage has lasted too long.
 
         Raises:
-            ClusterError: none has answered for ``--wait`` seconds, and for at least two minutes.
+            ClusterError: the outage has lasted longer than both ``--wait`` seconds and two minutes.
         """
         if self._since is None:
             self._since = time.monotonic()
         waited = time.monotonic() - self._since
-        if waited <= MIN_WAIT_SECONDS:  # without asking Ray, which blocks if its head is down too
+        if waited <= MIN_WAIT_SECONDS:  # do not query Ray yet: that blocks if the head node is down too
             return
         from camac_dra.utils.cluster.nodes import WAIT_SECONDS, may_grow  # loads Ray
 
@@ -38,6 +38,6 @@ class OutageTimer:
         limit = max(MIN_WAIT_SECONDS, self._training.wait_limit or WAIT_SECONDS * may_grow())
         if waited > limit:
             raise ClusterError(
-                "sampling: some process must answer, got nothing from any of "
-                f"{self._training.num_workers} in {limit:g} s; Ray's logs say what they died of"
+                f"sampling: none of the {self._training.num_workers} processes responded within {limit:g} s. "
+                "See Ray's logs for the cause"
             )

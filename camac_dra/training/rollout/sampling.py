@@ -1,6 +1,6 @@
-"""Sampling: episodes of all copies of an environment, and who plays them.
+"""Collects fragments of experience by running policies in a vector environment.
 
-Axes: T steps, B copies, N agents, D episodes that ended.
+Axes: T steps, B environments, N agents, D finished episodes.
 """
 
 from __future__ import annotations
@@ -31,33 +31,33 @@ EnvironmentFactory = Callable[[int, int], VectorMultiAgentEnvironment]
 
 
 class EpisodeManager:
-    """Begins the episodes of an environment's copies, and lets a policy play them.
+    """Starts episodes in a vector environment, and runs a policy in them.
 
     Attributes:
-        env: the environment.
-        observations: (B, N, *shape) float32, upon which is decided next.
-        earned: (B, N) what each agent was rewarded in the running episodes so far.
-        returns: (D, N) the same of the episodes that ended with the last step.
+        env: the vector environment.
+        observations: (B, N, *shape) float32, the current observations.
+        earned: (B, N) each agent's return so far in the running episodes.
+        returns: (D, N) per-agent returns of the episodes that ended in the last step.
     """
 
     def __init__(self, env: VectorMultiAgentEnvironment) -> None:
-        """Manage the episodes of ``env``; they begin with `begin`."""
+        """Wrap ``env``. Call `begin` to start the first episodes."""
         self.env = env
         self.observations: np.ndarray | None = None
         self.earned: np.ndarray = np.zeros((env.num_envs, len(env.agent_ids)))
         self.returns = self.earned[:0]
 
     def begin(self, seed: int | None = None) -> np.ndarray:
-        """Begin new episodes in all copies and return their observations (B, N, *shape)."""
+        """Reset all environments, and return their observations (B, N, *shape)."""
         self.observations = self.env.reset(seed=seed)
         self.earned[:] = 0.0
         return self.observations
 
     def step(self, actions: np.ndarray) -> StepResult:
-        """Advance all copies by one step; see `VectorMultiAgentEnvironment.step`.
+        """Advance all environments by one step; see `VectorMultiAgentEnvironment.step`.
 
         Raises:
-            ActionError: `begin` was not called, or the actions do not fit.
+            ActionError: `begin` has not been called, or the actions are invalid.
         """
         if self.observations is None:
             raise ActionError("step: no episode is running; call begin() first")
@@ -75,31 +75,32 @@ class EpisodeManager:
         generator: torch.Generator,
         watch: Callable[[Any], Any],
     ) -> Fragment:
-        """Let a policy decide in so many steps, fewer where time is up; return what happened.
+        """Run a policy for ``steps`` steps, or until the time limit, and return the fragment.
 
-        Its draws come from ``generator``; ``watch`` says what else of the environment is kept before a step.
+        Actions are sampled with ``generator``. ``watch(env)`` is called before each step, and its results are
+        stored in `Fragment.seen`.
         """
         head = policy.actors[0].head
-        remembers = policy.actors[0].memory_size > 0
-        memory = policy.remembered(self.env.num_envs).cpu().numpy().copy() if remembers else None
-        observations = [self._seen()]
-        masks = [self._possible()]
-        decided = []
+        recurrent = policy.actors[0].memory_size > 0
+        memory = policy.remembered(self.env.num_envs).cpu().numpy().copy() if recurrent else None
+        observations = [self._copy_observations()]
+        masks = [self._action_masks()]
+        samples = []
         seen = []
         results: list[StepResult] = []
         returns = [self.earned[:0]]
         forgotten: list[np.ndarray] = []
         while len(results) < steps and (not results or seconds_left() > 0.0):
-            decided.append(policy.sample(observations[-1], generator, masks[-1]))
+            samples.append(policy.sample(observations[-1], generator, masks[-1]))
             seen.append(watch(self.env))
-            results.append(self.step(head.to_environment(decided[-1][0])))
+            results.append(self.step(head.to_environment(samples[-1][0])))
             returns.append(self.returns)
-            if remembers:
+            if recurrent:
                 forgotten.append(results[-1].done[:, None] | policy.to_forget(results[-1].active))
                 policy.forget(forgotten[-1])
-            observations.append(self._seen())
-            masks.append(self._possible())
-        actions, log_probs = (torch.stack(column).numpy() for column in zip(*decided, strict=True))
+            observations.append(self._copy_observations())
+            masks.append(self._action_masks())
+        actions, log_probs = (torch.stack(column).numpy() for column in zip(*samples, strict=True))
         finals = [r.final_observations for r in results if r.final_observations is not None]
         final_masks = [r.final_masks for r in results if r.final_masks is not None]
         return Fragment(
@@ -118,18 +119,19 @@ class EpisodeManager:
             masks=None if masks[0] is None else torch.stack(masks).numpy(),
             final_masks=np.concatenate(final_masks) if final_masks else None,
             memory=memory,
-            forgotten=np.stack(forgotten) if remembers else None,
+            forgotten=np.stack(forgotten) if recurrent else None,
             seen=tuple(seen),
         )
 
-    def _seen(self) -> torch.Tensor:
-        """Return a copy of the observations, which torch aligns: results of matrix products depend on that,
-        and curves must not.
+    def _copy_observations(self) -> torch.Tensor:
+        """Return the observations as a new tensor, which torch aligns in memory.
+
+        Matrix products depend on alignment, so this keeps learning curves reproducible.
         """
         return torch.tensor(self.observations)
 
-    def _possible(self) -> Any:
-        """Return which actions are possible (B, N, O); None: all."""
+    def _action_masks(self) -> Any:
+        """Return the masks of valid actions (B, N, O), or None if all actions are valid."""
         masks = getattr(self.env, "action_masks", None)
         return None if masks is None else torch.tensor(masks)
 
@@ -146,16 +148,16 @@ def _rewards(result: StepResult, by_resource: bool) -> np.ndarray:
 
 
 class EnvRunner:
-    """Plays an environment with the policies of a team, in this process or as a Ray actor.
+    """Samples fragments with a team's policies, either in this process or as a Ray actor.
 
-    Draws come from generators of its own, seeded from ``training.seed`` and the worker's index, never from
+    It uses its own random generators, seeded from ``training.seed`` and the worker index, and never the
     global ones.
 
     Attributes:
-        env: the environment.
-        env_seed: from which its episodes are drawn.
-        policy: what decides.
-        worker_index: 0 in the process that learns, from 1 in others.
+        env: the vector environment.
+        env_seed: the seed of its episodes.
+        policy: the acting policy.
+        worker_index: 0 in the learner's process, and 1 or more in sampling processes.
     """
 
     def __init__(
@@ -167,15 +169,15 @@ class EnvRunner:
         actors: Sequence[Actor],
         worker_index: int = 0,
     ) -> None:
-        """Make the environment, and begin its first episodes.
+        """Create the environment, and start its first episodes.
 
         Args:
-            config: the whole configuration.
-            factory: ``factory(num_envs, seed)`` makes a vector environment.
-            learner: what learns, which says how much is sampled, and what of it is kept.
-            team: who acts, and which policy decides for whom.
-            actors: a network for each policy, which are acted with and changed.
-            worker_index: 0 in the process that learns, from 1 in others.
+            config: the full configuration.
+            factory: ``factory(num_envs, seed)`` returns a vector environment.
+            learner: the learner class, which sets the fragment size and any extra data to record.
+            team: the mapping from agents to policies.
+            actors: one network per policy. Their weights are overwritten in place.
+            worker_index: 0 in the learner's process, and 1 or more in sampling processes.
         """
         if worker_index:
             torch.set_num_threads(config.training.torch_threads)
@@ -186,32 +188,32 @@ class EnvRunner:
         self._learner = learner
         self._seed = config.training.seed
         self._generator = torch.Generator()
-        self._updates = -1  # that the weights have seen, -1: none came yet
-        copies, self._steps = learner.sampled(config)
+        self._updates = -1  # version of the current weights; -1 until the first ones arrive
+        num_envs, self._steps = learner.sampled(config)
         self._draw_seeds(0)
-        self.env = factory(copies, self.env_seed)
+        self.env = factory(num_envs, self.env_seed)
         self._episodes = EpisodeManager(self.env)
-        self._cut = False
+        self._timed_out = False
         self._episodes.begin(self.env_seed)
 
     def _draw_seeds(self, env_steps: int) -> None:
-        """Draw seeds of the environment and of the actions, others after every number of steps."""
+        """Derive the environment and action seeds from the run's seed, the worker and ``env_steps``."""
         entropy = [self._seed, self.worker_index, *([env_steps] if env_steps else [])]
         env_seed, action_seed = np.random.SeedSequence(entropy).generate_state(2)
         self.env_seed = int(env_seed)
         self._generator.manual_seed(int(action_seed))
 
     def reset_episodes(self, env_steps: int) -> None:
-        """Begin new episodes after so many steps of the training, with draws that it did not see before."""
+        """Start new episodes, seeded from ``env_steps`` so that earlier episodes are not repeated."""
         self._draw_seeds(env_steps)
         self._episodes.begin(self.env_seed)
         self.policy.reset()
 
     def set_weights(self, weights: dict[str, Any], counters: Counters) -> None:
-        """Act with what `Learner.acting_weights` returned when the training had come so far.
+        """Load weights from `Learner.acting_weights`, taken at the training progress ``counters``.
 
-        Who gets its first weights in the middle of a training was restarted, and begins other episodes than
-        at the first start.
+        A worker that receives its first weights mid-run has been restarted. It reseeds, so that it does not
+        repeat its first episodes.
         """
         for name, actor in zip(self._team.policies, self.policy.actors, strict=True):
             actor.load_acting_weights(weights[name])
@@ -220,21 +222,21 @@ class EnvRunner:
         self._updates = counters.iterations
 
     def sample(self, acting: tuple[dict[str, Any], Counters] | None = None) -> Fragment:
-        """Step all copies as often as the learner wants, fewer times where time is up; return what happened.
+        """Sample one fragment, which is shorter than usual if the time limit expires.
 
-        ``acting`` is what to `set_weights` before.
+        ``acting`` holds the arguments for a call of `set_weights` before sampling.
         """
-        began = time.monotonic()
+        started = time.monotonic()
         if acting is not None:
             self.set_weights(*acting)
-        if self._cut and self._learner.whole_episodes:
+        if self._timed_out and self._learner.whole_episodes:
             self._episodes.begin()
             self.policy.reset()
         fragment = self._episodes.play(self.policy, self._steps, self._generator, self._learner.watch)
-        self._cut = len(fragment.done) < self._steps  # since time was up
+        self._timed_out = len(fragment.done) < self._steps
         fragment.worker_index = self.worker_index
         fragment.weights_version = self._updates
-        fragment.seconds = time.monotonic() - began
+        fragment.seconds = time.monotonic() - started
         return fragment
 
     def stop(self) -> None:
@@ -244,33 +246,32 @@ class EnvRunner:
     # State
 
     def get_sampling_state(self) -> dict[str, Any]:
-        """Return what the next fragment depends on besides weights: plain values and tensors, for exact
-        resume.
-        """
+        """Return the state needed to resume sampling exactly, as plain data and without weights."""
         return plain(
             {
                 "environment": self.env.get_state(),
                 "observations": self._episodes.observations,
                 "earned": self._episodes.earned,
                 "memory": self.policy.memory,
-                "cut": self._cut,
+                "cut": self._timed_out,
                 "generator": self._generator.get_state(),
             }
         )
 
     def set_sampling_state(self, state: dict[str, Any]) -> None:
-        """Continue exactly from what ``get_sampling_state`` returned.
+        """Restore a state from `get_sampling_state` exactly.
 
-        Where the environment cannot be brought back to where it was (somebody else's, that draws from more
-        than its seed), its running episodes are given up and new ones begin, with a warning.
+        A third-party environment cannot be restored if its seed is not its only source of randomness. In that
+        case, the running episodes are restarted with a warning.
         """
         try:
             self.env.set_state(arrays_of(state["environment"]))
             self._episodes.observations = arrays_of(state["observations"])
-            unknown = np.full_like(self._episodes.earned, np.nan)  # earlier versions did not say
+            unknown = np.full_like(self._episodes.earned, np.nan)  # older checkpoints lack this entry
             self._episodes.earned = arrays_of(state.get("earned", unknown))
-            self.policy.memory, self._cut = plain(state["memory"]), bool(state["cut"])
+            self.policy.memory = plain(state["memory"])
+            self._timed_out = bool(state["cut"])
         except EpisodesLostError as error:
-            logger.warning("Running episodes begin anew: %s", error)
+            logger.warning("Restarting the running episodes: %s", error)
             self._episodes.begin()
         self._generator.set_state(state["generator"])
