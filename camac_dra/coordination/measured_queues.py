@@ -78,9 +78,8 @@ class MeasuredQueues(Queues):
         waiting = np.maximum(pending - served, 0.0)
         recent = with_new(world["recent"], draw.arrivals)
         overdue = np.maximum(waiting - young(recent, self.patience), 0.0)
-        already_counted = np.maximum(
-            waiting - young(recent, self.patience + 1), 0.0
-        )  # already reported as lost
+        # Work that was already reported as lost in an earlier step.
+        already_counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)
         outcome = Outcome(draw.arrivals, served, waiting, overdue - already_counted)
         return {"waiting": waiting, "recent": recent}, outcome
 

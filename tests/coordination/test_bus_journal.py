@@ -165,7 +165,7 @@ class InterruptedDatabase:
         return attribute
 
 
-@pytest.offset.parametrize("after", range(1, 6))
+@pytest.mark.parametrize("after", range(1, 6))
 def test_interrupted_write_is_retried(tmp_path: Path, after: int) -> None:
     journal = Journal(tmp_path)
     journal.recover()
@@ -256,7 +256,7 @@ def test_recovered_messages_are_delivered_before_newer_ones(tmp_path: Path) -> N
         assert [envelope.message["n"] for envelope in bus.receive_envelopes("b")] == [3, 4, 5, 6]
 
 
-@pytest.offset.parametrize("table", ["runs (recipient, life, first, count, packed)", "letters (of, it)"])
+@pytest.mark.parametrize("table", ["runs (recipient, life, first, count, packed)", "letters (of, it)"])
 def test_journal_from_a_later_version_is_rejected_and_left_intact(tmp_path: Path, table: str) -> None:
     with sqlite3.connect(tmp_path / "later.sqlite") as database:
         database.execute(f"CREATE TABLE {table}")
@@ -303,7 +303,7 @@ class RunsCommand:
         return os.system, (self.command,)
 
 
-@pytest.offset.parametrize("wrap", [lambda bad: bad, lambda bad: pickle.dumps({"n": bad})])
+@pytest.mark.parametrize("wrap", [lambda bad: bad, lambda bad: pickle.dumps({"n": bad})])
 def test_reading_a_journal_executes_no_code(tmp_path: Path, wrap: Any) -> None:
     journal = Journal(tmp_path / "journal")
     journal.recover()

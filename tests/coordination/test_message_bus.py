@@ -387,9 +387,8 @@ def test_bus_survives_keyboard_interrupt_at_any_point() -> None:
             while not got or got[-1] != {"n": 2}:
                 got.append(bus.receive("b"))
             numbers = [message["n"] for message in got]
-            assert numbers in ([0, 1, 2], [0, 2], [1, 2]), (
-                f"{at}: {numbers}"
-            )  # the interrupted call may lose one
+            # The interrupted call may lose one.
+            assert numbers in ([0, 1, 2], [0, 2], [1, 2]), f"{at}: {numbers}"
             bus.flush()
     assert at > 50
 

@@ -81,9 +81,8 @@ class Inbox:
         self.unreported: set[str] = set()  # streams with acknowledgements to be sent
         self._arrived: deque[_ArrivedRun] = deque()
         self._streams: dict[str, _StreamOffsets] = {}
-        self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(
-            dict
-        )  # not known to be settled
+        # Rejections that are not known to be settled, by sender session and sequence number.
+        self._rejections: defaultdict[str, dict[int, Rejection]] = defaultdict(dict)
         self.restore_offsets(offsets)
 
     def restore_offsets(self, offsets: Offsets) -> None:
@@ -146,9 +145,8 @@ class Inbox:
             self.unreported.add(sender_session)
         if index + 1 == length:
             self._arrived.popleft()
-        return tuple.__new__(
-            Delivery, (sender_session, number, envelope)
-        )  # half the cost of ``Delivery(...)``
+        # This is twice as fast as ``Delivery(...)``.
+        return tuple.__new__(Delivery, (sender_session, number, envelope))
 
     def wait(self, deadline: float) -> None:
         """Wait until a message is available, the inbox is closed, or the monotonic ``deadline`` passes."""

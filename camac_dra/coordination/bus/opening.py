@@ -34,9 +34,8 @@ if TYPE_CHECKING:
 
 MAX_DEFAULT_SHARDS = 4  # `num_shards` may be set higher
 MAX_CONCURRENT_CALLS = 10_000  # per shard actor, including open polls
-MAX_WAIT_SECONDS = min(
-    1e9, threading.TIMEOUT_MAX - 3600.0
-)  # seconds; Windows cannot wait for more than 49 days
+# Windows cannot wait for more than 49 days.
+MAX_WAIT_SECONDS = min(1e9, threading.TIMEOUT_MAX - 3600.0)
 START_SECONDS = 60.0  # minimum timeout for starting the actors, which is slow on a busy machine
 CHECK_SECONDS = 0.1  # how often a blocked call rechecks its condition
 LOCK = threading.RLock()  # prevents two threads from opening the same bus

@@ -232,9 +232,8 @@ class RayTransport:
                     self.wake(index)
             except RayError as error:
                 if isinstance(error, GetTimeoutError) and link.ready:
-                    poll_timeout = min(
-                        2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS
-                    )  # the reply may be large or the network slow
+                    # The reply may be large or the network slow.
+                    poll_timeout = min(2 * poll_timeout, MAX_POLL_TIMEOUT_SECONDS)
                 client.suspend(index)
                 if isinstance(error, ActorDiedError) and not self._wait_for_restart(actor):
                     self._close_client(
