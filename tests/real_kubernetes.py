@@ -1,7 +1,7 @@
-"""A real Kubernetes control plane for tests: ask for the fixture ``kubernetes``.
+"""A real Kubernetes control plane for tests, provided by the fixture ``kubernetes``.
 
-Its programs are found in ``$KUBE/bin`` or on PATH (``tests/tools/kubernetes.sh`` says how to install them).
-Without them tests are skipped, or fail if ``CI`` is set. There are no nodes, so pods stay Pending.
+Its programs are looked up in ``$KUBE/bin`` and on PATH; ``tests/tools/kubernetes.sh`` explains how to install
+them. Without them, tests are skipped, or fail if ``CI`` is set. There are no nodes, so pods stay Pending.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import pytest
 import urllib3
 
-Found = TypeVar("Found")
+Result = TypeVar("Found")
 
 SCRIPT = Path(__file__).parent / "tools" / "kubernetes.sh"
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kubectl", "etcd", "openssl")
@@ -38,21 +38,22 @@ def why_unavailable() -> str | None:
     return f"needs {missing} in $KUBE/bin or on PATH: see tests/tools/kubernetes.sh" if missing else None
 
 
-def eventually(look: Callable[[], Found], seconds: float = 60.0) -> Found:
-    """Return the first true result of ``look()``; fail if there is none within ``seconds``."""
+def eventually(condition: Callable[[], Result], seconds: float = 60.0) -> Result:
+    """Poll ``condition`` and return its first truthy result. Fail after ``seconds``."""
     deadline = time.monotonic() + seconds
-    while not (found := look()):
-        assert time.monotonic() < deadline, f"still {found!r} after {seconds:g} s"
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"still {result!r} after {seconds:g} s"
         time.sleep(0.05)
-    return found
+    return result
 
 
 class ControlPlane:
-    """An administrator's access to a running control plane.
+    """Administrator access to a running control plane.
 
     Attributes:
-        url, token: of the API server, and of its administrator.
-        folder: holds ``kubeconfig``, ``audit.log``, the servers' logs and their certificate ``authority``.
+        url: the URL of the API server.
+        token: the administrator's bearer token.
+        folder: contains ``kubeconfig``, ``audit.log``, the server logs and the certificate ``authority``.
     """
 
     def __init__(self, folder: Path, url: str) -> None:
@@ -67,32 +68,34 @@ class ControlPlane:
         """Run kubectl and return its output; fail with its message if it fails."""
         options = [f"--kubeconfig={self.kubeconfig}", f"--cache-dir={self.folder / 'cache'}"]
         command = [str(program("kubectl")), *options, *map(str, arguments)]
-        done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        process = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=120)
+        assert process.returncode == 0, process.stderr
+        return process.stdout
 
     def request(self, method: str, path: str, body: Any = None, tolerate: tuple[int, ...] = ()) -> Any:
-        """Return the API's answer, or None for a status in ``tolerate``. Much faster than `kubectl`."""
+        """Return the parsed response, or None for a status in ``tolerate``. Much faster than `kubectl`."""
         kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": kind}
-        respond = self.pool.request(method, self.url + path, json=body, headers=headers)
-        if respond.status in tolerate:
+        response = self.pool.request(method, self.url + path, json=body, headers=headers)
+        if response.status in tolerate:
             return None
-        assert respond.status < 300, f"{method} {path}: {respond.status} {respond.data[:500]!r}"
-        return respond.json()
+        assert response.status < 300, f"{method} {path}: {response.status} {response.data[:500]!r}"
+        return response.json()
 
     @contextmanager
     def audit(self, user: str) -> Iterator[list[dict[str, Any]]]:
-        """Yield a list that, after the block, holds the audit events of the requests ``user`` made in it."""
+        """Yield a list that is filled, on exit, with the audit events of ``user``'s requests in the block."""
         events: list[dict[str, Any]] = []
         started_at = datetime.now(UTC)  # a watch from before the block is logged when it ends
         with (self.folder / "audit.log").open("rb") as log:
             log.seek(0, os.SEEK_END)
             yield events
-            self.request("GET", "/version")  # an event is logged just after its answer is sent
+            self.request("GET", "/version")  # an event is logged just after its response is sent
             lines = [line for line in log if line.startswith(b'{"kind":"Event"') and line.endswith(b"\n")]
         own = [event for event in map(json.loads, lines) if event["user"].get("username") == user]
-        events += [one for one in own if datetime.fromisoformat(one["requestReceivedTimestamp"]) >= started_at]
+        events += [
+            event for event in own if datetime.fromisoformat(event["requestReceivedTimestamp"]) >= started_at
+        ]
 
 
 @contextmanager
@@ -123,7 +126,7 @@ def kubernetes_session(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Con
 def kubernetes(kubernetes_session: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> ControlPlane:
     """Return the run's control plane, and point the environment at it so that no other cluster is reached.
 
-    Tests share it: use namespaces of your own.
+    Tests share it: each test must create its own namespaces.
     """
     monkeypatch.setenv("KUBECONFIG", str(kubernetes_session.kubeconfig))
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")

@@ -1,4 +1,4 @@
-"""Four teams in real control groups (version 2): they compute, hold memory and write files, on and off."""
+"""An accelerated day on real control groups (v2): four teams use CPU, memory and files intermittently."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.deployment.plant_day import TIMEOUT, Day, Streaks
 
 ROOT = Path("/sys/fs/cgroup")
 CAPACITY = {"cpu": 0.6, "memory": 0.25}  # cores, GiB
-MIN_LIMITS = {"cpu": 0.01, "memory": 2.0**-5}  # the smallest limits
+MIN_LIMITS = {"cpu": 0.01, "memory": 2.0**-5}
 BUSY = "while :; do :; done"
 WORK = {
     "search": BUSY,
@@ -29,7 +29,7 @@ WORK = {
 
 
 def cgroup_root() -> Path | None:
-    """Return where this user can make groups that have cpu and memory controllers; None: nowhere."""
+    """Return the folder in which this user can create groups with cpu and memory controllers, or None."""
     control = ROOT / "cgroup.subtree_control"
     return (
         ROOT if os.access(control, os.W_OK) and {"cpu", "memory"} <= {*control.read_text().split()} else None
@@ -37,10 +37,10 @@ def cgroup_root() -> Path | None:
 
 
 class Groups:
-    """Control groups in a new folder; leaving the block ends their processes and removes them."""
+    """Control groups in a new folder. On exit, their processes are killed and the groups are removed."""
 
     def __init__(self, names: list[str]) -> None:
-        """Make the groups."""
+        """Create the groups."""
         self.names = names
         self.folder = ROOT / f"camac-dra-{uuid.uuid4().hex[:6]}"
         self._processes: list[subprocess.Popen[bytes]] = []
@@ -50,7 +50,7 @@ class Groups:
             (self.folder / name).mkdir()
 
     def start(self, name: str, script: str, cwd: Path | None = None) -> subprocess.Popen[bytes]:
-        """Run a shell script in a group, as a process group of its own."""
+        """Run a shell script in a control group, in a new process group."""
         command = ["/bin/sh", "-c", f'echo $$ >"$0/cgroup.procs"; {script}', str(self.folder / name)]
         self._processes.append(subprocess.Popen(command, cwd=cwd, stderr=subprocess.DEVNULL, process_group=0))
         return self._processes[-1]
@@ -73,17 +73,17 @@ class Groups:
 
 @dataclass
 class Findings:
-    """What happened in a day, while a `deploy` was deciding."""
+    """Metrics of one day, collected while `deploy` was running."""
 
     looks: int = 0
-    limits_over: float = -math.inf  # the largest sum of limits above a capacity, in smallest limits
+    limits_over: float = -math.inf  # the largest excess of summed limits, in multiples of MIN_LIMITS
     cores_used: float = 0.0  # by all groups together, in the busiest window of five seconds
-    memory_used: float = 0.0  # GiB, the most
-    held_at_zero: int = 0  # decisions, at most, for which a busy team had the smallest cpu limit
+    memory_used: float = 0.0  # peak GiB
+    held_at_zero: int = 0  # the most consecutive decisions for which a busy team had the minimum cpu limit
 
 
 class Teams:
-    """Teams that start and stop their work at random; ``shop`` has limits of its own."""
+    """Teams that start and stop their work at random. ``shop`` has pre-existing limits."""
 
     capacity = CAPACITY
     variables: ClassVar = dict[str, str]()
@@ -98,16 +98,16 @@ class Teams:
         self.findings = Findings()
         self.shut_out = Streaks()
         self._working: dict[str, subprocess.Popen[bytes]] = {}
-        self._window: tuple[float, float] | None = None  # when it began, and the processor time until then
+        self._window: tuple[float, float] | None = None  # its start time, and the CPU time used until then
         (groups.folder / "shop" / "cpu.max").write_text("15000 50000")
         (groups.folder / "shop" / "memory.high").write_text(str(2**26))
 
     def limits(self) -> Any:
-        """Return everything that `deploy` may have changed."""
+        """Return all state that `deploy` may have changed."""
         groups = [self._groups.folder / team for team in self.teams]
         return [
-            [os.listxattr(one), (one / "cpu.max").read_text(), (one / "memory.high").read_text()]
-            for one in groups
+            [os.listxattr(group), (group / "cpu.max").read_text(), (group / "memory.high").read_text()]
+            for group in groups
         ]
 
     def tick(self, decisions: int | None) -> None:
@@ -131,23 +131,23 @@ class Teams:
             self._working[team] = self._groups.start(team, WORK[team], self._folder)
 
     def _check_limits(self, limits: Any) -> None:
-        found = self.findings
+        findings = self.findings
         folder = self._groups.folder
         sums = {
-            "cpu": sum(_cores(one[1]) for one in limits),
-            "memory": sum(float(one[2]) for one in limits) / 2**30,
+            "cpu": sum(_cores(limit[1]) for limit in limits),
+            "memory": sum(float(limit[2]) for limit in limits) / 2**30,
         }
-        found.looks += 1
-        found.limits_over = max(
-            found.limits_over, *((sums[name] - CAPACITY[name]) / MIN_LIMITS[name] for name in sums)
+        findings.looks += 1
+        findings.limits_over = max(
+            findings.limits_over, *((sums[name] - CAPACITY[name]) / MIN_LIMITS[name] for name in sums)
         )
-        found.memory_used = max(found.memory_used, int((folder / "memory.current").read_text()) / 2**30)
+        findings.memory_used = max(findings.memory_used, int((folder / "memory.current").read_text()) / 2**30)
         now = time.monotonic()
         used = 1e-6 * int((folder / "cpu.stat").read_text().split()[1])
         if self._window is None:
             self._window = now, used
         elif now - self._window[0] >= 5.0:
-            found.cores_used = max(found.cores_used, (used - self._window[1]) / (now - self._window[0]))
+            findings.cores_used = max(findings.cores_used, (used - self._window[1]) / (now - self._window[0]))
             self._window = now, used
 
 
@@ -157,11 +157,11 @@ def _cores(cpu_max: str) -> float:
 
 
 def cgroup_day(folder: Path, seed: int, decisions: int, interval: float = 1.0) -> Findings:
-    """Play one day with ``decisions`` per run of `deploy`; fail if limits are left behind."""
+    """Run one day with ``decisions`` per run of `deploy`. Fail if limits are left behind."""
     with Groups(list(WORK)) as groups:
         teams = Teams(groups, folder, seed)
         with contextlib.ExitStack() as undo:
             undo.callback((folder / "file").unlink, missing_ok=True)
-            Day(teams, folder, interval, decisions).live(seed)
+            Day(teams, folder, interval, decisions).run(seed)
     teams.findings.held_at_zero = teams.shut_out.longest
     return teams.findings

@@ -18,26 +18,26 @@ from tests.real_kubernetes import ControlPlane
 
 @pytest.fixture
 def teams(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[list[Team]]:
-    """Return two new namespaces; plants log in as the manifest's service account, which may set quotas."""
+    """Return two new namespaces. Plants log in as the manifest's service account, which may set quotas."""
     user = {"token": account_token(kubernetes)}
     monkeypatch.setenv("KUBECONFIG", kubeconfig(kubernetes, tmp_path / "kubeconfig", user))
-    made = [Team(kubernetes, name) for name in ("search", "ads")]
-    yield made
-    for team in made:
+    created = [Team(kubernetes, name) for name in ("search", "ads")]
+    yield created
+    for team in created:
         team.delete()
 
 
 @pytest.fixture
 def start(teams: list[Team], monkeypatch: pytest.MonkeyPatch) -> Iterator[Start]:
     """Return a function that starts a plant on the two teams, given capacities."""
-    monkeypatch.setattr(eviction, "YOUNG", math.inf)  # however slow the machine is
+    monkeypatch.setattr(eviction, "MAX_POD_AGE", math.inf)  # independent of machine speed
     plants = []
 
-    def started(evict: bool = False, **capacities: float) -> KubernetesPlant:
+    def start_plant(evict: bool = False, **capacities: float) -> KubernetesPlant:
         config = problem([team.name for team in teams], **capacities)
         plants.append(KubernetesPlant("", config, 0.05, evict=evict))
         return plants[-1]
 
-    yield started
+    yield start_plant
     for plant in plants:
         plant.close()

@@ -1,7 +1,7 @@
-"""Four teams on a real API server. It has no nodes, so this module plays the kubelet.
+"""An accelerated day for four teams on a real API server. There are no nodes, so the kubelet is simulated.
 
-Every change of a pod or a quota is recorded by a watch, and judged afterwards in the server's own order. The
-judge shares no code with the plant.
+A watch records every change to a pod or a quota, and `Auditor` replays the changes in the server's order.
+The auditor shares no code with the plant.
 """
 
 from __future__ import annotations
@@ -42,20 +42,20 @@ Event = tuple[int, float, str, dict[str, Any]]  # resource version, time, type o
 
 @dataclass
 class Findings:
-    """What happened in a day. A pod is judged if it was admitted while the quotas were in control."""
+    """Metrics of one day. ``judged`` counts the pods admitted while the quotas were in control."""
 
     pods: int = 0
     judged: int = 0
     takeovers: int = 0  # how often the quotas took control
-    late: int = 0  # events after the second decision of a `deploy` at which they were not in control yet
+    late: int = 0  # events after a run's second decision at which the quotas were not yet in control
     unsafe: int = 0  # changes of quotas that left room for more than the capacity
     miscounts: int = 0  # pods that Kubernetes admitted above their own namespace's quota
     eviction_requests: int = 0  # in the audit log, dry runs included
     evicted: int = 0
     wronged: int = 0  # evicted pods that were admitted within their quota
     over: list[tuple[float, float]] = field(default_factory=list)  # above the capacity: cores, seconds
-    held_at_zero: int = 0  # decisions, at most, for which a quota shut out a team whose pod would have fitted
-    without_pod: int = 0  # the same, until that pod existed
+    held_at_zero: int = 0  # the most consecutive decisions for which a quota blocked a team's only pod
+    without_pod: int = 0  # the same, but counted until that pod existed
 
 
 class Teams:
@@ -67,9 +67,9 @@ class Teams:
     def __init__(
         self, plane: ControlPlane, folder: Path, seed: int, provoked: Container[int | None] = ()
     ) -> None:
-        """Create the namespaces, with limits of their own, and start watching.
+        """Create the namespaces with some pre-existing limits, and start the watches.
 
-        After the decisions whose numbers are in ``provoked``, quotas are made to miscount now and then.
+        After the decisions whose numbers are in ``provoked``, miscounts are injected into quotas at random.
         """
         self._provoked = provoked
         self._plane = plane
@@ -101,11 +101,11 @@ class Teams:
         )
 
     def limits(self) -> Any:
-        """Return everything that `deploy` may have changed."""
+        """Return all state that `deploy` may have changed."""
         return [team.limits() for team in self.by_role.values()]
 
     def tick(self, decisions: int | None) -> None:
-        """Submit work, run pods, and note who is shut out."""
+        """Submit work, run pods, and record the teams that are blocked."""
         assert all(thread.is_alive() for _, thread in self._watches), "a watch has ended"
         self._ticks += 1
         now = time.monotonic() if (decisions or 0) >= 2 else None
@@ -136,7 +136,7 @@ class Teams:
             team.delete()
 
     def _provoke_miscount(self, role: str) -> None:
-        """Do to a full quota what Kubernetes' race does."""
+        """Reproduce Kubernetes' recount race by dropping one pod from a full quota's usage."""
         team = self.by_role[role]
         path = "resourcequotas/camac-dra/status"
         quota = team.get(path) or {}
@@ -169,13 +169,13 @@ class Teams:
     def _catch_up(self) -> None:
         new = self.events[self._read :]
         self._read += len(new)
-        for _, _, change, one in new:
-            if one["kind"] == "ResourceQuota":
-                self._quotas[role_of(one)] = enforced(change, one)
+        for _, _, change, item in new:
+            if item["kind"] == "ResourceQuota":
+                self._quotas[role_of(item)] = enforced(change, item)
             elif change == "DELETED":
-                del self._pods[one["metadata"]["uid"]]
+                del self._pods[item["metadata"]["uid"]]
             else:
-                self._pods[one["metadata"]["uid"]] = one
+                self._pods[item["metadata"]["uid"]] = item
 
     def _simulate_kubelet(self) -> None:
         now = time.monotonic()
@@ -214,14 +214,14 @@ class Teams:
         return response, thread
 
 
-def role_of(one: dict[str, Any]) -> str:
+def role_of(item: dict[str, Any]) -> str:
     """Return the role of the team that an object belongs to."""
-    return one["metadata"]["namespace"].partition("-")[0]
+    return item["metadata"]["namespace"].partition("-")[0]
 
 
 def is_evicted(pod: dict[str, Any]) -> bool:
     """Return whether a pod was ended through the Eviction API."""
-    return any(one.get("reason") == "EvictionByEvictionAPI" for one in pod["status"].get("conditions", ()))
+    return any(item.get("reason") == "EvictionByEvictionAPI" for item in pod["status"].get("conditions", ()))
 
 
 def enforced(change: str, quota: dict[str, Any]) -> float:
@@ -250,22 +250,28 @@ class Auditor:
 
     def replay(self, events: list[Event], deciding: Sequence[tuple[float, float]] = ()) -> Findings:
         """Return the findings; the quotas must be in control during the times of ``deciding``."""
-        for _, when, change, one in sorted(events, key=lambda event: event[0]):
-            if one["kind"] == "ResourceQuota":
-                self._quota_changed(role_of(one), enforced(change, one))
+        for _, when, change, item in sorted(events, key=lambda event: event[0]):
+            if item["kind"] == "ResourceQuota":
+                self._quota_changed(role_of(item), enforced(change, item))
             else:
-                self._pod_changed(when, one, 0.0 if change == "DELETED" else cores_of(one))
-                self._evicted |= {one["metadata"]["uid"]} if is_evicted(one) else set()
-            if not self._in_control and self._possible_excess() <= 0.0 and math.inf not in self._quotas.values():
+                self._pod_changed(when, item, 0.0 if change == "DELETED" else cores_of(item))
+                self._evicted |= {item["metadata"]["uid"]} if is_evicted(item) else set()
+            if (
+                not self._in_control
+                and self._possible_excess() <= 0.0
+                and math.inf not in self._quotas.values()
+            ):
                 self._in_control = True
                 self.findings.takeovers += 1
-            self.findings.late += not self._in_control and any(started_at < when <= end for started_at, end in deciding)
+            self.findings.late += not self._in_control and any(
+                started_at < when <= end for started_at, end in deciding
+            )
         self.findings.evicted = len(self._evicted)
         self.findings.wronged = len(self._evicted - self._miscounted)
         return self.findings
 
     def _possible_excess(self) -> float:
-        """Return by how many cores a new pod could exceed the capacity, if the worst pods end first."""
+        """Return the worst-case number of cores by which a new pod could exceed the capacity."""
         reach = {role: max(self._held[role], self._quotas[role]) for role in POD}
         others = {role: sum(amount for other, amount in reach.items() if other != role) for role in POD}
         return max(
@@ -282,31 +288,31 @@ class Auditor:
     def _pod_changed(self, when: float, pod: dict[str, Any], size: float) -> None:
         role = role_of(pod)
         uid = pod["metadata"]["uid"]
-        found = self.findings
+        findings = self.findings
         is_new = uid not in self._pods and size > 0.0
         self._held[role] += size - self._pods.get(uid, 0.0)
         self._pods[uid] = size
         excess = sum(self._held.values()) - CAPACITY
-        found.pods += is_new
+        findings.pods += is_new
         if is_new and self._held[role] > self._quotas[role]:
             self._miscounted.add(uid)
         if not math.isnan(self._over_since):
-            found.over[-1] = (found.over[-1][0], round(when - self._over_since, 2))
+            findings.over[-1] = (findings.over[-1][0], round(when - self._over_since, 2))
             if excess <= 0.0 or not self._in_control:
                 self._over_since = math.nan
         if is_new and self._in_control:
-            found.judged += 1
-            found.miscounts += uid in self._miscounted
+            findings.judged += 1
+            findings.miscounts += uid in self._miscounted
             if excess > 0.0:
                 self._note_excess(when, excess, size)
 
     def _note_excess(self, when: float, excess: float, size: float) -> None:
-        """Count a new pod above the capacity; what was above it before the takeover is not counted."""
+        """Record a new pod above the capacity, ignoring any excess from before the takeover."""
         if math.isnan(self._over_since):
             self._over_since = when
             self.findings.over.append((0.0, 0.0))
-        most, seconds = self.findings.over[-1]
-        self.findings.over[-1] = max(most, min(excess, most + size)), seconds
+        peak, seconds = self.findings.over[-1]
+        self.findings.over[-1] = max(peak, min(excess, peak + size)), seconds
 
 
 def kubernetes_day(
@@ -318,18 +324,18 @@ def kubernetes_day(
     provoke: bool = False,
     evict: bool = False,
 ) -> Findings:
-    """Play one day with ``decisions`` per run of `deploy`; fail if limits are left behind.
+    """Run one day with ``decisions`` per run of `deploy`. Fail if limits are left behind.
 
-    With ``provoke``, quotas are made to miscount, except just before `deploy` is killed. `deploy` has the
-    right to evict pods even if ``evict`` does not give it the flag.
+    With ``provoke``, miscounts are injected, except just before `deploy` is killed. `deploy` always has
+    permission to evict pods; ``evict`` only controls the flag.
     """
     folder.mkdir(parents=True, exist_ok=True)
     provoked = range(1, decisions - 2) if provoke else ()
     with plane.audit(ACCOUNT) as requests, contextlib.closing(Teams(plane, folder, seed, provoked)) as teams:
-        Day(teams, folder, interval, decisions, ["--evict"] if evict else []).live(seed)
+        Day(teams, folder, interval, decisions, ["--evict"] if evict else []).run(seed)
     (folder / "events.json").write_text(json.dumps(teams.events))
     findings = Auditor().replay(teams.events, teams.deciding)
     findings.held_at_zero = teams.shut_out.longest
     findings.without_pod = teams.waiting.longest
-    findings.eviction_requests = sum(one["objectRef"].get("subresource") == "eviction" for one in requests)
+    findings.eviction_requests = sum(item["objectRef"].get("subresource") == "eviction" for item in requests)
     return findings

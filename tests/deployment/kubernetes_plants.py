@@ -1,4 +1,4 @@
-"""Helpers for tests that drive a `KubernetesPlant` by hand."""
+"""Helpers for tests that step a `KubernetesPlant` directly."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ Start = Callable[..., KubernetesPlant]  # the fixture `start`
 
 
 def decide_until(plant: KubernetesPlant, done: Callable[[], Any]) -> None:
-    """Decide as agents that ask for all they want."""
+    """Step the plant, with every agent requesting its full demand, until ``done()`` is true."""
     eventually(lambda: plant.apply(plant.allocate(plant.observe().askable)) and done())
 
 

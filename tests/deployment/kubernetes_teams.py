@@ -45,7 +45,7 @@ def kubeconfig(plane: ControlPlane, path: Path, user: dict[str, Any], **cluster:
 
 
 def pod_spec(requests: Any, restart: str = "Never") -> dict[str, Any]:
-    """Return a pod that requests so many cores, or the amounts in a dict."""
+    """Return a pod spec. ``requests`` is a number of cores, or a dict of amounts by resource."""
     amounts = requests if isinstance(requests, dict) else {"cpu": str(requests)}
     devices = {name: amount for name, amount in amounts.items() if "/" in name}
     container = {"name": "work", "image": "none", "resources": {"requests": amounts, "limits": devices}}
@@ -57,9 +57,9 @@ def cores(quantity: str) -> float:
 
 
 def cores_of(pod: dict[str, Any]) -> float:
-    """Return the cores that a pod holds: none once it has finished, or was deleted with no time to stop.
+    """Return the cores that a pod holds, or 0 if it has finished or was deleted without a grace period.
 
-    As for quotas. A Job's finalizer keeps the record of such a pod for another second.
+    This matches how quotas count. A Job's finalizer keeps the record of such a pod for another second.
     """
     is_gone = pod["metadata"].get("deletionGracePeriodSeconds") == 0
     if is_gone or pod["status"].get("phase") in ("Succeeded", "Failed"):
@@ -68,7 +68,7 @@ def cores_of(pod: dict[str, Any]) -> float:
 
 
 class Team:
-    """A new namespace, whose name starts with ``name``, where the plant has the manifests' ``rights``."""
+    """A new namespace with the prefix ``name``, in which the plant has the permissions in ``rights``."""
 
     def __init__(self, plane: ControlPlane, name: str, rights: Iterable[Path] = (QUOTA_RIGHTS,)) -> None:
         self.plane = plane
@@ -79,7 +79,7 @@ class Team:
             self.grant(manifest)
 
     def grant(self, manifest: Path) -> None:
-        """Create a manifest's Role and RoleBinding here, and wait until the authorizer knows them."""
+        """Create a manifest's Role and RoleBinding in the namespace, and wait until they take effect."""
         role, binding = yaml.safe_load_all(manifest.read_text())
         path = f"/apis/rbac.authorization.k8s.io/v1/namespaces/{self.name}"
         self.plane.request("POST", f"{path}/roles", role)
@@ -94,11 +94,11 @@ class Team:
         reviews = "/apis/authorization.k8s.io/v1/subjectaccessreviews"
         return self.plane.request("POST", reviews, review)["status"]["allowed"]
 
-    def path(self, what: str) -> str:
-        return f"/{GROUPS.get(what.partition('/')[0], 'api/v1')}/namespaces/{self.name}/{what}"
+    def path(self, subpath: str) -> str:
+        return f"/{GROUPS.get(subpath.partition('/')[0], 'api/v1')}/namespaces/{self.name}/{subpath}"
 
-    def get(self, what: str) -> Any:
-        return self.plane.request("GET", self.path(what), tolerate=(404,))
+    def get(self, subpath: str) -> Any:
+        return self.plane.request("GET", self.path(subpath), tolerate=(404,))
 
     def items(self, kind: str) -> list[dict[str, Any]]:
         return self.get(kind)["items"]
@@ -107,11 +107,11 @@ class Team:
         body = {"metadata": {"name": name, **meta}, "spec": spec}
         return self.plane.request("POST", self.path(kind), body, tolerate)
 
-    def patch(self, what: str, body: Any) -> Any:
-        return self.plane.request("PATCH", self.path(what), body, (404,))
+    def patch(self, subpath: str, body: Any) -> Any:
+        return self.plane.request("PATCH", self.path(subpath), body, (404,))
 
     def run(self, kind: str, name: str, requests: Any, **spec: Any) -> None:
-        """Create a controller of pods with these requests; ``spec`` says how many."""
+        """Create a controller whose pods have these requests. ``spec`` sets the number of pods."""
         labels = {"app": name}
         if kind != "jobs":
             spec["selector"] = labels if kind == "replicationcontrollers" else {"matchLabels": labels}
@@ -128,7 +128,7 @@ class Team:
         return self.plane.request("POST", self.path("pods?dryRun=All"), body, (403, 422)) is not None
 
     def reset_quota_usage(self, resource: str = "cpu", quota: str = "camac-dra") -> Any:
-        """Make our quota count no pod at all, as when a recount misses them."""
+        """Set the managed quota's recorded usage to 0, as if a recount had missed every pod."""
         return self.patch(
             f"resourcequotas/{quota}/status", {"status": {"used": {f"requests.{resource}": "0"}}}
         )
@@ -137,24 +137,24 @@ class Team:
         return sum(map(cores_of, self.items("pods")))
 
     def quota(self, name: str = "camac-dra") -> dict[str, str] | None:
-        """Return a quota as it is enforced, or None if there is none."""
+        """Return a quota's enforced limits, or None if the quota does not exist."""
         return (self.get(f"resourcequotas/{name}") or {}).get("status", {}).get("hard")
 
     def limits(self) -> list[str]:
-        """Return its quotas and limit ranges, and all annotations of ours on its controllers."""
-        limits = [one for kind in ("resourcequotas", "limitranges") for one in self.items(kind)]
-        found = [
-            [one["metadata"].get(key) for key in ("name", "uid", "annotations")] + [one["spec"]]
-            for one in limits
+        """Return the namespace's quotas and LimitRanges, and the plant's annotations on its controllers."""
+        limits = [item for kind in ("resourcequotas", "limitranges") for item in self.items(kind)]
+        entries = [
+            [item["metadata"].get(key) for key in ("name", "uid", "annotations")] + [item["spec"]]
+            for item in limits
         ]
         for kind in ("replicasets", "statefulsets", "daemonsets", "jobs", "replicationcontrollers"):
-            found += [
+            entries += [
                 [key]
-                for one in self.items(kind)
-                for key in one["metadata"].get("annotations", ())
+                for item in self.items(kind)
+                for key in item["metadata"].get("annotations", ())
                 if "camac" in key
             ]
-        return sorted(map(json.dumps, found))
+        return sorted(map(json.dumps, entries))
 
     def delete(self) -> None:
         self.plane.request("DELETE", f"/api/v1/namespaces/{self.name}", tolerate=(404, 409))

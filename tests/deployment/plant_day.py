@@ -1,6 +1,6 @@
-"""A day in fast motion: teams come and go on a plant while the real ``deploy`` command is killed three times.
+"""An accelerated day: teams come and go on a plant while the real ``deploy`` command is killed three times.
 
-The day is paced by decisions, not by seconds, so that its findings also hold on a busy machine.
+The day is paced by decisions, not by seconds, so that its results also hold on a busy machine.
 """
 
 from __future__ import annotations
@@ -19,27 +19,27 @@ from typing import Any, Protocol
 
 KILLS = ("crash", "lost machine", "lost machine, then clean")
 TICK = 0.1  # seconds
-TIMEOUT = 240.0  # seconds for anything that is waited for
+TIMEOUT = 240.0  # seconds, for every wait
 COMMAND = [sys.executable, "-m", "camac_dra.run"]
 
 
 class World(Protocol):
-    """Teams on a plant, and what is observed of them."""
+    """The teams that use a plant, and the measurements taken of them."""
 
-    plant: str  # as --plant takes it
+    plant: str  # the value of --plant
     teams: list[str]
     capacity: dict[str, float]
-    variables: dict[str, str]  # of the environment of `deploy`
+    variables: dict[str, str]  # environment variables for `deploy`
 
     def tick(self, decisions: int | None) -> None:
-        """Let the teams act. ``decisions`` counts those of the running `deploy`; None: none is deciding."""
+        """Advance the teams. ``decisions`` is the running `deploy`'s count, or None if it is not deciding."""
 
     def limits(self) -> Any:
-        """Return everything that `deploy` may have changed."""
+        """Return all state that `deploy` may have changed."""
 
 
 class Day:
-    """Runs `deploy` four times on a world: three end with SIGKILL, and the last as systemd stops a unit."""
+    """Runs `deploy` four times on a world. Three runs end with SIGKILL, and the last with SIGTERM."""
 
     def __init__(
         self, world: World, folder: Path, interval: float, decisions: int, options: Sequence[str] = ()
@@ -60,11 +60,11 @@ class Day:
         }
         (folder / "teams.json").write_text(json.dumps(config))
 
-    def live(self, seed: int) -> None:
-        """Play the day; fail unless the limits are as before after each end that promises it."""
+    def run(self, seed: int) -> None:
+        """Run the day. Fail unless the limits are restored after every kind of exit that guarantees it."""
         try:
-            for life, end in enumerate([*random.Random(seed).sample(KILLS, len(KILLS)), "stop"]):
-                self._end(self._deploy(self._folder / f"life_{life}"), end)
+            for index, end in enumerate([*random.Random(seed).sample(KILLS, len(KILLS)), "stop"]):
+                self._end(self._deploy(self._folder / f"life_{index}"), end)
         finally:
             for process in self._running:
                 process.kill()
@@ -84,10 +84,10 @@ class Day:
             "deploy", *problem, "--interval", self._interval, "--steps", 10**6, "--log", log
         )
         deadline = time.monotonic() + TIMEOUT + self._decisions * self._interval
-        while (made := _decisions_in(log)) < self._decisions:
-            assert process.poll() is None, f"deploy ended by itself: {self._output()}"
-            assert time.monotonic() < deadline, f"deploy made only {made} decisions: {self._output()}"
-            self._world.tick(made or None)
+        while (count := _decisions_in(log)) < self._decisions:
+            assert process.poll() is None, f"deploy exited unexpectedly: {self._output()}"
+            assert time.monotonic() < deadline, f"deploy made only {count} decisions: {self._output()}"
+            self._world.tick(count or None)
             time.sleep(TICK)
         return process
 
@@ -95,24 +95,24 @@ class Day:
         number = signal.SIGTERM if how == "stop" else signal.SIGKILL
         for pid in [*(children_of(process.pid) if how != "crash" else ()), process.pid]:
             os.kill(pid, number)
-        self._until(lambda: process.poll() is not None, "deploy to end")
+        self._wait_until(lambda: process.poll() is not None, "deploy to end")
         if how == "lost machine":
-            assert self._world.limits() != self._before, "nobody was left to remove the limits"
+            assert self._world.limits() != self._before, "the limits must remain when the guard is killed"
             return
         if how == "crash":
-            self._until(lambda: self._world.limits() == self._before, "the guard to remove the limits")
+            self._wait_until(lambda: self._world.limits() == self._before, "the guard to remove the limits")
         elif how == "stop":
             assert process.returncode == 128 + signal.SIGTERM, self._output()
         else:
             cleaning = self._start("clean")
-            self._until(lambda: cleaning.poll() is not None, "clean to end")
+            self._wait_until(lambda: cleaning.poll() is not None, "clean to end")
             assert cleaning.returncode == 0, self._output()
         assert self._world.limits() == self._before, f"after {how}: {self._world.limits()}"
 
-    def _until(self, done: Callable[[], bool], what: str) -> None:
+    def _wait_until(self, done: Callable[[], bool], description: str) -> None:
         deadline = time.monotonic() + TIMEOUT
         while not done():
-            assert time.monotonic() < deadline, f"waited in vain for {what}: {self._output()}"
+            assert time.monotonic() < deadline, f"timed out waiting for {description}: {self._output()}"
             self._world.tick(None)
             time.sleep(TICK)
 
@@ -129,7 +129,7 @@ class Streaks:
         self._since: dict[str, int] = {}
 
     def note(self, team: str, holds: bool, decisions: int | None) -> None:
-        """Record whether it holds now; nothing counts while no `deploy` is deciding."""
+        """Record whether the condition holds now. Time without a running `deploy` does not count."""
         if holds and decisions is not None:
             self.longest = max(self.longest, decisions - self._since.setdefault(team, decisions))
         else:
@@ -137,13 +137,13 @@ class Streaks:
 
 
 def children_of(parent: int) -> list[int]:
-    """Return the processes that one has started (Linux)."""
-    found = []
+    """Return the ids of a process's children (Linux only)."""
+    children = []
     for stat in Path("/proc").glob("[0-9]*/stat"):
-        with contextlib.suppress(OSError):  # it has just ended
+        with contextlib.suppress(OSError):  # the process has just exited
             if int(stat.read_text().rpartition(")")[2].split()[1]) == parent:
-                found.append(int(stat.parent.name))
-    return found
+                children.append(int(stat.parent.name))
+    return children
 
 
 def _decisions_in(log: Path) -> int:

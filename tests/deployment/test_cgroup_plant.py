@@ -1,4 +1,4 @@
-"""Control groups as a plant: on files like the kernel's, and on real groups where the machine has them."""
+"""Tests for `CgroupPlant`, on imitation cgroup files and, if available, on real control groups."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
-def fill(group: Path, **files: object) -> None:
+def write_files(group: Path, **files: object) -> None:
     for name, text in files.items():
         (group / name.replace("_", ".")).write_text(f"{text}\n")
 
@@ -55,9 +55,11 @@ def groups(tmp_path: Path) -> Path:
     """Return a folder with the files of two control groups, each of which holds 1 GiB."""
     for name in ("search", "ads"):
         (group := tmp_path / name).mkdir()
-        fill(group, cpu_max="max 100000", cpu_stat="usage_usec 0\nthrottled_usec 0", cpu_pressure=pressure(0))
-        fill(group, memory_high="max", memory_current=GIB, memory_stat="inactive_file 0")
-        fill(group, memory_events="high 0", memory_pressure=pressure(0))
+        write_files(
+            group, cpu_max="max 100000", cpu_stat="usage_usec 0\nthrottled_usec 0", cpu_pressure=pressure(0)
+        )
+        write_files(group, memory_high="max", memory_current=GIB, memory_stat="inactive_file 0")
+        write_files(group, memory_events="high 0", memory_pressure=pressure(0))
     return tmp_path
 
 
@@ -67,7 +69,7 @@ def kill_deploy(groups: Path, root: Path, signal_to_guard: int) -> None:
     assert killed.returncode == -signal.SIGKILL, killed.stderr
 
 
-def test_limits_are_written_as_the_kernel_reads_them(groups: Path) -> None:
+def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
     plant.actuate(np.array([[1.5, 2.0], [0.0, 0.0]]))
     assert limits(groups) == ["150000 100000", "1000 100000"]
@@ -76,15 +78,15 @@ def test_limits_are_written_as_the_kernel_reads_them(groups: Path) -> None:
     assert (limits(groups), limits(groups, "memory.high")) == (["max 100000"] * 2, ["max"] * 2)
     with pytest.raises(PlantError, match="the plant is closed"):
         plant.actuate(np.ones((2, 2)))
-    with pytest.raises(ConfigurationError, match=r"search/search/cpu\.max must exist: make the group"):
+    with pytest.raises(ConfigurationError, match=r"search/search/cpu\.max must exist: create the group"):
         CgroupPlant(str(groups / "search"), problem(cpu=2.0), 1.0)
 
 
-def test_an_earlier_limit_stays_an_upper_bound_and_is_put_back(groups: Path, caplog) -> None:
-    fill(groups / "ads", cpu_max=EXISTING_LIMIT)
+def test_existing_limit_is_an_upper_bound_and_is_restored(groups: Path, caplog) -> None:
+    write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
     assert "ads/cpu.max already limits cpu to 0.5" in caplog.text
-    fill(groups / "ads", cpu_stat=f"usage_usec 0\nthrottled_usec {10**12}")
+    write_files(groups / "ads", cpu_stat=f"usage_usec 0\nthrottled_usec {10**12}")
     assert plant.measure().demand[1] == 0.5
     plant.actuate(np.ones((2, 1)))
     assert limits(groups) == ["100000 100000", EXISTING_LIMIT]
@@ -94,7 +96,7 @@ def test_an_earlier_limit_stays_an_upper_bound_and_is_put_back(groups: Path, cap
     assert os.listxattr(groups / "ads") == []
 
 
-def test_the_shadow_changes_nothing(groups: Path) -> None:
+def test_shadow_mode_changes_nothing(groups: Path) -> None:
     before = {path: path.stat().st_ctime_ns for path in groups.rglob("*")}
     plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
     plant.watch()
@@ -102,7 +104,7 @@ def test_the_shadow_changes_nothing(groups: Path) -> None:
     assert {path: path.stat().st_ctime_ns for path in groups.rglob("*")} == before
 
 
-def test_a_group_that_is_gone_does_not_stop_the_others(groups: Path) -> None:
+def test_deleted_group_does_not_affect_the_others(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
     plant.actuate(np.ones((2, 2)))
     shutil.rmtree(groups / "search")
@@ -115,39 +117,43 @@ def test_a_group_that_is_gone_does_not_stop_the_others(groups: Path) -> None:
 
 def test_memory_demand_ignores_cache_and_grows_only_with_stalls_at_the_limit(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(memory=8.0), 0.01)
-    fill(
+    write_files(
         groups / "search",
         memory_current=4 * GIB,
         memory_stat=f"inactive_file {3 * GIB}",
         memory_events="high 9",
     )
-    fill(groups / "ads", memory_pressure=pressure(1e6))  # the machine is short of memory, not the group
+    write_files(
+        groups / "ads", memory_pressure=pressure(1e6)
+    )  # the machine is short of memory, not the group
     assert plant.measure().demand[:, 0] == pytest.approx([1.1, 1.1])
-    fill(groups / "ads", memory_pressure=pressure(2e6), memory_events="high 9")
+    write_files(groups / "ads", memory_pressure=pressure(2e6), memory_events="high 9")
     assert plant.measure().demand[:, 0] == pytest.approx([1.1, 2.1])
 
 
-def test_memory_that_a_group_cannot_give_up_is_not_given_to_another(groups: Path) -> None:
-    fill(groups / "search", memory_current=3 * GIB)
+def test_memory_still_in_use_is_not_given_to_another_group(groups: Path) -> None:
+    write_files(groups / "search", memory_current=3 * GIB)
     plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
     plant.actuate(np.array([[3.0], [1.0]]))
     plant.actuate(np.array([[2.0], [2.0]]))
     assert limits(groups, "memory.high") == [str(2 * GIB), str(GIB)]
-    fill(groups / "search", memory_current=2 * GIB)
+    write_files(groups / "search", memory_current=2 * GIB)
     plant.actuate(np.array([[2.0], [2.0]]))
     assert limits(groups, "memory.high") == [str(2 * GIB)] * 2
     plant.close()
 
 
-def test_the_first_limits_fit_beside_memory_that_is_held(groups: Path) -> None:
-    fill(groups / "search", memory_current=3 * GIB)
+def test_first_limits_leave_room_for_memory_in_use(groups: Path) -> None:
+    write_files(groups / "search", memory_current=3 * GIB)
     plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
     plant.actuate(np.array([[2.0], [2.0]]))
     assert limits(groups, "memory.high") == [str(2 * GIB), str(GIB)]
     plant.close()
 
 
-def test_a_kernel_booted_without_pressure_information(groups: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_demand_is_estimated_without_pressure_information(
+    groups: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     read = Path.read_text
 
     def kernel(path: Path) -> str:  # psi_show() in kernel/sched/psi.c
@@ -157,14 +163,14 @@ def test_a_kernel_booted_without_pressure_information(groups: Path, monkeypatch:
 
     monkeypatch.setattr(Path, "read_text", kernel)
     plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
-    fill(groups / "ads", memory_events="high 9", cpu_stat="usage_usec 0\nthrottled_usec 900000000")
+    write_files(groups / "ads", memory_events="high 9", cpu_stat="usage_usec 0\nthrottled_usec 900000000")
     demand = plant.measure().demand
     assert demand[:, 1] == pytest.approx([1.1, 1.35])
     assert demand[0, 0] == 0.01 < demand[1, 0]
 
 
-def test_the_guard_survives_systemctl_stop_and_puts_the_limits_back(groups: Path, root: Path) -> None:
-    fill(groups / "ads", cpu_max=EXISTING_LIMIT)
+def test_guard_survives_sigterm_and_restores_the_limits(groups: Path, root: Path) -> None:
+    write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     kill_deploy(groups, root, signal.SIGTERM)
     eventually(lambda: limits(groups) == ["max 100000", EXISTING_LIMIT])
 
@@ -178,8 +184,10 @@ def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root
 
 
 @pytest.mark.parametrize("then", ["clean", "deploy"])
-def test_limits_come_back_after_the_guard_was_killed_too(groups: Path, root: Path, then: str, capsys) -> None:
-    fill(groups / "ads", cpu_max=EXISTING_LIMIT)
+def test_limits_are_restored_even_after_the_guard_is_killed(
+    groups: Path, root: Path, then: str, capsys
+) -> None:
+    write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     kill_deploy(groups, root, signal.SIGKILL)
     assert limits(groups) == ["25000 100000"] * 2
     if then == "clean":
@@ -195,11 +203,11 @@ def test_limits_come_back_after_the_guard_was_killed_too(groups: Path, root: Pat
     assert capsys.readouterr().out == "Nothing to remove\n"
 
 
-def test_a_later_run_takes_over(groups: Path) -> None:
+def test_later_run_takes_over_the_groups(groups: Path) -> None:
     first, second = (CgroupPlant(str(groups), problem(cpu=2.0), 0.01) for _ in range(2))
     first.actuate(np.full((2, 1), 0.5))
     second.actuate(np.ones((2, 1)))
-    with pytest.raises(PlantError, match="search: must be limited by one `deploy` only"):
+    with pytest.raises(PlantError, match="search: another `deploy` has taken over"):
         first.actuate(np.full((2, 1), 0.5))
     first.close()
     assert limits(groups) == ["100000 100000"] * 2
@@ -207,7 +215,7 @@ def test_a_later_run_takes_over(groups: Path) -> None:
     assert limits(groups) == ["max 100000"] * 2
 
 
-def test_limits_come_back_without_extended_attributes(groups: Path, monkeypatch, caplog) -> None:
+def test_limits_are_restored_without_extended_attributes(groups: Path, monkeypatch, caplog) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.EOPNOTSUPP, "Operation not supported")
 
@@ -216,12 +224,12 @@ def test_limits_come_back_without_extended_attributes(groups: Path, monkeypatch,
     plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
     plant.actuate(np.ones((2, 1)))
     plant.close()
-    assert "`clean` will not know them" in caplog.text
+    assert "`clean` cannot restore them" in caplog.text
     assert limits(groups) == ["max 100000"] * 2
     assert set(children_of(os.getpid())) <= before, "the guard has ended"
 
 
-def test_without_the_right_to_set_one_limit_none_is_set(groups: Path, monkeypatch) -> None:
+def test_no_limit_is_set_if_any_limit_file_is_read_only(groups: Path, monkeypatch) -> None:
     monkeypatch.setattr(os, "access", lambda path, _: path.parent.name != "ads")  # tests may run as root
     with pytest.raises(PlantError, match=r"ads/cpu\.max: must be writable"):
         CgroupPlant(str(groups), problem(cpu=2.0), 0.01).actuate(np.ones((2, 1)))
@@ -235,7 +243,7 @@ def test_without_the_right_to_set_one_limit_none_is_set(groups: Path, monkeypatc
         ("http://127.0.0.1", "must be cgroups:FOLDER or kubernetes:CONTEXT"),
     ],
 )
-def test_clean_says_what_it_cannot_clean(plant: str, message: str, capsys) -> None:
+def test_clean_rejects_an_invalid_plant(plant: str, message: str, capsys) -> None:
     assert run.main(["clean", "--plant", plant]) == 2
     assert message in capsys.readouterr().err
 
@@ -246,11 +254,11 @@ real = pytest.mark.skipif(
 
 
 @real
-def test_real_processes_are_held_to_their_grants() -> None:
-    with Groups(["search", "ads"]) as made:
-        for name in made.names:
-            made.start(name, "while :; do :; done")
-        plant = CgroupPlant(str(made.folder), problem(cpu=1.0), 1.0)
+def test_real_processes_are_limited_to_their_grants() -> None:
+    with Groups(["search", "ads"]) as real_groups:
+        for name in real_groups.names:
+            real_groups.start(name, "while :; do :; done")
+        plant = CgroupPlant(str(real_groups.folder), problem(cpu=1.0), 1.0)
         grants = np.array([[0.3], [0.1]])
         plant.apply(grants)
 
@@ -261,25 +269,27 @@ def test_real_processes_are_held_to_their_grants() -> None:
 
         eventually(would_use_more)
         plant.close()
-        assert limits(made.folder) == ["max 100000"] * 2
+        assert limits(real_groups.folder) == ["max 100000"] * 2
 
 
 @real
-def test_real_cache_is_no_demand_but_real_memory_is(tmp_path: Path) -> None:
-    with Groups(["search", "ads"]) as made:
-        plant = CgroupPlant(str(made.folder), problem(memory=2.0), 1.0)
+def test_real_memory_counts_as_demand_but_page_cache_does_not(tmp_path: Path) -> None:
+    with Groups(["search", "ads"]) as real_groups:
+        plant = CgroupPlant(str(real_groups.folder), problem(memory=2.0), 1.0)
         plant.apply(plant.allocate(plant.observe().askable))
-        made.start("search", f"while :; do dd if=/dev/zero of={tmp_path}/file bs=1M count=400; done")
-        made.start("ads", "dd if=/dev/zero bs=200M count=1 | sleep 600")
-        most = 0.0
+        real_groups.start("search", f"while :; do dd if=/dev/zero of={tmp_path}/file bs=1M count=400; done")
+        real_groups.start("ads", "dd if=/dev/zero bs=200M count=1 | sleep 600")
+        peak_demand = 0.0
 
         def has_its_memory() -> bool:
-            nonlocal most
+            nonlocal peak_demand
             plant.apply(plant.allocate(plant.observe().askable))
-            most = max(most, plant.observe().askable[0, 0])
+            peak_demand = max(peak_demand, plant.observe().askable[0, 0])
             return plant.observe().step > 15 and plant._measurement.used[1, 0] > 0.19
 
         eventually(has_its_memory, 200.0)
         plant.close()
-        assert cgroups._read_stats(made.folder / "search" / "memory.events")["high"] > 0, "it filled its limit"
-        assert most < 0.1
+        assert cgroups._read_stats(real_groups.folder / "search" / "memory.events")["high"] > 0, (
+            "cache hit the limit"
+        )
+        assert peak_demand < 0.1

@@ -1,4 +1,4 @@
-"""Logging in to a real API server in all the usual ways, and what is said when that fails."""
+"""Authentication against a real API server, and the errors reported when access fails."""
 
 from __future__ import annotations
 
@@ -40,14 +40,14 @@ sys.exit(answer) if isinstance(answer, str) else print(json.dumps({"status": ans
 """
 
 
-def lists_namespaces(where: str = "") -> bool:
-    with contextlib.closing(Api(where)) as api:
-        return "default" in [one["metadata"]["name"] for one in api.objects("namespaces")]
+def lists_namespaces(target: str = "") -> bool:
+    with contextlib.closing(Api(target)) as api:
+        return "default" in [item["metadata"]["name"] for item in api.objects("namespaces")]
 
 
 @pytest.fixture
 def log_in(kubernetes: ControlPlane, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Return what points KUBECONFIG at a new file with that user, and those settings of the cluster."""
+    """Return a function that points KUBECONFIG at a new file with the given user and cluster settings."""
     return lambda user, **cluster: monkeypatch.setenv(
         "KUBECONFIG", kubeconfig(kubernetes, tmp_path / "kubeconfig", user, **cluster)
     )
@@ -58,19 +58,21 @@ def forward(plane: ControlPlane, request: Request) -> None:
     headers = {name: request.headers[name] for name in ("Authorization", "Content-Type")}
     url = plane.url + request.path
     is_watch = "watch=1" in request.path
-    respond = plane.pool.request(
+    response = plane.pool.request(
         request.command, url, json=request.body, headers=headers, preload_content=not is_watch
     )
-    if is_watch:  # its end is the end of the connection
-        request.send_response(respond.status)
+    if is_watch:  # the body ends when the connection closes
+        request.send_response(response.status)
         request.end_headers()
-        with respond, contextlib.suppress(HTTPError):  # the last test's server may go first
-            request.wfile.writelines(respond)
+        with response, contextlib.suppress(HTTPError):  # the API server may shut down first
+            request.wfile.writelines(response)
     else:
-        request.reply(respond.data, respond.status)
+        request.reply(response.data, response.status)
 
 
-def test_a_client_certificate_needs_no_disk(kubernetes, log_in: Any, tmp_path: Path, monkeypatch) -> None:
+def test_client_certificate_loads_without_a_temporary_file(
+    kubernetes, log_in: Any, tmp_path: Path, monkeypatch
+) -> None:
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
     authority = ["-CA", kubernetes.folder / "ca.crt", "-CAkey", kubernetes.folder / "key.pem"]
     files = ["-keyout", tmp_path / "client-key", "-out", tmp_path / "client-certificate"]
@@ -89,7 +91,7 @@ def test_a_client_certificate_needs_no_disk(kubernetes, log_in: Any, tmp_path: P
     assert lists_namespaces()
 
 
-def test_a_plugin_is_asked_again_when_its_token_expires(
+def test_credential_plugin_is_rerun_when_its_token_expires(
     kubernetes: ControlPlane, log_in, tmp_path: Path
 ) -> None:
     good = kubernetes.token
@@ -115,20 +117,20 @@ def test_a_plugin_is_asked_again_when_its_token_expires(
         lists_namespaces()
 
 
-def test_a_token_that_was_renewed_in_the_kubeconfig_is_used(kubernetes, log_in):
+def test_token_renewed_in_the_kubeconfig_is_reloaded(kubernetes, log_in):
     log_in({"token": "expired"})
     with contextlib.closing(Api("")) as api:
         log_in({"token": kubernetes.token})
         assert list(api.objects("namespaces"))
 
 
-def test_inside_a_pod_the_rotating_token_is_used(
+def test_rotating_service_account_token_is_used_inside_a_pod(
     kubernetes: ControlPlane, tmp_path: Path, monkeypatch
 ) -> None:
     monkeypatch.setattr(credentials, "ACCOUNT", tmp_path)
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.delenv("KUBECONFIG")
-    with pytest.raises(PlantError, match="must hold this pod's service account"):
+    with pytest.raises(PlantError, match="must contain this pod's service account"):
         Api("")
     shutil.copy(kubernetes.authority, tmp_path / "ca.crt")
     (tmp_path / "token").write_text("expired")
@@ -140,7 +142,7 @@ def test_inside_a_pod_the_rotating_token_is_used(
         (tmp_path / "token").write_text(account_token(kubernetes))
         assert list(api.objects("namespaces"))
     monkeypatch.delenv("KUBERNETES_SERVICE_HOST")
-    assert Api("").url == "http://127.0.0.1:8001", "as in the first release; nothing is sent there"
+    assert Api("").url == "http://127.0.0.1:8001", "the default of kubectl proxy; no request is sent"
 
 
 def test_the_first_of_several_kubeconfigs_wins(kubernetes: ControlPlane, tmp_path: Path, monkeypatch) -> None:
@@ -166,7 +168,8 @@ def test_the_first_of_several_kubeconfigs_wins(kubernetes: ControlPlane, tmp_pat
         (
             {},
             {},
-            r"403 Forbidden: .* cannot list resource \"namespaces\".*kubernetes-plant\.yaml lists the rights",
+            r"403 Forbidden: .* cannot list resource \"namespaces\""
+            r".*kubernetes-plant\.yaml lists the required permissions",
         ),
         ({"as": "somebody"}, {}, "uses 'as', which is not supported: run `kubectl proxy`"),
         ({}, {"certificate-authority": None}, "certificate verify failed"),
@@ -178,7 +181,7 @@ def test_the_first_of_several_kubeconfigs_wins(kubernetes: ControlPlane, tmp_pat
         ),
     ],
 )
-def test_a_login_that_fails_is_explained(log_in: Any, user: Any, cluster: Any, message: str) -> None:
+def test_failed_login_reports_the_cause(log_in: Any, user: Any, cluster: Any, message: str) -> None:
     log_in(user, **cluster)
     with pytest.raises(PlantError, match=message):
         lists_namespaces()
@@ -192,7 +195,7 @@ def test_a_login_that_fails_is_explained(log_in: Any, user: Any, cluster: Any, m
         ("- a list", "must be a usable kubeconfig"),
     ],
 )
-def test_a_broken_kubeconfig_is_explained(tmp_path: Path, monkeypatch, text: str, message: str) -> None:
+def test_invalid_kubeconfig_reports_the_cause(tmp_path: Path, monkeypatch, text: str, message: str) -> None:
     (tmp_path / "config").write_text(text)
     monkeypatch.setenv("KUBECONFIG", str(tmp_path / "config"))
     with pytest.raises(PlantError, match=message):
@@ -205,7 +208,7 @@ def test_insecure_skip_tls_verify_connects_without_a_warning(kubernetes, log_in:
     assert not recwarn.list
 
 
-def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, log_in: Any) -> None:
+def test_tls_is_tunnelled_through_the_kubeconfig_proxy(kubernetes: ControlPlane, log_in: Any) -> None:
     seen = []
     logins = []
     port = int(kubernetes.url.rpartition(":")[2])
@@ -226,17 +229,17 @@ def test_tls_goes_through_the_proxy_of_the_kubeconfig(kubernetes: ControlPlane, 
     assert logins == ["Basic bWU6cEBzcw=="]
 
 
-@pytest.mark.parametrize("answer", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
-def test_a_server_that_is_not_kubernetes(respond: Any) -> None:
-    with serving(lambda request: request.reply(respond)) as url:
-        with pytest.raises(
-            PlantError, match=f"{url}.*: must answer (with JSON|as a Kubernetes API does), got"
-        ):
+@pytest.mark.parametrize("body", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
+def test_non_kubernetes_server_is_rejected(body: Any) -> None:
+    with serving(lambda request: request.reply(body)) as url:
+        with pytest.raises(PlantError, match=f"{url}.*: must respond (with JSON|like a Kubernetes API), got"):
             KubernetesPlant(url, problem(cpu=1.0), 0.0)
 
 
-def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: ControlPlane, monkeypatch) -> None:
-    """Statuses as in the Kubernetes API conventions, section "HTTP Status codes"."""
+def test_transient_errors_are_retried_and_the_guard_cleans_up_after_an_outage(
+    kubernetes: ControlPlane, monkeypatch
+) -> None:
+    """The statuses follow the Kubernetes API conventions, section "HTTP Status codes"."""
     team = Team(kubernetes, "search")
     error_statuses = {"GET": [429, 500], "PATCH": [409], "POST": [504]}
     lost = []
@@ -266,9 +269,7 @@ def test_rare_refusals_and_a_network_that_is_lost_at_the_end(kubernetes: Control
     team.delete()
 
 
-def test_without_the_right_to_wake_controllers_it_says_so_and_goes_on(
-    kubernetes, monkeypatch, caplog
-) -> None:
+def test_missing_permission_to_wake_controllers_only_warns(kubernetes, monkeypatch, caplog) -> None:
     def respond(request: Request) -> None:
         if request.path.endswith("/status"):
             request.headers.replace_header("Authorization", "")  # anonymous: the server's own 403
@@ -289,13 +290,13 @@ def test_without_the_right_to_wake_controllers_it_says_so_and_goes_on(
 
 @contextlib.contextmanager
 def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.MonkeyPatch) -> Iterator[Team]:
-    """Yield a team that fills the capacity, under an idle plant whose requests go to ``answer``."""
+    """Yield a team that fills the capacity, under an idle plant whose requests go to ``respond``."""
     team = Team(plane, "search", (QUOTA_RIGHTS, EVICTION_RIGHTS))
     assert team.try_pod("first", 1)
     monkeypatch.setenv("PLANT_TOKEN", account_token(plane))
     monkeypatch.setattr(excess, "PAUSE", (0.05, 0.05))
-    monkeypatch.setattr(eviction, "YOUNG", math.inf)  # however slow the machine is
-    monkeypatch.setattr("camac_dra.deployment.plants.kubernetes.plant.PATIENCE", (60.0, 60.0))
+    monkeypatch.setattr(eviction, "MAX_POD_AGE", math.inf)  # independent of machine speed
+    monkeypatch.setattr("camac_dra.deployment.plants.kubernetes.plant.QUOTA_WAIT", (60.0, 60.0))
     with (
         serving(respond) as url,
         contextlib.closing(KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0, evict=True)) as plant,
@@ -308,13 +309,15 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
 @pytest.mark.parametrize(
     ("refused", "message"),
     [
-        ("watch=1", r"go unnoticed until this works: .*403 Forbidden.* cannot watch .* lists the rights"),
+        (
+            "watch=1",
+            r"Cannot watch for pods above a quota, and will retry: .*403 Forbidden.* cannot watch "
+            r".* lists the required permissions",
+        ),
         ("/extra/eviction", r"/extra .*it could not be evicted: .*403 Forbidden.*pods/eviction"),
     ],
 )
-def test_when_the_rights_to_evict_are_lost_it_says_so_once_and_goes_on(
-    kubernetes, monkeypatch, caplog, refused, message
-):
+def test_lost_eviction_permissions_warn_only_once(kubernetes, monkeypatch, caplog, refused, message):
     def respond(request: Request) -> None:
         if refused in request.path:
             request.headers.replace_header("Authorization", "")
@@ -327,8 +330,8 @@ def test_when_the_rights_to_evict_are_lost_it_says_so_once_and_goes_on(
     assert len(re.findall(message, caplog.text)) == 1
 
 
-def test_eviction_outlives_watches_that_expire_or_break(kubernetes, monkeypatch, caplog) -> None:
-    """The first answer is as in Kubernetes API concepts, section "Efficient detection of changes"."""
+def test_eviction_survives_expired_and_broken_watches(kubernetes, monkeypatch, caplog) -> None:
+    """The first response follows Kubernetes API concepts, section "Efficient detection of changes"."""
     expired = {
         "type": "ERROR",
         "object": {"kind": "Status", "code": 410, "message": "too old resource version"},
@@ -344,11 +347,11 @@ def test_eviction_outlives_watches_that_expire_or_break(kubernetes, monkeypatch,
         eventually(lambda: not broken)
         eventually(lambda: team.reset_quota_usage() and team.try_pod("extra", 1))
         eventually(lambda: team.held() == 1.0)
-    assert seen.count("/api/v1/pods?limit=1") == 2, "only an expired version is given up"
-    assert caplog.text.count("go unnoticed until this works") == 1
+    assert seen.count("/api/v1/pods?limit=1") == 2, "only an expired version causes a relist"
+    assert caplog.text.count("Cannot watch for pods above a quota") == 1
 
 
-def test_a_pod_is_checked_again_if_the_server_failed_the_first_time(kubernetes, monkeypatch) -> None:
+def test_pod_is_rechecked_after_a_server_error(kubernetes, monkeypatch) -> None:
     failures = []
 
     def respond(request: Request) -> None:
@@ -365,7 +368,7 @@ def test_a_pod_is_checked_again_if_the_server_failed_the_first_time(kubernetes, 
     assert not failures
 
 
-def test_without_the_right_to_remove_limits_none_are_set(kubernetes: ControlPlane, monkeypatch) -> None:
+def test_no_quota_is_set_without_permission_to_delete_it(kubernetes: ControlPlane, monkeypatch) -> None:
     def respond(request: Request) -> None:
         if request.command == "DELETE":
             request.headers.replace_header("Authorization", "")
@@ -377,13 +380,15 @@ def test_without_the_right_to_remove_limits_none_are_set(kubernetes: ControlPlan
         serving(respond) as url,
         contextlib.closing(KubernetesPlant(url, problem([team.name], cpu=1.0), 0.0)) as plant,
     ):
-        with pytest.raises(PlantError, match=f"cannot delete resource .*{team.name}.* lists the rights"):
+        with pytest.raises(
+            PlantError, match=f"cannot delete resource .*{team.name}.* lists the required permissions"
+        ):
             plant.actuate(np.ones((1, 1)))
         assert team.limits() == []
     team.delete()
 
 
-def test_a_namespace_that_cannot_be_cleaned_does_not_hold_up_the_others(kubernetes, monkeypatch) -> None:
+def test_clean_continues_after_one_namespace_fails(kubernetes, monkeypatch) -> None:
     teams = [Team(kubernetes, name) for name in "abc"]
 
     def respond(request: Request) -> None:

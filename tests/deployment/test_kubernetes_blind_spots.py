@@ -19,7 +19,7 @@ CLAIM = {"resourceClaims": [{"name": "gpus", "resourceClaimName": "eight"}]}
 
 
 @pytest.mark.parametrize(
-    ("more", "warning"),
+    ("extra_spec", "warning"),
     [
         (CLAIM, "take devices through resource claims (DRA)"),
         ({"schedulingGates": [{"name": "example.com/wait"}]}, "have scheduling gates"),
@@ -27,31 +27,33 @@ CLAIM = {"resourceClaims": [{"name": "gpus", "resourceClaimName": "eight"}]}
     ],
     ids=["claim", "gate", "priority"],
 )
-def test_a_blind_spot_is_pointed_out_once_for_each_namespace(
-    teams, start: Start, caplog, more, warning
+def test_blind_spot_warning_is_logged_once_per_namespace(
+    teams, start: Start, caplog, extra_spec, warning
 ) -> None:
     search, ads = teams
     plant = start(cpu=1.0, gpu=8.0)
     assert warning not in caplog.text
-    search.create("pods", "first", pod_spec(1) | more)
+    search.create("pods", "first", pod_spec(1) | extra_spec)
     plant.measure()
     decide_until(plant, ads.quota)
     assert f"Pods in the namespace {search.name} (such as pods/first) {warning}" in caplog.text
     eventually(lambda: not ads.admits(pod_spec(1)))
-    ads.create("jobs", "refused", {"template": {"spec": pod_spec(1) | more}})
+    ads.create("jobs", "refused", {"template": {"spec": pod_spec(1) | extra_spec}})
     for _ in range(2):
         plant.measure()
     assert f"Pods in the namespace {ads.name} (such as jobs/refused) {warning}" in caplog.text
     assert caplog.text.count(warning) == 2
 
 
-def test_claims_do_not_matter_to_a_problem_without_devices(teams: list[Team], start: Start, caplog) -> None:
+def test_resource_claims_are_ignored_if_the_problem_has_no_devices(
+    teams: list[Team], start: Start, caplog
+) -> None:
     teams[0].create("pods", "first", pod_spec(1) | CLAIM)
     assert start(cpu=4.0).measure().used[0, 0] == 1.0
     assert "resource claims" not in caplog.text
 
 
-def test_pods_that_fit_on_no_node_are_pointed_out_in_one_warning(teams, start: Start, caplog) -> None:
+def test_unschedulable_pods_share_one_warning(teams, start: Start, caplog) -> None:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
     for team in teams:
         assert team.try_pod("large", 1)
@@ -82,7 +84,7 @@ def node(kubernetes: ControlPlane) -> Iterator[None]:
         ({"taints": [{"key": "nvidia.com/gpu", "effect": "NoSchedule"}]}, 0),
     ],
 )
-def test_a_node_that_stops_taking_pods_is_pointed_out(
+def test_cordoned_or_tainted_node_triggers_a_warning(
     kubernetes, start: Start, caplog, spec, warnings
 ) -> None:
     plant = start(gpu=8.0)
@@ -93,7 +95,7 @@ def test_a_node_that_stops_taking_pods_is_pointed_out(
     assert caplog.text.count("offer 0 of nvidia.com/gpu, and 8 more on cordoned or tainted nodes") == warnings
 
 
-def test_an_indexed_job_does_not_ask_for_indexes_that_failed_for_good(teams, start: Start) -> None:
+def test_permanently_failed_job_indexes_are_not_demand(teams, start: Start) -> None:
     search = teams[0]
     search.run(
         "jobs", "sweep", 1, completionMode="Indexed", completions=5, parallelism=5, backoffLimitPerIndex=0
@@ -110,7 +112,7 @@ def test_an_indexed_job_does_not_ask_for_indexes_that_failed_for_good(teams, sta
 
 @settings(derandomize=True)
 @given(st.sets(st.integers(0, 60)))
-def test_indexes_are_counted_however_they_are_grouped(indexes: set[int]) -> None:
+def test_count_indexes_handles_any_grouping(indexes: set[int]) -> None:
     groups = groupby(enumerate(sorted(indexes)), key=lambda pair: pair[1] - pair[0])
     runs = [[index for _, index in group] for _, group in groups]
     text = ",".join(f"{run[0]}-{run[-1]}" if len(run) > 2 else ",".join(map(str, run)) for run in runs)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import re
 from typing import Any
 
 import numpy as np
@@ -26,26 +27,26 @@ from tests.real_kubernetes import eventually
 
 @pytest.fixture
 def teams(teams: list[Team]) -> list[Team]:
-    """Return the two teams, whose pods the plant has the right to evict."""
+    """Return the two teams, with permission for the plant to evict their pods."""
     for team in teams:
         team.grant(EVICTION_RIGHTS)
     return teams
 
 
-def limit(plant: KubernetesPlant, teams: list[Team]) -> None:
+def set_first_quotas(plant: KubernetesPlant, teams: list[Team]) -> None:
     """Make the first decision, and let its quotas take effect, so that eviction begins at once."""
     with pytest.MonkeyPatch.context() as patched:
-        patched.setattr(plant_module, "PATIENCE", (60.0, 60.0))
+        patched.setattr(plant_module, "QUOTA_WAIT", (60.0, 60.0))
         decide_until(plant, lambda: all(team.quota() for team in teams))
 
 
 def fill_cluster(teams: list[Team], start: Start, cpu: float = 2.0) -> KubernetesPlant:
-    """Return a plant that has stopped deciding, with one pod of one core and no more room in each team."""
+    """Return an idle plant in which each team has one 1-core pod and a full quota."""
     for team in teams:
         team.run("replicasets", "web", 1, replicas=1)
     eventually(lambda: all(team.held() for team in teams))
     plant = start(cpu=cpu, evict=True)
-    limit(plant, teams)
+    set_first_quotas(plant, teams)
     for team in teams:
         team.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": "1"}}})
     eventually(lambda: [*map(cpu_quota, teams)] == [1.0, 1.0])
@@ -54,24 +55,24 @@ def fill_cluster(teams: list[Team], start: Start, cpu: float = 2.0) -> Kubernete
 
 
 def create_excess_pod(team: Team, name: str) -> None:
-    """Create a bare pod of one core past the quota."""
+    """Create a 1-core bare pod that bypasses the quota."""
     eventually(lambda: team.reset_quota_usage() and team.try_pod(name, 1))
 
 
 @pytest.mark.parametrize("kind", ["pods", "replicasets", "jobs"])
-def test_a_pod_that_a_miscount_lets_in_is_evicted_without_a_decision(
-    teams, start: Start, caplog, kind
-) -> None:
+def test_excess_pod_is_evicted_without_waiting_for_a_decision(teams, start: Start, caplog, kind) -> None:
     search, ads = teams
     fill_cluster(teams, start)
     before = search.items("pods") + ads.items("pods")
-    assert search.try_pod("plain", {}), "it requests nothing, so it is never too much"
+    assert search.try_pod("plain", {}), "a pod without requests never exceeds a quota"
     if kind == "pods":
         create_excess_pod(search, "extra")
     else:
         search.reset_quota_usage()
         search.run(kind, "extra", 1)
-        eventually(lambda: search.reset_quota_usage() and "/extra" in caplog.text)  # a recount may undo the first
+        eventually(
+            lambda: search.reset_quota_usage() and "/extra" in caplog.text
+        )  # a recount may undo the first
     eventually(lambda: "above its quota, so it was evicted" in caplog.text)
     eventually(lambda: search.held() == 1.0)
     assert f"the pod {search.name}/extra" in caplog.text
@@ -79,7 +80,7 @@ def test_a_pod_that_a_miscount_lets_in_is_evicted_without_a_decision(
     assert search.get("pods/plain")
 
 
-def test_a_pod_above_its_quota_stays_while_nobody_else_can_need_the_room(teams, start: Start, caplog) -> None:
+def test_pod_above_its_quota_stays_if_capacity_is_spare(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
     create_excess_pod(search, "fits")
@@ -88,7 +89,9 @@ def test_a_pod_above_its_quota_stays_while_nobody_else_can_need_the_room(teams, 
     assert (search.get("pods/extra"), search.held()) == (None, 2.0)
 
 
-def test_a_pod_within_its_quota_never_pays_for_the_miscount_of_another(teams, start: Start, caplog) -> None:
+def test_pod_within_its_quota_is_not_evicted_for_another_namespaces_excess(
+    teams, start: Start, caplog
+) -> None:
     search, ads = teams
     search.plane.kubectl("label", "namespace", search.name, "camac-dra/evict=false")
     plant = fill_cluster(teams, start)
@@ -109,12 +112,14 @@ def test_a_pod_within_its_quota_never_pays_for_the_miscount_of_another(teams, st
         }
 
 
-def test_a_pod_that_is_being_evicted_does_not_cost_the_next_one(teams, start: Start, caplog) -> None:
+def test_terminating_evicted_pod_does_not_cause_another_eviction(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
-    on_node = {**pod_spec(1), "nodeName": "slow"}  # where no kubelet confirms its end
+    on_node = {**pod_spec(1), "nodeName": "slow"}  # no kubelet will confirm its termination
     create_excess_pod(search, "fits")
-    eventually(lambda: search.reset_quota_usage() and search.create("pods", "stopping", on_node, tolerate=(403, 409)))
+    eventually(
+        lambda: search.reset_quota_usage() and search.create("pods", "stopping", on_node, tolerate=(403, 409))
+    )
     eventually(lambda: "/stopping above its quota, so it was evicted" in caplog.text)
     search.plane.request("DELETE", search.path("pods/fits"))
     for name in ("next", "extra"):
@@ -131,27 +136,29 @@ def test_only_a_pod_that_requests_the_scarce_resource_is_evicted(teams, start: S
     for name in ("first", "second"):  # above the capacity from the start
         assert search.try_pod(name, gpu)
     plant = start(cpu=16.0, gpu=1.0, evict=True)
-    limit(plant, teams)
+    set_first_quotas(plant, teams)
     search.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": "8"}}})
     search.patch("resourcequotas/camac-dra-devices", {"spec": {"hard": {"requests.nvidia.com/gpu": "1"}}})
     eventually(lambda: search.try_pod("no-gpu", 1))
     eventually(
-        lambda: search.reset_quota_usage("nvidia.com/gpu", "camac-dra-devices") and search.try_pod("extra", gpu)
+        lambda: (
+            search.reset_quota_usage("nvidia.com/gpu", "camac-dra-devices") and search.try_pod("extra", gpu)
+        )
     )
     eventually(lambda: "/extra above its quota, so it was evicted" in caplog.text)
     assert sorted(pod["metadata"]["name"] for pod in search.items("pods")) == ["first", "no-gpu", "second"]
 
 
-def test_pods_that_fill_a_quota_by_kubernetes_count_stay(teams, start: Start, caplog) -> None:
+def test_pods_that_exactly_fill_a_quota_are_not_evicted(teams, start: Start, caplog) -> None:
     search, ads = teams
     assert search.try_pod("first", {"cpu": "1", "memory": "1.2Gi"})
     assert ads.try_pod("first", {"cpu": "1", "memory": "2Gi"})
     plant = start(cpu=2.0, memory=4.0, evict=True)
-    limit(plant, teams)
+    set_first_quotas(plant, teams)
     search.patch(
         "resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": "1", "requests.memory": "2Gi"}}}
     )
-    fraction = {"cpu": "0", "memory": "0.8Gi"}  # the sum of whole bytes is one more
+    fraction = {"cpu": "0", "memory": "0.8Gi"}  # rounding up makes the sum one byte too large
     eventually(lambda: search.try_pod("fraction", fraction))
     search.create(
         "pods", "limit-only", {**pod_spec({"cpu": "0", "memory": "0"}), "resources": {"limits": {"cpu": "4"}}}
@@ -161,7 +168,7 @@ def test_pods_that_fill_a_quota_by_kubernetes_count_stay(teams, start: Start, ca
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["first", "fraction", "limit-only"]
 
 
-def test_a_namespace_loses_only_a_few_pods_a_minute(teams, start: Start, caplog, monkeypatch) -> None:
+def test_evictions_are_rate_limited_per_namespace(teams, start: Start, caplog, monkeypatch) -> None:
     monkeypatch.setattr(eviction, "MAX_EVICTIONS", 1)
     fill_cluster(teams, start)
     for name in ("first", "second"):
@@ -170,7 +177,7 @@ def test_a_namespace_loses_only_a_few_pods_a_minute(teams, start: Start, caplog,
     assert (teams[0].get("pods/first"), teams[0].held()) == (None, 2.0)
 
 
-def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, monkeypatch) -> None:
+def test_pods_created_before_the_quota_took_effect_are_not_evicted(teams, start: Start, monkeypatch) -> None:
     def loses_a_pod(team: Team) -> bool:
         team.reset_quota_usage()
         team.try_pod(f"extra-{next(numbers)}", 1)
@@ -189,7 +196,7 @@ def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, mo
     eventually(lambda: all(team.held() for team in teams))
     plant = start(cpu=2.0, evict=True)
     with monkeypatch.context() as patched:
-        patched.setattr(plant_module, "our_quotas", lagging)
+        patched.setattr(plant_module, "read_managed_quotas", lagging)
         plant.actuate(np.ones((2, 1)))
     eventually(lambda: all(team.quota() for team in teams))
     create_excess_pod(search, "early")
@@ -198,15 +205,16 @@ def test_pods_from_before_a_quota_is_seen_in_effect_stay(teams, start: Start, mo
     assert search.get("pods/early")
 
 
-def test_a_pod_that_is_noticed_late_stays(teams, start: Start, caplog, monkeypatch) -> None:
-    monkeypatch.setattr(eviction, "YOUNG", -1.0)
+def test_pod_older_than_the_age_limit_is_not_evicted(teams, start: Start, caplog, monkeypatch) -> None:
+    monkeypatch.setattr(eviction, "MAX_POD_AGE", -1.0)
     fill_cluster(teams, start)
     create_excess_pod(teams[0], "extra")
-    eventually(lambda: "it stays, because by this machine's clock it is already" in caplog.text)
+    message = r"it stays, because it is already \d+ s old according to this machine's clock"
+    eventually(lambda: re.search(message, caplog.text))
     assert teams[0].get("pods/extra")
 
 
-def test_only_the_run_in_charge_evicts(teams, start: Start, caplog) -> None:
+def test_only_the_run_that_owns_the_quota_evicts(teams, start: Start, caplog) -> None:
     search, ads = teams
     fill_cluster(teams, start)
     search.patch("resourcequotas/camac-dra", {"metadata": {"annotations": {quotas.RUN: "another"}}})
@@ -216,16 +224,14 @@ def test_only_the_run_in_charge_evicts(teams, start: Start, caplog) -> None:
     assert (search.held(), ads.held()) == (2.0, 1.0)
 
 
-def test_by_default_an_excess_is_counted_and_the_next_quotas_make_up_for_it(
-    kubernetes, teams, caplog
-) -> None:
+def test_without_eviction_an_excess_pod_is_counted_and_other_quotas_shrink(kubernetes, teams, caplog) -> None:
     search, ads = teams
     config = problem([search.name, ads.name], cpu=3.0)
     for team in teams:
         team.run("replicasets", "web", 1, replicas=1)
     eventually(lambda: all(team.held() for team in teams))
     with kubernetes.audit(ACCOUNT) as events, contextlib.closing(KubernetesPlant("", config, 0.05)) as plant:
-        limit(plant, teams)
+        set_first_quotas(plant, teams)
         for team, cpu in ((search, "1"), (ads, "2")):
             team.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": cpu}}})
         eventually(lambda: [*map(cpu_quota, teams)] == [1.0, 2.0])
@@ -238,11 +244,13 @@ def test_by_default_an_excess_is_counted_and_the_next_quotas_make_up_for_it(
         eventually(lambda: cpu_quota(ads) == 1.0)
         eventually(lambda: not ads.admits(pod_spec(1)))  # the room that the pod took is no longer offered
         assert search.held() == 2.0
-    assert not [one for one in events if one["objectRef"]["resource"] == "pods" and one["verb"] == "create"]
+    assert not [
+        event for event in events if event["objectRef"]["resource"] == "pods" and event["verb"] == "create"
+    ]
 
 
 def resize(team: Team, name: str, cpu: int, reason: str = "") -> None:
-    """Play the kubelet: run a pod, then leave its resize to ``cpu`` cores pending for ``reason``."""
+    """Simulate the kubelet: run a pod, then leave its resize to ``cpu`` cores pending for ``reason``."""
     requests = team.get(f"pods/{name}")["spec"]["containers"][0]["resources"]["requests"]
     state = {"name": "work", "image": "none", "imageID": "", "ready": True, "restartCount": 0}
     state |= {"resources": {"requests": requests}, "allocatedResources": requests}
@@ -260,7 +268,7 @@ def resize(team: Team, name: str, cpu: int, reason: str = "") -> None:
     [(1, 3, "Infeasible", 1), (1, 3, "Deferred", 3), (3, 1, "", 3)],
     ids=["infeasible", "growing", "shrinking"],
 )
-def test_a_resized_pod_is_charged_as_the_quota_charges_it_and_costs_no_lawful_pod(
+def test_resized_pod_is_charged_like_the_quota_and_causes_no_wrong_eviction(
     teams, start: Start, caplog, before, after, reason, charged
 ) -> None:
     search, ads = teams
@@ -268,7 +276,7 @@ def test_a_resized_pod_is_charged_as_the_quota_charges_it_and_costs_no_lawful_po
     assert ads.try_pod("other", 1)
     resize(search, "resized", after, reason)
     plant = start(cpu=charged + 2.0, evict=True)
-    limit(plant, teams)
+    set_first_quotas(plant, teams)
     for team, cpu in ((ads, 1), (search, charged + 1)):
         team.patch("resourcequotas/camac-dra", {"spec": {"hard": {"requests.cpu": str(cpu)}}})
     eventually(lambda: [*map(cpu_quota, teams)] == [charged + 1.0, 1.0])
@@ -280,7 +288,7 @@ def test_a_resized_pod_is_charged_as_the_quota_charges_it_and_costs_no_lawful_po
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["lawful", "resized"]
 
 
-def test_a_pod_that_our_quota_ignores_is_pointed_out_and_costs_no_lawful_pod(teams, start, caplog) -> None:
+def test_pod_outside_the_quota_scope_warns_and_causes_no_wrong_eviction(teams, start, caplog) -> None:
     search = teams[0]
     plant = fill_cluster(teams, start)
     search.create("pods", "ignored", {**pod_spec(100), "resources": {}})
@@ -293,9 +301,7 @@ def test_a_pod_that_our_quota_ignores_is_pointed_out_and_costs_no_lawful_pod(tea
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["ignored", "lawful"]
 
 
-def test_eviction_without_its_right_is_refused_before_the_first_write(
-    kubernetes, teams, start: Start
-) -> None:
+def test_missing_eviction_permission_fails_before_the_first_write(kubernetes, teams, start: Start) -> None:
     teams.append(Team(kubernetes, "lab"))
     with pytest.raises(PlantError, match=rf"kubernetes-eviction\.yaml lists .* off in '{teams[2].name}'"):
         start(cpu=3.0, evict=True).actuate(np.ones((3, 1)))
@@ -305,7 +311,7 @@ def test_eviction_without_its_right_is_refused_before_the_first_write(
 
 
 @pytest.mark.parametrize("options", [[], ["--evict"]])
-def test_only_the_flag_makes_deploy_try_an_eviction(
+def test_deploy_requests_evictions_only_with_the_evict_flag(
     kubernetes, teams, tmp_path, monkeypatch, options
 ) -> None:
     section = problem([team.name for team in teams], cpu=4.0).model_dump(exclude_unset=True)
@@ -314,7 +320,7 @@ def test_only_the_flag_makes_deploy_try_an_eviction(
     command = ["deploy", "--quiet", "--config", "teams.json", "--policy", "greedy", "--steps", "1"]
     with kubernetes.audit(ACCOUNT) as events:
         assert run.main([*command, "--plant", "kubernetes:", *options]) == 0
-    assert any(one["objectRef"].get("subresource") == "eviction" for one in events) == bool(options)
+    assert any(event["objectRef"].get("subresource") == "eviction" for event in events) == bool(options)
 
 
 @pytest.mark.parametrize(
@@ -325,7 +331,9 @@ def test_only_the_flag_makes_deploy_try_an_eviction(
         (["--plant", "kubernetes:missing", "--shadow"], "--evict: has no effect with --shadow"),
     ],
 )
-def test_the_flag_is_refused_where_it_has_no_effect(options, message, tmp_path, monkeypatch, capsys) -> None:
+def test_evict_flag_is_rejected_if_it_would_have_no_effect(
+    options, message, tmp_path, monkeypatch, capsys
+) -> None:
     monkeypatch.chdir(tmp_path)
     assert run.main(["deploy", "--config", "default", "--policy", "greedy", "--evict", *options]) == 2
     assert message in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Namespaces as a plant, on a real API server and with the rights of the manifests in cluster/."""
+"""Tests for `KubernetesPlant` on a real API server, with the permissions of the manifests in cluster/."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema import CoordinationConfig
 from tests.coordination.small_plants import problem
 from tests.deadlines import shifting
-from tests.deployment.kubernetes_day import POD, Event, Findings, Auditor, kubernetes_day
+from tests.deployment.kubernetes_day import POD, Auditor, Event, Findings, kubernetes_day
 from tests.deployment.kubernetes_plants import Start, cpu_quota, decide_until
 from tests.deployment.kubernetes_teams import (
     ACCOUNT,
@@ -37,7 +37,7 @@ from tests.deployment.kubernetes_teams import (
 from tests.real_kubernetes import eventually
 
 
-def test_demand_is_what_pods_hold_plus_what_controllers_want(
+def test_demand_is_existing_pods_plus_the_controllers_missing_pods(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
     search, ads = teams
@@ -47,7 +47,7 @@ def test_demand_is_what_pods_hold_plus_what_controllers_want(
     plant = start(cpu=100.0)
     plant.actuate(np.array([[1.0], [0.0]]))
     search.create("resourcequotas", "scoped", {"hard": {"pods": "1"}, "scopes": ["NotBestEffort"]})
-    eventually(lambda: search.quota("scoped"))  # whatever ours allows, no more pods start
+    eventually(lambda: search.quota("scoped"))  # blocks new pods regardless of the managed quota
     search.patch("deployments/web", {"spec": {"replicas": 3}})
     search.run("jobs", "job", 10, parallelism=5, completions=2)
     search.run("jobs", "suspended", 7, suspend=True)
@@ -59,7 +59,7 @@ def test_demand_is_what_pods_hold_plus_what_controllers_want(
     assert ads.held() == 0.0
 
 
-def test_daemon_sets_ask_and_capacities_are_compared_with_nodes(
+def test_daemon_sets_count_as_demand_and_missing_node_capacity_warns(
     kubernetes, teams, start: Start, caplog
 ) -> None:
     status = {"allocatable": {"cpu": "16"}, "capacity": {"cpu": "16"}}
@@ -82,9 +82,14 @@ def test_daemon_sets_ask_and_capacities_are_compared_with_nodes(
         kubernetes.request("DELETE", "/api/v1/nodes/only")
 
 
-def test_pods_are_charged_as_kubernetes_charges_them(teams: list[Team], start: Start) -> None:
-    def container(name: str, cpu: str, **more: Any) -> dict[str, Any]:
-        return {"name": name, "image": "none", "resources": {"limits": {"cpu": cpu, "memory": "1e3"}}, **more}
+def test_pod_usage_matches_the_kubernetes_quota_count(teams: list[Team], start: Start) -> None:
+    def container(name: str, cpu: str, **kwargs: Any) -> dict[str, Any]:
+        return {
+            "name": name,
+            "image": "none",
+            "resources": {"limits": {"cpu": cpu, "memory": "1e3"}},
+            **kwargs,
+        }
 
     search = teams[0]
     sidecar = container("sidecar", "300m", restartPolicy="Always")
@@ -123,14 +128,14 @@ def test_nothing_starts_while_running_pods_exceed_the_capacity(teams, start: Sta
     assert plant.incidents() == {"pods held more cpu than the capacity": 1}
     decide_until(plant, lambda: search.quota() and ads.quota())
     assert (cpu_quota(search), cpu_quota(ads)) == (3.0, 0.0), "not even a replacement fits"
-    assert caplog.text.count("Pods hold 6 of cpu, and its capacity is 4") == 1
+    assert caplog.text.count("Pods hold 6 of cpu, but its capacity is 4") == 1
     ads.patch("deployments/web", {"spec": {"replicas": 4}})
     search.patch("deployments/web", {"spec": {"replicas": 2}})
     decide_until(plant, lambda: ads.held() == 2.0)
     assert search.held() == 2.0
 
 
-def test_a_team_that_is_shut_out_by_running_pods_is_told_whose(teams: list[Team], start: Start) -> None:
+def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start: Start) -> None:
     search, ads = teams
     ads.run("deployments", "web", 1, replicas=4)
     eventually(lambda: ads.held() == 4.0)
@@ -144,7 +149,7 @@ def test_a_team_that_is_shut_out_by_running_pods_is_told_whose(teams: list[Team]
     assert worst.why == f"{ads.name} held more than its own grant"
 
 
-def test_jobs_get_their_share_and_everything_is_put_back(teams: list[Team], start: Start) -> None:
+def test_jobs_get_their_share_and_close_restores_the_cluster(teams: list[Team], start: Start) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"pods": "50"}})
     before = [team.limits() for team in teams]
@@ -164,14 +169,16 @@ def test_jobs_get_their_share_and_everything_is_put_back(teams: list[Team], star
     assert [team.limits() for team in teams] == before
 
 
-def test_controllers_are_woken_when_they_have_room_and_at_the_end(kubernetes, teams, start: Start) -> None:
+def test_controllers_are_woken_when_their_pods_fit_and_on_close(kubernetes, teams, start: Start) -> None:
     def woken(events: list[dict[str, Any]]) -> set[str]:
-        return {one["objectRef"]["name"] for one in events if one["objectRef"].get("subresource") == "status"}
+        return {
+            item["objectRef"]["name"] for item in events if item["objectRef"].get("subresource") == "status"
+        }
 
     search = teams[0]
     plant = start(cpu=4.0)
     search.create("resourcequotas", "scoped", {"hard": {"pods": "0"}, "scopes": ["NotBestEffort"]})
-    eventually(lambda: search.quota("scoped"))  # they stay refused, so their own retries hide nothing
+    eventually(lambda: search.quota("scoped"))  # pods stay refused, so retries cannot mask a wake-up
     for name, size in (("first", 3), ("second", 3), ("large", 5)):
         search.run("replicasets", name, size, replicas=1)
     before = search.limits()
@@ -184,7 +191,7 @@ def test_controllers_are_woken_when_they_have_room_and_at_the_end(kubernetes, te
     assert search.limits() == before
 
 
-def test_a_rounding_error_in_a_grant_costs_no_pod(teams: list[Team], start: Start) -> None:
+def test_rounding_error_in_a_grant_does_not_shrink_the_quota(teams: list[Team], start: Start) -> None:
     search = teams[0]
     search.run("replicasets", "web", {"memory": "700G"}, replicas=1)
     eventually(lambda: search.items("pods"))
@@ -192,14 +199,14 @@ def test_a_rounding_error_in_a_grant_costs_no_pod(teams: list[Team], start: Star
     assert search.get("resourcequotas/camac-dra")["spec"]["hard"] == {"requests.memory": "700G"}
 
 
-def test_a_deployment_that_scales_up_between_decisions_gets_no_more_than_a_share(teams, start: Start) -> None:
+def test_idle_controller_gets_at_most_an_equal_share_of_headroom(teams, start: Start) -> None:
     for team in teams:
         team.run("replicasets", "web", 1, replicas=0)
     decide_until(start(cpu=8.0), lambda: all(team.quota() for team in teams))
     assert max(map(cpu_quota, teams)) <= 4.0
 
 
-def test_bare_pods_get_room_one_by_one_beside_a_greedy_team(teams: list[Team], start: Start) -> None:
+def test_bare_pods_are_admitted_one_at_a_time_next_to_a_greedy_team(teams: list[Team], start: Start) -> None:
     search, ads = teams
     assert ads.try_pod("first", 1)
     plant = start(cpu=4.0)
@@ -211,7 +218,7 @@ def test_bare_pods_get_room_one_by_one_beside_a_greedy_team(teams: list[Team], s
     assert not ads.try_pod("third", 1)
 
 
-def test_a_tighter_quota_of_somebody_else_caps_demand(teams: list[Team], start: Start, caplog) -> None:
+def test_tighter_external_quota_caps_demand(teams: list[Team], start: Start, caplog) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"cpu": "1"}})
     eventually(lambda: search.quota("theirs"))
@@ -222,11 +229,11 @@ def test_a_tighter_quota_of_somebody_else_caps_demand(teams: list[Team], start: 
     decide_until(plant, lambda: search.quota() and ads.quota())
     ads.run("replicasets", "web", 1, replicas=4)
     decide_until(plant, lambda: (search.held(), ads.held()) == (1.0, 3.0))
-    assert not search.try_pod("plain", {}), "their quota still requires requests"
+    assert not search.try_pod("plain", {}), "the external quota still requires requests"
 
 
 @pytest.mark.parametrize("wrong", ["0", "2"])
-def test_a_quota_that_has_miscounted_counts_again(teams: list[Team], start: Start, wrong: str) -> None:
+def test_miscounted_quota_is_recounted(teams: list[Team], start: Start, wrong: str) -> None:
     def used() -> str:
         return search.get("resourcequotas/camac-dra")["status"]["used"]["requests.cpu"]
 
@@ -242,7 +249,7 @@ def test_a_quota_that_has_miscounted_counts_again(teams: list[Team], start: Star
     assert search.limits() == []
 
 
-def test_no_controller_is_woken_until_a_count_that_is_too_low_is_corrected(
+def test_no_controller_is_woken_until_an_undercount_is_corrected(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
     def is_woken() -> bool:
@@ -251,16 +258,16 @@ def test_no_controller_is_woken_until_a_count_that_is_too_low_is_corrected(
     search = teams[0]
     objects = api.Api.objects
     search.create("resourcequotas", "theirs", {"hard": {"pods": "1"}})
-    eventually(lambda: search.quota("theirs"))  # it stays refused, so its own retries hide nothing
+    eventually(lambda: search.quota("theirs"))  # pods stay refused, so retries cannot mask a wake-up
     search.run("replicasets", "web", 1, replicas=5)
     eventually(search.held)
 
-    def lagging(self: api.Api, kind: str, *rest: Any, **more: Any) -> Iterator[Any]:
-        for one in objects(self, kind, *rest, **more):
-            if kind == "resourcequotas" and one["metadata"]["name"] == "camac-dra":
-                one["status"].get("hard", {}).pop(quotas.RECOUNT, None)
-                one["status"]["used"] = {"requests.cpu": "0"}
-            yield one
+    def lagging(self: api.Api, kind: str, *rest: Any, **kwargs: Any) -> Iterator[Any]:
+        for item in objects(self, kind, *rest, **kwargs):
+            if kind == "resourcequotas" and item["metadata"]["name"] == "camac-dra":
+                item["status"].get("hard", {}).pop(quotas.RECOUNT, None)
+                item["status"]["used"] = {"requests.cpu": "0"}
+            yield item
 
     plant = start(cpu=2.0)
     with monkeypatch.context() as patched:
@@ -270,7 +277,7 @@ def test_no_controller_is_woken_until_a_count_that_is_too_low_is_corrected(
     decide_until(plant, is_woken)
 
 
-def test_room_is_handed_on_only_after_the_lower_quota_has_taken_effect(
+def test_capacity_is_reassigned_only_after_the_lowered_quota_takes_effect(
     teams, start: Start, monkeypatch, caplog
 ) -> None:
     search, ads = teams
@@ -283,21 +290,21 @@ def test_room_is_handed_on_only_after_the_lower_quota_has_taken_effect(
     eventually(lambda: not search.held())
     objects = api.Api.objects
 
-    def lagging(self: api.Api, kind: str, *rest: Any, **more: Any) -> Iterator[Any]:
-        for one in objects(self, kind, *rest, **more):
-            if kind == "resourcequotas" and one["metadata"]["namespace"] == search.name:
-                one["status"]["hard"]["requests.cpu"] = "1"
-            yield one
+    def lagging(self: api.Api, kind: str, *rest: Any, **kwargs: Any) -> Iterator[Any]:
+        for item in objects(self, kind, *rest, **kwargs):
+            if kind == "resourcequotas" and item["metadata"]["namespace"] == search.name:
+                item["status"]["hard"]["requests.cpu"] = "1"
+            yield item
 
     with monkeypatch.context() as patched:
         patched.setattr(api.Api, "objects", lagging)
-        patched.setattr(plant_module, "STUCK", 0.0)
+        patched.setattr(plant_module, "STUCK_SECONDS", 0.0)
         decide_until(plant, lambda: "has a quota that does not take effect" in caplog.text)
         assert ads.get("resourcequotas/camac-dra")["spec"]["hard"]["requests.cpu"] == "0"
     decide_until(plant, ads.held)
 
 
-def test_a_misspelled_namespace_and_an_unknown_resource_are_refused(teams: list[Team]) -> None:
+def test_misspelled_namespace_and_unknown_resource_are_rejected(teams: list[Team]) -> None:
     name = teams[0].name
     with pytest.raises(PlantError, match=f"got none named '{name}x'. Did you mean '{name}'"):
         KubernetesPlant("", problem([f"{name}x"], cpu=1.0), 0.0)
@@ -305,36 +312,36 @@ def test_a_misspelled_namespace_and_an_unknown_resource_are_refused(teams: list[
         KubernetesPlant("", problem([name], gpus=1.0), 0.0)
 
 
-def test_a_quantity_in_an_unknown_unit_is_refused() -> None:
+def test_quantity_with_an_unknown_unit_is_rejected() -> None:
     with pytest.raises(PlantError, match=r"a quantity of memory must look like .* got '2GB'"):
         Resources(["memory"]).amounts({"memory": "2GB"})
 
 
-def test_a_namespace_that_is_being_deleted_is_absent(teams: list[Team], start: Start, caplog) -> None:
+def test_terminating_namespace_is_treated_as_absent(teams: list[Team], start: Start, caplog) -> None:
     search, ads = teams
     plant = start(cpu=4.0)
     plant.check_writable()
     ads.delete()
-    plant.actuate(np.ones((2, 1)))  # it does not know yet
+    plant.actuate(np.ones((2, 1)))  # the plant has not seen the deletion yet
     search.run("replicasets", "web", 1, replicas=4)
     decide_until(plant, lambda: search.held() == cpu_quota(search) == 4.0)
     assert plant.observe().present.tolist() == [True, False]
     assert f"{ads.name!r} of {search.plane.url} is being deleted" in caplog.text
 
 
-def test_kueue_is_pointed_out(teams: list[Team], start: Start, caplog) -> None:
+def test_kueue_label_triggers_a_warning(teams: list[Team], start: Start, caplog) -> None:
     spec = {"suspend": True, "template": {"spec": pod_spec(1)}}
     teams[0].create("jobs", "job", spec, labels={"kueue.x-k8s.io/queue-name": "main"})
     start(cpu=4.0)
     assert "uses Kueue" in caplog.text
 
 
-def test_a_later_run_takes_over(teams: list[Team], start: Start) -> None:
+def test_later_run_takes_over_the_quotas(teams: list[Team], start: Start) -> None:
     first = start(cpu=4.0, memory=4.0)
     decide_until(first, teams[0].quota)
     second = start(cpu=4.0)
     decide_until(second, lambda: list(teams[0].quota()) == ["requests.cpu"])
-    with pytest.raises(PlantError, match="must be limited by one `deploy` only"):
+    with pytest.raises(PlantError, match="another `deploy` has taken over the namespace"):
         decide_until(first, lambda: False)
     first.close()
     assert teams[0].quota()
@@ -343,7 +350,7 @@ def test_a_later_run_takes_over(teams: list[Team], start: Start) -> None:
 
 
 @pytest.mark.parametrize("grant", [1.0, 3.0], ids=["lowering", "raising"])
-def test_a_decision_under_way_does_not_undo_a_takeover(teams, start: Start, monkeypatch, grant) -> None:
+def test_decision_in_progress_does_not_undo_a_takeover(teams, start: Start, monkeypatch, grant) -> None:
     search = teams[0]
     search.create("resourcequotas", "theirs", {"hard": {"pods": "0"}})
     eventually(lambda: search.quota("theirs"))
@@ -352,16 +359,16 @@ def test_a_decision_under_way_does_not_undo_a_takeover(teams, start: Start, monk
     eventually(lambda: first.apply(np.array([[2.0], [0.0]])) and cpu_quota(search) == 2.0)
     second = start(cpu=4.0)
     first.measure()
-    monkeypatch.setattr(plant_module, "FRESH", math.inf)
+    monkeypatch.setattr(plant_module, "MAX_SNAPSHOT_AGE", math.inf)
     second.actuate(np.array([[2.0], [0.0]]))
-    with pytest.raises(PlantError, match="must be limited by one `deploy` only"):
+    with pytest.raises(PlantError, match="another `deploy` has taken over the namespace"):
         first.actuate(np.array([[grant], [0.0]]))
     assert cores(search.get("resourcequotas/camac-dra")["spec"]["hard"]["requests.cpu"]) <= 2.0
     first.close()
     assert all(team.get("resourcequotas/camac-dra") for team in teams)
 
 
-def test_a_quota_that_was_left_behind_is_taken_over_where_no_other_fits(teams, start: Start) -> None:
+def test_leftover_quota_is_reused_when_no_new_quota_is_allowed(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
     search.create("resourcequotas", "theirs", {"hard": {"resourcequotas": "2"}})
@@ -370,7 +377,7 @@ def test_a_quota_that_was_left_behind_is_taken_over_where_no_other_fits(teams, s
 
 
 @pytest.mark.parametrize("then", ["clean", "deploy"])
-def test_quotas_that_the_first_release_left_are_removed(teams: list[Team], start: Start, then: str) -> None:
+def test_quotas_left_by_the_first_release_are_removed(teams: list[Team], start: Start, then: str) -> None:
     search, ads = teams
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0m"}})
     ads.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0m", "pods": "9"}})
@@ -385,9 +392,7 @@ def test_quotas_that_the_first_release_left_are_removed(teams: list[Team], start
     assert left[2:] == [None, {"hard": {"pods": "9"}}]
 
 
-def test_one_namespace_that_refuses_a_quota_keeps_all_unwritten(
-    teams: list[Team], tmp_path: Path, capsys
-) -> None:
+def test_no_quota_is_written_if_one_namespace_refuses_it(teams: list[Team], tmp_path: Path, capsys) -> None:
     search, ads = teams
     ads.create("resourcequotas", "theirs", {"hard": {"resourcequotas": "1"}})
     eventually(lambda: ads.quota("theirs"))
@@ -405,10 +410,10 @@ def test_one_namespace_that_refuses_a_quota_keeps_all_unwritten(
     assert search.limits() == []
 
 
-def test_the_manifests_command_runs_and_its_shadow_only_lists(
+def test_manifest_command_runs_in_shadow_mode_with_only_list_requests(
     kubernetes, teams, tmp_path: Path, monkeypatch
 ) -> None:
-    parts = {one["kind"]: one for one in yaml.safe_load_all(MANIFEST.read_text())}
+    parts = {item["kind"]: item for item in yaml.safe_load_all(MANIFEST.read_text())}
     config = yaml.safe_load(parts["ConfigMap"]["data"]["teams.yaml"])
     config["environment"]["agent_names"] = [team.name for team in teams]
     (tmp_path / "teams.yaml").write_text(yaml.safe_dump(config))
@@ -425,7 +430,7 @@ def test_the_manifests_command_runs_and_its_shadow_only_lists(
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_learning_agents_ask_at_a_high_price_only_when_a_job_is_due(teams, tmp_path: Path) -> None:
+def test_learning_agents_defer_a_job_until_its_deadline_at_a_high_price(teams, tmp_path: Path) -> None:
     config = shifting(tmp_path, [team.name for team in teams])
     with Experiment.start(config) as experiment:
         experiment.train()
@@ -438,11 +443,11 @@ def test_learning_agents_ask_at_a_high_price_only_when_a_job_is_due(teams, tmp_p
     options = ["--learn", "--quiet", "--steps", "25", "--json", str(tmp_path / "figures.json")]
     assert run.main(["deploy", *plant, *files, *options]) == 0
     granted = np.genfromtxt(tmp_path / "log" / "decisions.csv", delimiter=",", names=True)["granted"][::2]
-    assert granted[:6] == pytest.approx([0.0] * 5 + [1.0], abs=0.01)  # the patience is 6
+    assert granted[:6] == pytest.approx([0.0] * 5 + [1.0], abs=0.01)  # the deadline is 6 steps
     assert json.loads((tmp_path / "figures.json").read_text())["learning"]["updates"] == 2
 
 
-def test_the_judge_of_a_day_notices_what_must_not_happen() -> None:
+def test_auditor_detects_violations() -> None:
     def quota(role: str, cpu: int) -> dict[str, Any]:
         hard = {"requests.cpu": str(cpu)}
         return {"kind": "ResourceQuota", "metadata": {"namespace": role}, "status": {"hard": hard}}
@@ -453,24 +458,26 @@ def test_the_judge_of_a_day_notices_what_must_not_happen() -> None:
 
     changes = [quota(role, 2) for role in POD] + [pod(role, role, 2) for role in POD]
     changes += [pod("shop", "extra", 0.5), quota("lab", 3), pod("lab", "lab", 2, "Succeeded")]
-    events: list[Event] = [(n, float(n), "MODIFIED", one) for n, one in enumerate(changes)]
-    found = Auditor().replay(events, deciding=[(1.5, 99.0)])
-    assert found == Findings(pods=5, judged=5, takeovers=1, late=1, unsafe=1, miscounts=1, over=[(0.5, 2.0)])
+    events: list[Event] = [(n, float(n), "MODIFIED", item) for n, item in enumerate(changes)]
+    findings = Auditor().replay(events, deciding=[(1.5, 99.0)])
+    assert findings == Findings(
+        pods=5, judged=5, takeovers=1, late=1, unsafe=1, miscounts=1, over=[(0.5, 2.0)]
+    )
     for uid in ("extra", "shop"):
         gone = pod("shop", uid, 0.5) | {"status": {"conditions": [{"reason": "EvictionByEvictionAPI"}]}}
         events.append((len(events), 99.0, "DELETED", gone))
-    found = Auditor().replay(events)
-    assert (found.evicted, found.wronged) == (2, 1)
+    findings = Auditor().replay(events)
+    assert (findings.evicted, findings.wronged) == (2, 1)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("evict", [False, True], ids=["by default", "with eviction"])
-def test_a_short_day_in_which_deploy_is_killed_three_times(kubernetes, tmp_path: Path, evict: bool) -> None:
-    found = kubernetes_day(kubernetes, tmp_path, seed=0, decisions=6, evict=evict)
-    assert bool(found.eviction_requests) == evict
-    assert found.wronged == 0
-    assert found.takeovers >= 3
-    assert found.judged > 0
-    assert found.unsafe == 0
-    assert found.miscounts or not found.over, "only a miscount of Kubernetes lets a pod exceed the capacity"
-    assert found.held_at_zero <= 3
+def test_quotas_stay_safe_when_deploy_is_killed_three_times(kubernetes, tmp_path: Path, evict: bool) -> None:
+    findings = kubernetes_day(kubernetes, tmp_path, seed=0, decisions=6, evict=evict)
+    assert bool(findings.eviction_requests) == evict
+    assert findings.wronged == 0
+    assert findings.takeovers >= 3
+    assert findings.judged > 0
+    assert findings.unsafe == 0
+    assert findings.miscounts or not findings.over, "only a Kubernetes miscount may exceed the capacity"
+    assert findings.held_at_zero <= 3

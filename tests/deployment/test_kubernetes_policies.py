@@ -1,4 +1,4 @@
-"""The plant never loosens a real cluster's policies, and its manifests grant no more than they say."""
+"""The plant never loosens a real cluster's policies, and its manifests grant only the stated permissions."""
 
 from __future__ import annotations
 
@@ -39,20 +39,20 @@ def with_policy(kubernetes: ControlPlane, teams: list[Team]) -> Iterator[Team]:
 
 
 def test_pods_that_a_policy_or_a_scoped_quota_refused_stay_refused(with_policy, teams, start: Start) -> None:
-    def verdicts() -> list[list[bool]]:
+    def admissions() -> list[list[bool]]:
         requests = [{}, {"memory": "1Mi"}, {GPU: "1"}, {"cpu": "1"}]
-        return [[team.admits(pod_spec(each)) for each in requests] for team in teams]
+        return [[team.admits(pod_spec(amounts)) for amounts in requests] for team in teams]
 
     teams[1].create("resourcequotas", "theirs", {"hard": {"requests.cpu": "2"}, "scopes": ["NotTerminating"]})
     eventually(lambda: teams[1].quota("theirs"))
-    eventually(lambda: verdicts() == [[False, False, False, True]] * 2)
+    eventually(lambda: admissions() == [[False, False, False, True]] * 2)
     for team in teams:
         assert team.try_pod("first", 1)
     decide_until(start(cpu=8.0), lambda: all(2.0 <= cpu_quota(team) <= 8.0 for team in teams))
-    eventually(lambda: verdicts() == [[False, False, False, True]] * 2)
+    eventually(lambda: admissions() == [[False, False, False, True]] * 2)
 
 
-def test_pods_without_requests_are_announced_and_admitted_unchanged(teams, start: Start, caplog) -> None:
+def test_pods_without_requests_warn_and_are_admitted_unchanged(teams, start: Start, caplog) -> None:
     search = teams[0]
     assert search.try_pod("before", {})
     plant = start(cpu=4.0, memory=4.0)
@@ -90,14 +90,14 @@ def test_a_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capaciti
     ],
     ids=["only memory", "init container", "only a limit", "whole pod", "zero"],
 )
-def test_workloads_that_a_quota_would_refuse_stop_it_before_the_first_write(
+def test_workloads_that_a_quota_would_refuse_fail_before_the_first_write(
     teams, start: Start, spec, is_refused
 ) -> None:
     search, ads = teams
     plant = start(cpu=99.0)
     decide_until(plant, lambda: 1.0 <= cpu_quota(ads) <= 99.0)
     eventually(lambda: not ads.admits(pod_spec(100)))
-    eventually(lambda: ads.admits(spec) != is_refused)  # the server's own verdict under our quota
+    eventually(lambda: ads.admits(spec) != is_refused)  # the server's decision under the managed quota
     plant.close()
     eventually(lambda: search.create("pods", "old", spec, tolerate=(403,)))
     plant = start(cpu=99.0)
@@ -111,7 +111,7 @@ def test_workloads_that_a_quota_would_refuse_stop_it_before_the_first_write(
     decide_until(plant, lambda: search.quota() and search.admits(spec))
 
 
-def test_an_incomplete_workload_that_comes_later_is_pointed_out_and_blocks_no_restart(
+def test_later_workload_with_incomplete_requests_warns_and_allows_a_restart(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]
@@ -144,9 +144,7 @@ def test_the_default_requests_of_an_earlier_release_are_removed(with_policy, sta
 
 
 @pytest.mark.parametrize("left_behind", [False, True], ids=["stopped", "crashed"])
-def test_workloads_that_needed_the_default_requests_of_an_earlier_release_stop_it(
-    teams, start, left_behind
-) -> None:
+def test_workloads_that_relied_on_old_default_requests_fail_the_check(teams, start, left_behind) -> None:
     search = teams[0]
     search.create("limitranges", "camac-dra", ZERO_DEFAULTS)
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.memory": "1Gi"}})
@@ -160,7 +158,7 @@ def test_workloads_that_needed_the_default_requests_of_an_earlier_release_stop_i
         start(cpu=4.0, memory=4.0).check_writable()
 
 
-def test_an_inherited_quota_on_other_resources_does_not_excuse_incomplete_pods(teams, start: Start) -> None:
+def test_inherited_quota_on_other_resources_does_not_skip_the_amountscheck(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {f"requests.{GPU}": "1"}})
     search.create("pods", "old", BARE_INIT_CONTAINER, finalizers=["example.com/keep"])
@@ -172,7 +170,7 @@ def test_an_inherited_quota_on_other_resources_does_not_excuse_incomplete_pods(t
 
 
 @pytest.mark.parametrize("key", ["resourcequotas", "count/resourcequotas"])
-def test_room_for_only_one_of_two_quotas_is_noticed_before_the_first_write(teams, start: Start, key) -> None:
+def test_too_few_quota_slots_fail_before_the_first_write(teams, start: Start, key) -> None:
     search, ads = teams
     ads.create("resourcequotas", "theirs", {"hard": {key: "2"}})
     eventually(lambda: ads.get("resourcequotas/theirs")["status"].get("used") == {key: "1"})
@@ -181,7 +179,7 @@ def test_room_for_only_one_of_two_quotas_is_noticed_before_the_first_write(teams
     assert search.limits() == []
 
 
-def test_a_namespace_that_has_lost_its_quota_and_its_rights_does_not_hold_up_the_others(
+def test_namespace_without_quota_or_permissions_does_not_block_the_others(
     teams, start: Start, caplog
 ) -> None:
     search, ads = teams
@@ -199,10 +197,10 @@ def test_a_namespace_that_has_lost_its_quota_and_its_rights_does_not_hold_up_the
     decide_until(plant, ads.quota)
 
 
-def test_a_template_that_admission_completes_does_not_stop_it(teams, start: Start) -> None:
+def test_template_completed_by_admission_passes_the_amountscheck(teams, start: Start) -> None:
     search = teams[0]
     defaults = {"limits": [{"type": "Container", "defaultRequest": {"memory": "1Mi"}}]}
-    search.create("limitranges", "webhook", defaults)  # deleted below, so that only its pod shows it
+    search.create("limitranges", "webhook", defaults)  # deleted below, so only the pod shows its effect
     search.create("resourcequotas", "theirs", {"hard": {"requests.memory": "1Mi"}})
     eventually(lambda: search.quota("theirs") and not search.admits(pod_spec({"memory": "2Mi"})))
     search.run("replicasets", "web", 1, replicas=1)
@@ -212,7 +210,7 @@ def test_a_template_that_admission_completes_does_not_stop_it(teams, start: Star
     decide_until(start(cpu=4.0, memory=4.0), search.quota)
 
 
-def test_a_request_that_the_whole_pod_leaves_out_is_pointed_out(teams, start: Start, caplog) -> None:
+def test_missing_pod_level_amountstriggers_a_warning(teams, start: Start, caplog) -> None:
     search = teams[0]
     spec = {**pod_spec({}), "resources": {"requests": {"memory": "1Mi"}}}
     search.create("pods", "whole", spec)
@@ -221,7 +219,7 @@ def test_a_request_that_the_whole_pod_leaves_out_is_pointed_out(teams, start: St
     assert search.admits(spec)
 
 
-def test_a_limit_that_somebody_added_to_our_quota_still_binds_best_effort_pods(
+def test_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
     teams, start: Start, caplog
 ) -> None:
     search = teams[0]
@@ -241,9 +239,7 @@ def test_a_run_with_other_resources_replaces_both_quotas(teams, start: Start) ->
     assert "scopeSelector" not in quota["spec"]
 
 
-def test_the_overhead_of_a_best_effort_pod_is_charged_as_our_quota_charges_it(
-    kubernetes, teams, start
-) -> None:
+def test_pod_overhead_is_charged_like_the_managed_quota(kubernetes, teams, start) -> None:
     search = teams[0]
     runtime = {
         "metadata": {"name": search.name},
@@ -260,7 +256,7 @@ def test_the_overhead_of_a_best_effort_pod_is_charged_as_our_quota_charges_it(
     assert plant.measure().used[0, 0] == 1.25
 
 
-def test_a_namespace_that_loses_its_rights_while_it_is_deleted_does_not_fail_the_end(teams, start) -> None:
+def test_close_succeeds_when_a_terminating_namespace_has_lost_its_permissions(teams, start) -> None:
     search, ads = teams
     plant = start(cpu=4.0)
     decide_until(plant, lambda: search.quota() and ads.quota())
@@ -270,7 +266,7 @@ def test_a_namespace_that_loses_its_rights_while_it_is_deleted_does_not_fail_the
     assert search.limits() == []
 
 
-def test_the_manifests_grant_reading_everywhere_and_writing_only_where_they_are_applied(
+def test_manifests_grant_reads_everywhere_and_writes_only_where_applied(
     kubernetes: ControlPlane, teams
 ) -> None:
     def rights(namespace: str, account: str = ACCOUNT) -> set[tuple[str, str]]:
@@ -300,10 +296,10 @@ def test_the_manifests_grant_reading_everywhere_and_writing_only_where_they_are_
     eventually(lambda: own_rights(lab.name) == reading)
 
 
-def test_a_namespace_without_write_rights_keeps_all_unwritten(kubernetes, teams, start: Start) -> None:
+def test_no_quota_is_written_if_one_namespace_lacks_write_permission(kubernetes, teams, start: Start) -> None:
     teams.append(Team(kubernetes, "lab", rights=()))
     with pytest.raises(
-        PlantError, match=rf"{teams[2].name}.* cluster/kubernetes-quotas\.yaml lists the rights"
+        PlantError, match=rf"{teams[2].name}.* cluster/kubernetes-quotas\.yaml lists the required permissions"
     ):
         start(cpu=3.0).actuate(np.ones((3, 1)))
     assert not any(team.limits() for team in teams)

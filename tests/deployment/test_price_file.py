@@ -1,4 +1,4 @@
-"""The file of ``deploy --price``, on a virtual clock."""
+"""Tests for the ``deploy --price`` file, on a virtual clock."""
 
 from __future__ import annotations
 
@@ -21,20 +21,22 @@ BERLIN = TrainingClock(HOUR, 24.0, ZoneInfo("Europe/Berlin"))  # NOON is Monday,
 DAY = "time,price\n" + "".join(f"2024-07-01T{hour:02}:00:00,{hour - 15}\n" for hour in range(24))
 
 
-def written(path: Path, text: str, modified: float = NOON) -> str:
+def write_price_file(path: Path, text: str, modified: float = NOON) -> str:
     path.write_text(text)
     os.utime(path, (modified, modified))
     return str(path)
 
 
-def opened(folder: Path, text: str) -> PriceFile:
-    return PriceFile(written(folder / "price.csv", text), problem(gpu=1.0), BERLIN)
+def open_price_file(folder: Path, text: str) -> PriceFile:
+    return PriceFile(write_price_file(folder / "price.csv", text), problem(gpu=1.0), BERLIN)
 
 
-def test_a_plant_follows_its_file_through_every_fault(tmp_path: Path, caplog) -> None:
+def test_plant_keeps_the_last_good_price_through_file_faults(tmp_path: Path, caplog) -> None:
     path = tmp_path / "now.txt"
     plant = Service(traced(tmp_path), price=[9.0])
-    plant.set_price_source(PriceFile(written(path, "-0.25\n"), plant.env.config, plant.training_clock).read)
+    plant.set_price_source(
+        PriceFile(write_price_file(path, "-0.25\n"), plant.env.config, plant.training_clock).read
+    )
     seen = []
     for _ in range(5):
         plant.step()
@@ -52,7 +54,7 @@ def test_a_plant_follows_its_file_through_every_fault(tmp_path: Path, caplog) ->
         if text is None:
             path.unlink()
         else:
-            written(path, text, plant.now)
+            write_price_file(path, text, plant.now)
         plant.step()
         assert plant.shown_price == shown, text
     counts = {Fault.STALE: 2, Fault.UNREADABLE: 3, Fault.ABSURD: 1, Fault.MISSING: 1}
@@ -66,7 +68,7 @@ def test_a_plant_follows_its_file_through_every_fault(tmp_path: Path, caplog) ->
     [
         (DAY, 0.0, -1.0),
         (DAY, 1.5, 0.5),  # the mean over the step
-        (DAY, 9.5, 8.0),  # of its known part
+        (DAY, 9.5, 8.0),  # the mean over the part of the step that has prices
         (DAY.replace(":00,", ":00Z,"), 0.0, -3.0),
         (DAY.replace(":00,", ":00-07:00,"), 0.0, -10.0),
         ("time,price\n07:00,3\n22:00,1\n", 24 * 30 + 7.5, 2.0),
@@ -76,28 +78,28 @@ def test_a_plant_follows_its_file_through_every_fault(tmp_path: Path, caplog) ->
     ],
     ids=range(9),
 )
-def test_a_table_is_read_in_the_trainings_zone(tmp_path, table: str, hours: float, price: float) -> None:
-    assert opened(tmp_path, table).read(NOON + hours * HOUR).tolist() == [price]
+def test_table_is_read_in_the_training_time_zone(tmp_path, table: str, hours: float, price: float) -> None:
+    assert open_price_file(tmp_path, table).read(NOON + hours * HOUR).tolist() == [price]
 
 
 def test_yesterdays_prices_are_stale(tmp_path: Path) -> None:
-    reading = opened(tmp_path, DAY).read(NOON + 10 * HOUR)
+    reading = open_price_file(tmp_path, DAY).read(NOON + 10 * HOUR)
     assert reading.fault is Fault.STALE
     assert "2024-07-02 00:00 in Europe/Berlin" in reading.message
 
 
 def test_a_table_may_price_only_some_resources(tmp_path: Path) -> None:
-    path = written(tmp_path / "price.csv", "time,resource,price\n07:00,gpu,3\n22:00,gpu,1\n")
+    path = write_price_file(tmp_path / "price.csv", "time,resource,price\n07:00,gpu,3\n22:00,gpu,1\n")
     assert PriceFile(path, problem(cpu=1.0, gpu=1.0), BERLIN).read(NOON).tolist() == [0.0, 3.0]
 
 
 def test_an_unchanged_table_is_not_parsed_again(tmp_path: Path, monkeypatch) -> None:
-    prices = opened(tmp_path, DAY)
+    prices = open_price_file(tmp_path, DAY)
     monkeypatch.delattr(price_file, "read_prices")
     assert prices.read(NOON).tolist() == [-1.0]
 
 
-def test_a_half_written_archive_is_a_fault(tmp_path: Path) -> None:
+def test_half_written_archive_is_reported_as_unreadable(tmp_path: Path) -> None:
     path = tmp_path / "price.csv.gz"
     path.write_bytes(gzip.compress(DAY.encode()))
     prices = PriceFile(str(path), problem(gpu=1.0), BERLIN)
@@ -115,6 +117,6 @@ def test_a_half_written_archive_is_a_fault(tmp_path: Path) -> None:
         ("time,price a,price b\n07:00,3,4\n22:00,1,2\n", "keep only the time and the price"),
     ],
 )
-def test_an_unreadable_file_is_refused_at_the_start(tmp_path: Path, text: str, message: str) -> None:
+def test_unreadable_file_is_rejected_at_startup(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(ConfigurationError, match=f"--price: .*price.csv: .*{message}"):
-        opened(tmp_path, text)
+        open_price_file(tmp_path, text)

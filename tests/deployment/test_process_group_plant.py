@@ -1,4 +1,4 @@
-"""The example of a real plant: worker processes held to the CPU time that they are granted."""
+"""Tests for the example plant, which limits worker processes to their granted CPU time."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from experiments.process_group_plant import ProcessGroupPlant, cpu_seconds, exam
 pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")
 
 
-def test_workers_use_what_they_are_granted_and_no_more() -> None:
+def test_workers_use_no_more_cpu_than_their_grants() -> None:
     plant = ProcessGroupPlant(example_config(2, 0.5), interval=0.5, load=3.0)
     try:
-        plant.apply(np.zeros((2, 1)))  # they are up, and stopped
+        plant.apply(np.zeros((2, 1)))  # the workers have started and are paused
         before = [cpu_seconds(worker.pid) for worker in plant._workers]
         jobs = plant.finished_jobs
         grants = plant.allocate(np.array([[0.3], [0.0]]))
@@ -27,14 +27,14 @@ def test_workers_use_what_they_are_granted_and_no_more() -> None:
             steps += 1
         used = [cpu_seconds(worker.pid) - start for worker, start in zip(plant._workers, before, strict=True)]
         assert plant.finished_jobs[0] > jobs[0]
-        assert 0.0 < used[0] < 0.45 * steps  # some ticks of the clock more
+        assert 0.0 < used[0] < 0.45 * steps  # allows for a few extra clock ticks
         assert used[1] <= 0.05
     finally:
         plant.close()
     assert not any(worker.is_alive() for worker in plant._workers)
 
 
-def test_in_the_shadow_workers_run_as_they_like() -> None:
+def test_workers_are_not_stopped_in_shadow_mode() -> None:
     plant = ProcessGroupPlant(example_config(2, 0.5), interval=0.5, load=3.0)
     try:
         plant.watch()
@@ -48,6 +48,6 @@ def test_in_the_shadow_workers_run_as_they_like() -> None:
         plant.close()
 
 
-def test_an_unknown_problem_leaves_no_workers() -> None:
+def test_invalid_config_raises_a_value_error() -> None:
     with pytest.raises(ValueError, match="num_agents"):
         ProcessGroupPlant({"num_agents": 0})

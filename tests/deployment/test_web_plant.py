@@ -1,4 +1,4 @@
-"""A web service as a plant, and the HTTP client that it shares with the Kubernetes plant."""
+"""Tests for `WebPlant`, and for the HTTP client that it shares with the Kubernetes plant."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _no_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name)
 
 
-def test_a_web_service_is_read_and_set() -> None:
+def test_state_is_fetched_and_grants_are_posted() -> None:
     state: dict[str, Any] = {"demand": {"search": {"cpu": 3, "gpu": 1}}, "capacity": {"gpu": 2}}
     seen = []
 
@@ -51,7 +51,7 @@ def test_a_web_service_is_read_and_set() -> None:
         assert outcome.served.tolist() == [[3.0, 1.0], [0.0, 0.0]]
         assert plant.observe().askable.tolist() == [[0.0, 0.0], [1.0, 0.0]]
         state["demand"] = {"sales": {"cpu": 1}}
-        with pytest.raises(PlantError, match=r"demand must be of known agents .*, got 'sales'"):
+        with pytest.raises(PlantError, match=r"demand must name only known agents .*, got 'sales'"):
             plant.watch()
 
 
@@ -59,19 +59,22 @@ def test_a_web_service_is_read_and_set() -> None:
     ("state", "message"),
     [
         ({"demand": {"search": {"CPU": 3}}}, r"known resources \(cpu\), got 'CPU'"),
-        ({"demand": {}, "capacity": {"gpu": 3}}, r"capacity must be of known resources"),
+        ({"demand": {}, "capacity": {"gpu": 3}}, r"capacity must name only known resources"),
         ({"demand": {"search": {"cpu": 1e300}}}, r"measured demand must be at most 1e\+15, got 1e\+300"),
-        ({"demand": {"search": {"cpu": 10**400}}}, r"demand must hold numbers, got {'cpu': 1000"),
+        ({"demand": {"search": {"cpu": 10**400}}}, r"demand must contain only numbers, got {'cpu': 1000"),
         ({"demand": {"search": {"cpu": "nan"}}}, r"/state: demand must be zero or more, got {'cpu': 'nan'}"),
-        ({"demand": {"search": None}}, r"demand must be given by resources, got None"),
-        ({"demand": {}, "capacity": {"cpu": "all"}}, r"capacity must hold numbers, got {'cpu': 'all'}"),
-        ({"demand": {}, "capacity": 3}, r"capacity must be given by resources, got 3"),
-        ({"demand": {}, "used": ["search"]}, r"used must be given by agents, got \['search'\]"),
+        ({"demand": {"search": None}}, r"demand must be an object keyed by resources, got None"),
+        (
+            {"demand": {}, "capacity": {"cpu": "all"}},
+            r"capacity must contain only numbers, got {'cpu': 'all'}",
+        ),
+        ({"demand": {}, "capacity": 3}, r"capacity must be an object keyed by resources, got 3"),
+        ({"demand": {}, "used": ["search"]}, r"used must be an object keyed by agents, got \['search'\]"),
         (None, "must have 'demand' by agent and resource, got None"),
-        (b"<html>Please log in</html>", r"/state: must answer with JSON, got '<html>Please log in"),
+        (b"<html>Please log in</html>", r"/state: must respond with JSON, got '<html>Please log in"),
     ],
 )
-def test_a_state_that_makes_no_sense_is_refused(state: Any, message: str) -> None:
+def test_malformed_state_is_rejected(state: Any, message: str) -> None:
     with serving(lambda request: request.reply(state)) as url, pytest.raises(PlantError, match=message):
         WebPlant(url, problem(cpu=8.0), 0.0)
 
@@ -79,33 +82,35 @@ def test_a_state_that_makes_no_sense_is_refused(state: Any, message: str) -> Non
 @pytest.mark.parametrize(
     ("status", "headers", "message"),
     [
-        (302, {"Location": "/elsewhere"}, "must answer, got 302"),
-        (404, {}, "/state: must answer, got 404 Not Found"),
+        (302, {"Location": "/elsewhere"}, "must succeed, got 302"),
+        (404, {}, "/state: must succeed, got 404 Not Found"),
         (401, {}, "got 401 Unauthorized; check PLANT_TOKEN"),
         (200, {"Content_Length": "99"}, r"IncompleteRead\(14 bytes read, 85 more expected\)"),
     ],
 )
-def test_refusals_redirects_and_half_answers(status: int, headers: dict[str, str], message: str) -> None:
+def test_error_statuses_redirects_and_truncated_bodies_raise(
+    status: int, headers: dict[str, str], message: str
+) -> None:
     with serving(lambda request: request.reply(IDLE, status, **headers)) as url:
         with pytest.raises(PlantError, match=message):
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
-def test_an_answer_has_a_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(http_client, "MOST_BYTES", 10)
+def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 10)
     with serving(lambda request: request.reply(IDLE)) as url:
-        with pytest.raises(PlantError, match="must answer with at most 10 bytes"):
+        with pytest.raises(PlantError, match="must respond with at most 10 bytes"):
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
-def test_addresses_that_lead_nowhere() -> None:
+def test_invalid_or_unreachable_url_raises() -> None:
     with serving(print) as closed:
         pass
     for url, message in [
-        (closed, "/state: must answer with JSON, got ConnectionRefusedError"),
-        ("http://a b", "must answer with JSON, got (InvalidURL|LocationParseError)"),
+        (closed, "/state: must respond with JSON, got ConnectionRefusedError"),
+        ("http://a b", "must respond with JSON, got (InvalidURL|LocationParseError)"),
         ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1:port'"),
-        (closed.replace("//", "//me:secret@"), "^127.0.0.1: the address must have no user name"),
+        (closed.replace("//", "//me:secret@"), "^127.0.0.1: the URL must not include a user name"),
     ]:
         with pytest.raises(PlantError, match=message):
             WebPlant(url, problem(cpu=1.0), 0.0)
@@ -114,7 +119,7 @@ def test_addresses_that_lead_nowhere() -> None:
 @pytest.mark.parametrize(
     "start", [b"HTTP/1.0 200 OK\r\n\r\n", b"HTTP/1.0 200 OK\r\nSlow:"], ids=["body", "header"]
 )
-def test_a_trickle_of_bytes_is_no_answer(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
+def test_trickling_response_hits_the_deadline(monkeypatch: pytest.MonkeyPatch, start: bytes) -> None:
     def trickle(request: Request) -> None:
         request.wfile.write(start)
         while True:
@@ -122,11 +127,11 @@ def test_a_trickle_of_bytes_is_no_answer(monkeypatch: pytest.MonkeyPatch, start:
             time.sleep(0.05)
 
     monkeypatch.setattr(http_client, "TIMEOUT", 0.3)
-    with serving(trickle) as url, pytest.raises(PlantError, match=r"no whole answer within 0\.3 s"):
+    with serving(trickle) as url, pytest.raises(PlantError, match=r"no complete response within 0\.3 s"):
         WebPlant(url, problem(cpu=8.0), 0.0)
 
 
-def test_a_busy_service_is_asked_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_busy_service_is_retried_after_the_requested_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     statuses = [429, 503, 200]
     pauses = []
     monkeypatch.setattr(http_client, "time", SimpleNamespace(monotonic=lambda: 0.0, sleep=pauses.append))
@@ -147,9 +152,9 @@ def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> N
     assert len(seen) == 1
 
 
-def test_a_connection_that_the_server_has_closed_is_replaced() -> None:
+def test_connection_closed_by_the_server_is_replaced() -> None:
     def respond(request: Request) -> None:
-        request.protocol_version = "HTTP/1.1"  # promises to keep it open, and does not
+        request.protocol_version = "HTTP/1.1"  # implies keep-alive, but the server still closes
         request.reply({})
 
     with serving(respond) as url:
@@ -221,7 +226,7 @@ def test_close_does_not_disturb_requests_in_other_threads() -> None:
 def test_compressed_body_is_never_expanded(monkeypatch: pytest.MonkeyPatch) -> None:
     compressed = gzip.compress(b" " * 100_000)
     lines = []
-    monkeypatch.setattr(http_client, "MOST_BYTES", 1000)
+    monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 1000)
     with serving(lambda request: request.reply(compressed, Content_Encoding="gzip")) as url:
         with closing(HttpClient(url)) as client:
             assert client.request("GET", "/").body == compressed
@@ -243,7 +248,7 @@ def test_streamed_lines_are_delivered_as_they_arrive() -> None:
     assert lines == [b"first\n", b"second\n"]
 
 
-def test_the_token_goes_to_loopback_and_not_to_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loopback_requests_carry_the_token_and_bypass_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     proxied = []
     tokens = []
     with (
@@ -261,7 +266,7 @@ def test_the_token_goes_to_loopback_and_not_to_the_proxy(monkeypatch: pytest.Mon
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
-def test_a_proxy_gets_the_whole_address_and_its_own_login() -> None:
+def test_proxy_receives_the_absolute_url_and_proxy_credentials() -> None:
     seen = []
 
     def respond(request: Request) -> None:
@@ -289,7 +294,9 @@ def test_a_proxy_gets_the_whole_address_and_its_own_login() -> None:
         ("https://outside.example", "http://secure.example"),
     ],
 )
-def test_which_addresses_have_a_proxy(monkeypatch: pytest.MonkeyPatch, url: str, proxy: str) -> None:
+def test_proxy_is_chosen_from_the_environment_variables(
+    monkeypatch: pytest.MonkeyPatch, url: str, proxy: str
+) -> None:
     monkeypatch.setenv("http_proxy", "http://plain.example")
     monkeypatch.setenv("HTTPS_PROXY", "http://secure.example")
     monkeypatch.setenv("NO_PROXY", "inside.example, 10.0.0.0/8")
@@ -297,7 +304,7 @@ def test_which_addresses_have_a_proxy(monkeypatch: pytest.MonkeyPatch, url: str,
 
 
 @pytest.mark.parametrize(("price", "shown"), [(0.5, [0.5, 0.5]), ({"gpu": -2}, [0.0, -2.0])])
-def test_a_price_is_one_number_or_given_by_resource(price: Any, shown: list[float]) -> None:
+def test_price_can_be_one_number_or_per_resource(price: Any, shown: list[float]) -> None:
     with serving(lambda request: request.reply({**IDLE, "price": price})) as url:
         assert WebPlant(url, problem(cpu=8.0, gpu=4.0), 0.0).env.state.price.ravel().tolist() == shown
 
@@ -305,7 +312,7 @@ def test_a_price_is_one_number_or_given_by_resource(price: Any, shown: list[floa
 @pytest.mark.parametrize(
     "bad", ["low", True, {}, {"GPU": 1}, {"gpu": None}, [1], pytest.param(10**400, id="huge")]
 )
-def test_a_malformed_price_is_refused_at_the_start_and_counted_later(bad: Any) -> None:
+def test_malformed_price_raises_at_startup_and_is_counted_later(bad: Any) -> None:
     state = {**IDLE, "price": 0.5}
     with serving(lambda request: request.reply(state)) as url:
         plant = WebPlant(url, problem(gpu=4.0), 0.0)

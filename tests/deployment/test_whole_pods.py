@@ -1,4 +1,4 @@
-"""From grants to quotas in whole pods."""
+"""Tests for converting grants to quotas in whole pods."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, WaitingPo
 from camac_dra.deployment.plants.kubernetes.whole_pods import compute_quotas
 
 
-def space(held: object, *waiting: tuple[object, int]) -> Namespace:
-    """Return a namespace that holds so much, and waits for pods: their size, and how many."""
+def make_namespace(held: object, *waiting: tuple[object, int]) -> Namespace:
+    """Return a namespace with usage ``held`` and ``waiting`` pods, given as (size, count) pairs."""
     amounts = np.array(held, float, ndmin=1)
     pods = [WaitingPods(np.array(pod, float, ndmin=1), count, "controller") for pod, count in waiting]
-    largest = np.max([np.minimum(amounts, 10.0), *(one.pod for one in pods)], axis=0)
+    largest = np.max([np.minimum(amounts, 10.0), *(item.pod for item in pods)], axis=0)
     return Namespace("team", amounts, largest, np.full_like(amounts, UNLIMITED), "Active", pods)
 
 
@@ -28,40 +28,40 @@ def quotas(
 
 
 def test_grants_are_rounded_down_and_then_up_while_there_is_room() -> None:
-    assert quotas(70, [35, 35], space(10, (10, 9)), space(20, (10, 9))) == [40, 30]
+    assert quotas(70, [35, 35], make_namespace(10, (10, 9)), make_namespace(20, (10, 9))) == [40, 30]
 
 
-def test_a_namespace_above_its_grant_replaces_nothing_and_keeps_others_waiting() -> None:
-    assert quotas(40, [20, 20], space(30, (10, 9)), space(10, (10, 9))) == [20, 10]
+def test_namespace_above_its_grant_cannot_replace_pods_and_blocks_others() -> None:
+    assert quotas(40, [20, 20], make_namespace(30, (10, 9)), make_namespace(10, (10, 9))) == [20, 10]
 
 
-def test_room_that_agents_decline_is_not_forced_on_them() -> None:
-    assert quotas(90, [20], space(10, (10, 9))) == [20]
+def test_quota_stays_at_the_grant_when_capacity_is_spare() -> None:
+    assert quotas(90, [20], make_namespace(10, (10, 9))) == [20]
 
 
-def test_the_first_pod_needs_no_grant_but_keeps_to_the_configuration() -> None:
-    assert quotas(40, [40, 0], space(30, (10, 9)), space(0, (20, 1), (10, 1))) == [30, 10]
-    assert quotas(40, [0], space(0, (10, 1)), allowed=5) == [0]
+def test_first_pod_needs_no_grant_but_respects_the_agent_limit() -> None:
+    assert quotas(40, [40, 0], make_namespace(30, (10, 9)), make_namespace(0, (20, 1), (10, 1))) == [30, 10]
+    assert quotas(40, [0], make_namespace(0, (10, 1)), allowed=5) == [0]
 
 
-def test_room_is_saved_up_for_a_large_pod() -> None:
-    large = space(0, (40, 1))
-    above = space(40)
-    small = space(10, (10, 9))
+def test_capacity_is_reserved_for_a_large_pod() -> None:
+    large = make_namespace(0, (40, 1))
+    above = make_namespace(40)
+    small = make_namespace(10, (10, 9))
     assert quotas(80, [40, 25, 15], large, above, small) == [0, 25, 10]
 
 
-def test_spare_room_goes_to_silent_namespaces_in_turn() -> None:
-    namespaces = space(20), space(0), space(0)
+def test_spare_capacity_rotates_among_idle_namespaces() -> None:
+    namespaces = make_namespace(20), make_namespace(0), make_namespace(0)
     seen = np.array([quotas(70, [20, 0, 0], *namespaces, turn=turn) for turn in range(12)])
     assert seen.min(axis=0).tolist() == [30, 10, 10]
     assert seen.max(axis=0).tolist() == [50, 30, 30]
 
 
-def test_controllers_cannot_take_all_spare_room_without_a_grant() -> None:
-    namespaces = space(20), space(0), space(0)
-    for one in namespaces:
-        one.has_controllers = True
+def test_controllers_cannot_take_all_spare_capacity_without_a_grant() -> None:
+    namespaces = make_namespace(20), make_namespace(0), make_namespace(0)
+    for item in namespaces:
+        item.has_controllers = True
     seen = np.array([quotas(120, [20, 0, 0], *namespaces, turn=turn) for turn in range(12)])
     assert seen.max(axis=0).tolist() == [40, 40, 40]
 
@@ -73,26 +73,30 @@ teams = st.tuples(
 
 
 @given(st.lists(teams, min_size=1, max_size=4), amounts, st.integers(0, 5))
-def test_no_new_pod_can_exceed_a_capacity_and_nobody_is_shut_out(drawn, rack: list[int], turn: int) -> None:
-    namespaces = [space(held, *waiting) for held, _, waiting, _ in drawn]
+def test_quotas_never_exceed_a_capacity_or_starve_a_namespace(drawn, rack: list[int], turn: int) -> None:
+    namespaces = [make_namespace(held, *waiting) for held, _, waiting, _ in drawn]
     membership = np.array([[1] * len(drawn), [in_rack for *_, in_rack in drawn]], float)
     capacity = np.array([[10, 10], rack], float)
-    held = np.array([one.held for one in namespaces])
+    held = np.array([item.held for item in namespaces])
     grants = np.array([grant for _, grant, _, _ in drawn], float)
-    found = compute_quotas(grants, namespaces, Capacity(membership, capacity), np.full_like(held, UNLIMITED), turn)
-    assert (found >= 0.0).all()
-    for row, quota in enumerate(found):
-        worst = np.maximum(found, held)
+    result = compute_quotas(
+        grants, namespaces, Capacity(membership, capacity), np.full_like(held, UNLIMITED), turn
+    )
+    assert (result >= 0.0).all()
+    for row, quota in enumerate(result):
+        worst = np.maximum(result, held)
         worst[row] = quota
         assert ((membership @ worst <= capacity) | (quota == 0.0))[membership[:, row] > 0].all()
     free = capacity - membership @ held
     starving = [
-        (row, one.pod)
+        (row, item.pod)
         for row, team in enumerate(namespaces)
-        for one in team.waiting
-        if one.pod.any() and not team.held.any() and (one.pod <= free[membership[:, row] > 0].clip(0)).all()
+        for item in team.waiting
+        if item.pod.any() and not team.held.any() and (item.pod <= free[membership[:, row] > 0].clip(0)).all()
     ]
-    if starving:  # it goes first, unless another one that lacks a resource took the room
+    if starving:  # it is served first, unless another namespace that lacks a resource took the capacity
         assert any(
-            ((found[row] > 0.0) & (held[row] == 0.0)).any() for row, team in enumerate(namespaces) if team.waiting
+            ((result[row] > 0.0) & (held[row] == 0.0)).any()
+            for row, team in enumerate(namespaces)
+            if team.waiting
         )

@@ -1,4 +1,6 @@
-"""Real plants by name: ``--plant http://HOST/PATH``, ``cgroups:FOLDER`` or ``kubernetes:CONTEXT``."""
+"""Plants for real systems, selected by ``--plant http://HOST/PATH``, ``cgroups:FOLDER`` or
+``kubernetes:CONTEXT``.
+"""
 
 from __future__ import annotations
 
@@ -15,28 +17,28 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 PLANTS: Mapping[str, Callable[[str, EnvironmentConfig, float], MeasuredPlant]] = MappingProxyType(
     {
-        "http": lambda where, *rest: WebPlant(f"http:{where}", *rest),
-        "https": lambda where, *rest: WebPlant(f"https:{where}", *rest),
+        "http": lambda target, *rest: WebPlant(f"http:{target}", *rest),
+        "https": lambda target, *rest: WebPlant(f"https:{target}", *rest),
         "cgroups": CgroupPlant,
         "kubernetes": KubernetesPlant,
     }
 )
-"""By the word before the colon; each takes what follows it, the ``environment`` section, and seconds per
-step."""
+"""Plant factories by ``--plant`` prefix. Each takes the text after the colon, the ``environment`` section,
+and the interval in seconds."""
 
 
 def clean(plant: str) -> list[str]:
-    """Remove the limits that any `deploy` has left on a plant; return the groups or namespaces that had some.
+    """Remove the limits left by any `deploy`, and return the groups or namespaces that were cleaned.
 
     Raises:
-        ConfigurationError: ``plant`` is neither ``cgroups:FOLDER`` nor ``kubernetes:CONTEXT``, cannot be
-            reached, or refuses.
+        ConfigurationError: ``plant`` is neither ``cgroups:FOLDER`` nor ``kubernetes:CONTEXT``, is
+            unreachable, or rejects the change.
     """
-    kind, colon, where = plant.partition(":")
+    kind, colon, target = plant.partition(":")
     if not colon or kind not in ("cgroups", "kubernetes"):
         raise ConfigurationError(f"--plant: must be cgroups:FOLDER or kubernetes:CONTEXT, got {plant!r}")
     try:
-        return cgroups.clean(where) if kind == "cgroups" else limits.clean(where)
+        return cgroups.clean(target) if kind == "cgroups" else limits.clean(target)
     except PlantError as error:
         raise ConfigurationError(f"--plant: {error}") from None
 

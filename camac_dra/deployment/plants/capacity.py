@@ -1,4 +1,4 @@
-"""How far a limit may rise while others still hold more than they were granted.
+"""Raises limits without exceeding a capacity, even while other agents hold more than their grants.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -15,24 +15,24 @@ UNLIMITED = 1e30  # stands for "no limit": infinity would turn sums over groups 
 
 @dataclass(frozen=True, slots=True)
 class Capacity:
-    """What groups of agents may hold together."""
+    """The shared capacity of each group of agents."""
 
     membership: np.ndarray  # (K, N) 0/1
-    amounts: np.ndarray  # (K, R) infinite where a group does not bind
+    amounts: np.ndarray  # (K, R) infinite if the group does not limit the resource
 
     def ceiling(self, agent: int, taken: np.ndarray) -> np.ndarray:
-        """Return the most (R,) that an agent may hold if all others hold what is ``taken`` (N, R)."""
+        """Return an agent's largest feasible amount (R,), given the others' amounts in ``taken`` (N, R)."""
         groups = self.membership[:, agent] > 0
         others = self.membership[groups].astype(float)  # (K', N)
         others[:, agent] = 0.0
         return (self.amounts[groups] - others @ taken).min(axis=0, initial=UNLIMITED).clip(0.0)
 
-    def raised(
+    def raise_limits(
         self, limits: np.ndarray, targets: np.ndarray, taken: np.ndarray, order: Iterable[int]
     ) -> np.ndarray:
-        """Return ``limits`` raised towards ``targets`` as far as there is room, agent by agent in ``order``.
+        """Return ``limits`` raised towards ``targets`` as far as capacity allows, in the agent ``order``.
 
-        ``taken`` is what each agent holds or is already allowed to take. All arrays are (N, R).
+        ``taken`` is the amount that each agent holds or is already allowed to take. All arrays are (N, R).
         """
         limits = limits.copy()
         taken = taken.copy()

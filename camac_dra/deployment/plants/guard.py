@@ -1,4 +1,4 @@
-"""A small process that removes a plant's limits if this process dies without doing so."""
+"""A watchdog process that removes a plant's limits if the main process dies without removing them."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from camac_dra.deployment.plants import guard_process
 from camac_dra.deployment.plants.guard_process import RETRY_SECONDS
 from camac_dra.utils.errors import PlantError
 
-_TIMEOUT = 10.0  # seconds that the guard may take to start or to end
+_TIMEOUT = 10.0  # seconds for the guard to start or exit
 
 # Ctrl-C and a closing terminal must not reach the guard.
 if sys.platform == "win32":
-    _DETACHED: dict[str, Any] = {"creationflags": subprocess.CREATE_NO_WINDOW}  # a hidden console of its own
+    _DETACHED: dict[str, Any] = {"creationflags": subprocess.CREATE_NO_WINDOW}  # a separate, hidden console
 else:
     _DETACHED: dict[str, Any] = {"start_new_session": True}
 
 
 class Guard:
-    """Calls ``undo(*arguments)`` in another process once this one has ended, unless `finish` did so first.
+    """Calls ``undo(*arguments)`` in a child process when this process exits, unless `finish` ran first.
 
-    ``undo`` must be a module's function that is safe to repeat, and its arguments must fit JSON.
+    ``undo`` must be an idempotent module-level function, and its arguments must be JSON-serializable.
     """
 
     def __init__(self, undo: Callable[..., object], *arguments: Any) -> None:
-        """Return once the guard ignores signals; raise `PlantError` if it does not start."""
+        """Start the guard and wait until it ignores signals. Raise `PlantError` if it fails to start."""
         self._undo = undo
         self._arguments = arguments
         try:
             self._process = subprocess.Popen(
-                # -P: import from where this process does, not from the script's folder.
+                # -P: use this process's import path, without the script's folder.
                 [sys.executable, "-P", guard_process.__file__],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
@@ -47,11 +47,11 @@ class Guard:
             self._send([undo.__module__, undo.__name__, arguments])
         except OSError as error:
             raise PlantError(
-                f"the guard that removes limits after a crash must start, got: {error}"
+                f"could not start the guard process that removes limits after a crash: {error}"
             ) from None
 
     def finish(self) -> None:
-        """Call ``undo`` here and end the guard. If that raises `PlantError`, the guard takes over."""
+        """Call ``undo`` in this process and stop the guard. On `PlantError`, the guard keeps retrying."""
         try:
             self._undo(*self._arguments)
         except PlantError as error:
@@ -60,10 +60,10 @@ class Guard:
                 f"{error}. Limits are still set: a background process keeps trying to remove them for "
                 f"{RETRY_SECONDS / 60:g} minutes; after that, run `clean` with the same --plant"
             ) from None
-        self._end()
+        self._stop()
 
     def _wait_until_ready(self) -> None:
-        """Raise `OSError` if the guard ends or stays silent."""
+        """Raise `OSError` if the guard exits or does not report that it is ready in time."""
         assert self._process.stdout is not None
         watchdog = threading.Timer(_TIMEOUT, self._process.kill)  # Windows cannot select on a pipe
         watchdog.start()
@@ -72,14 +72,14 @@ class Guard:
         finally:
             watchdog.cancel()
         if not ready:
-            self._end()
-            raise OSError(f"{sys.executable} ended, or gave no sign of life within {_TIMEOUT:g} s")
+            self._stop()
+            raise OSError(f"{sys.executable} exited, or did not respond within {_TIMEOUT:g} s")
 
     def _send(self, job: list[Any]) -> None:
         assert self._process.stdin is not None
         self._process.stdin.write(f"{json.dumps(job)}\n".encode())
         self._process.stdin.flush()
 
-    def _end(self) -> None:
+    def _stop(self) -> None:
         self._process.kill()
         self._process.communicate(timeout=_TIMEOUT)

@@ -1,7 +1,7 @@
-"""The program that `Guard` starts. It is run by path, and loads only the standard library while it waits.
+"""The script that `Guard` starts. It is run by path, and imports only the standard library while it waits.
 
-It prints an empty line when it is ready, reads its job as a line of JSON, and does the job when its input
-closes. The system closes that pipe however the parent ends.
+It prints an empty line when it is ready, reads its job as a line of JSON, and runs the job when stdin
+closes. The operating system closes that pipe no matter how the parent exits.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _IGNORED = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGBREAK")  # systemd sig
 
 
 def main() -> None:
-    """Report that the guard is ready, wait for the parent to end, and do the job."""
+    """Signal readiness, wait for the parent to exit, and run the cleanup job."""
     _outlive_parent()
     print(flush=True)  # noqa: T201
     with open(os.devnull, "wb") as null:
@@ -31,7 +31,7 @@ def main() -> None:
 
 
 def _outlive_parent() -> None:
-    """Survive the signals that end the parent; on Linux also ``killall -9 python``, by another name."""
+    """Ignore termination signals. On Linux, also rename the process to survive ``killall -9 python``."""
     for name in _IGNORED:
         if hasattr(signal, name):
             signal.signal(getattr(signal, name), signal.SIG_IGN)
@@ -41,7 +41,7 @@ def _outlive_parent() -> None:
 
 
 def _retry(module: str, name: str, arguments: list[Any]) -> None:
-    """Call a module's function, and retry on errors for up to `RETRY_SECONDS` seconds."""
+    """Call a module-level function, retrying on `PlantError` for up to `RETRY_SECONDS`."""
     from camac_dra.utils.errors import PlantError
 
     undo = getattr(import_module(module), name)

@@ -60,40 +60,46 @@ class HttpResponse:
     retry_after: float  # seconds; 0 without the header
 
     def json(self) -> Any:
-        """Return the body, ``{}`` if it is empty; raise `PlantError` if it is not JSON."""
+        """Return the parsed body, or ``{}`` if it is empty. Raise `PlantError` if it is not JSON."""
         try:
             return json.loads(self.body or b"{}")
         except (ValueError, RecursionError):
             start = self.body[:60].decode(errors="replace")
-            raise PlantError(f"{self.url}: must answer with JSON, got {start!r}") from None
+            raise PlantError(f"{self.url}: must respond with JSON, got {start!r}") from None
 
 
 class HttpClient:
-    """Requests to one server, over connections that are kept open. Threads may share it."""
+    """A thread-safe client for one server, with keep-alive connections."""
 
     def __init__(
         self, url: str, tls: ssl.SSLContext | None = None, server_name: str = "", proxy: str = ""
     ) -> None:
-        """Prepare requests to paths below ``url``; raise `PlantError` if it is not an HTTP address.
+        """Create a client for paths below ``url``. Raise `PlantError` if it is not an HTTP or HTTPS URL.
 
         Args:
-            tls: for https; None: trust the system's authorities.
-            server_name: expected in the certificate; empty: the host of ``url``.
-            proxy: address of an HTTP proxy; empty: as `find_proxy` says.
+            tls: the context for HTTPS. By default, the system's certificate authorities are trusted.
+            server_name: the name expected in the certificate. Defaults to the host of ``url``.
+            proxy: the URL of an HTTP proxy. Defaults to the result of `find_proxy`.
         """
         self.url = url.rstrip("/")
         self._target = _parse_url(self.url, "the address")
         if self._target.username is not None:
-            raise PlantError(f"{self._target.hostname}: the address must have no user name; set PLANT_TOKEN")
+            raise PlantError(
+                f"{self._target.hostname}: the URL must not include a user name; set PLANT_TOKEN"
+            )
         self._tls = (tls or ssl.create_default_context()) if self._target.scheme == "https" else None
         self._server_name = server_name or self._target.hostname
         proxy = proxy or find_proxy(self.url)
-        self._proxy = _parse_url(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
+        self._proxy = (
+            _parse_url(proxy if "://" in proxy else f"http://{proxy}", "the proxy") if proxy else None
+        )
         if self._proxy is not None and self._proxy.scheme != "http":
             raise PlantError(f"the proxy for {self.url} must start with http://, got {self._proxy.scheme}://")
         self._pool: HTTPConnectionPool | None = None  # created on first use
         self._pool_lock = threading.Lock()
-        self._backoff: tuple[float, HttpResponse] | None = None  # the last Retry-After: its end and its response
+        self._backoff: tuple[float, HttpResponse] | None = (
+            None  # the last Retry-After: its end and its response
+        )
 
     def request(
         self,
@@ -101,10 +107,10 @@ class HttpClient:
         path: str,
         body: Any = None,
         token: str = "",
-        kind: str = "application/json",
+        content_type: str = "application/json",
         on_line: Callable[[bytes], None] | None = None,
     ) -> HttpResponse:
-        """Send a request and return the response, whatever its status. The request must be idempotent.
+        """Send a request and return the response, even an error. The request must be idempotent.
 
         The statuses in `RETRY` are retried. Nothing is sent while a Retry-After is in force: the call waits,
         or returns the response that set it if the wait would outlast the deadline. A connection error is
@@ -116,7 +122,7 @@ class HttpClient:
         Raises:
             PlantError: no complete response arrived within `TIMEOUT` seconds and `MAX_RESPONSE_BYTES`.
         """
-        headers = {"Content-Type": kind, "Accept": "application/json", "User-Agent": "camac-dra"}
+        headers = {"Content-Type": content_type, "Accept": "application/json", "User-Agent": "camac-dra"}
         if not (token.isascii() and token.isprintable()):  # http.client would quote it in its error
             raise PlantError(f"{self.url}: the token must be one line of ASCII characters")
         if token:
@@ -165,7 +171,7 @@ class HttpClient:
             cause = _root_cause(error)
             via = f" through the proxy {self._proxy.hostname}" if self._proxy else ""
             raise PlantError(
-                f"{self._display_url(request.path)}: must answer with JSON{via}, "
+                f"{self._display_url(request.path)}: must respond with JSON{via}, "
                 f"got {type(cause).__name__}: {cause}"
             ) from None
 
@@ -179,7 +185,7 @@ class HttpClient:
                     request.on_line(line)
             body = response.read(MAX_RESPONSE_BYTES + 1)
             if len(body) > MAX_RESPONSE_BYTES:
-                raise PlantError(f"{url}: must answer with at most {MAX_RESPONSE_BYTES} bytes")
+                raise PlantError(f"{url}: must respond with at most {MAX_RESPONSE_BYTES} bytes")
             response.read(1)  # urllib3 detects a truncated body only on the read after the last byte
         retry_after = _parse_retry_after(response.headers.get("Retry-After", ""))
         return HttpResponse(url, response.status, response.reason or "", body, retry_after)
@@ -267,7 +273,7 @@ class _Attempt:
             return
         self._timer.cancel()
         if self._expired or (error is not None and isinstance(_root_cause(error), TimeoutError)):
-            raise TimeoutError(f"no whole answer within {TIMEOUT:g} s")
+            raise TimeoutError(f"no complete response within {TIMEOUT:g} s")
 
 
 class _Connection(HTTPConnection):
@@ -318,9 +324,9 @@ def plant_token() -> str:
 
 
 def find_proxy(url: str) -> str:
-    """Return the environment's proxy for ``url``, or an empty string.
+    """Return the proxy that the environment variables set for ``url``, or an empty string.
 
-    Loopback never has one, nor has what NO_PROXY lists: hosts, domains, or networks such as 10.0.0.0/8.
+    Loopback addresses bypass the proxy, as do the hosts, domains and networks (10.0.0.0/8) in NO_PROXY.
     """
     target = urlsplit(url)
     proxies = getproxies()
@@ -328,18 +334,18 @@ def find_proxy(url: str) -> str:
     if host.rpartition(".")[2] == "localhost" or proxy_bypass(target.netloc):
         return ""
     for network in ("127.0.0.0/8", "::1", "::ffff:127.0.0.0/104", *proxies.get("no", "").split(",")):
-        with contextlib.suppress(ValueError):  # one of the two is a name
+        with contextlib.suppress(ValueError):  # the host or the entry is a name, not an IP address
             if ipaddress.ip_address(host) in ipaddress.ip_network(network.strip(), strict=False):
                 return ""
     return proxies.get(target.scheme, "")
 
 
-def _parse_url(url: str, what: str) -> SplitResult:
+def _parse_url(url: str, label: str) -> SplitResult:
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
         if parts.scheme in ("http", "https") and parts.hostname and parts.port != 0:
             return parts
-    raise PlantError(f"{what} must look like http://HOST:PORT/PATH, got {url.rpartition('@')[2]!r}")
+    raise PlantError(f"{label} must look like http://HOST:PORT/PATH, got {url.rpartition('@')[2]!r}")
 
 
 def _url_host(url: SplitResult) -> str:

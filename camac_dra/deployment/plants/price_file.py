@@ -1,4 +1,4 @@
-"""The file of ``deploy --price``: one number, or a table of time and price. It is reread when it changes.
+"""Reads the ``deploy --price`` file: one number, or a table of times and prices. Changes are picked up.
 
 Axes: R resources.
 """
@@ -17,18 +17,18 @@ from camac_dra.tables.prices.reading import PriceOptions, PriceSeries, PriceTabl
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-STALE_STEPS = 3  # of the training, after which a number that was not rewritten is out of date
-_DEFAULT_STEP = 3600.0  # seconds, if the training's step is unknown
+STALE_STEPS = 3  # training steps after which a number that has not been rewritten is stale
+_DEFAULT_STEP = 3600.0  # seconds, if the step length in training is unknown
 _NUMBER_BYTES = 256  # a longer file is a table
-_MONDAY = 4 * 86_400.0  # the first one of 1970: weekly tariffs begin on a Monday
+_MONDAY = 4 * 86_400.0  # the first Monday of 1970; weekly tariffs begin on a Monday
 _RENAME_HINT = "To avoid half-written files, write a new one and rename it"
 
 
 class PriceFile:
     """A `PriceSource` that reads a file.
 
-    A table gives the mean price of the coming step, as in training. Times without an offset from UTC are in
-    the training's zone. A tariff without dates repeats; dated prices never do, since old ones are stale.
+    A table yields the mean price over the next step, as in training. Times without a UTC offset are in the
+    time zone used in training. A tariff without dates repeats. Dated prices never repeat: they go stale.
     """
 
     def __init__(self, path: str, problem: EnvironmentConfig, training: TrainingClock) -> None:
@@ -45,7 +45,7 @@ class PriceFile:
             raise ConfigurationError(self._content.message)
 
     def read(self, now: float) -> np.ndarray | NoPrice:
-        """Return the price (R,) at a Unix time, or the reason why there is none."""
+        """Return the price (R,) at a Unix time, or the reason why no price is available."""
         self._refresh()
         content = self._content
         if isinstance(content, NoPrice):
@@ -55,8 +55,8 @@ class PriceFile:
         if (age := now - self._modified) > self._max_age:
             return self._fault(
                 Fault.STALE,
-                f"must be rewritten at least every {self._max_age / 60:g} min, even with the same number, "
-                f"got a file that is {age / 60:.0f} min old: check the job that writes it",
+                f"must be rewritten at least every {self._max_age / 60:g} min, even with the same price, "
+                f"got a file that is {age / 60:.0f} min old. Check the job that writes it",
             )
         return np.full(self._problem.num_resources, content)
 
@@ -70,14 +70,15 @@ class PriceFile:
             if price is None:
                 return self._fault(
                     Fault.STALE,
-                    f"must have a price for now, {local:%Y-%m-%d %H:%M} in {self._training.zone_name}, got "
-                    "none: add current rows, and write their offset from UTC if they are in another zone",
+                    f"has no price for the current time, {local:%Y-%m-%d %H:%M} in "
+                    f"{self._training.zone_name}. Add current rows, with a UTC offset if they are in another "
+                    "time zone",
                 )
             prices |= dict.fromkeys(series.resources, price)
         return np.array(list(prices.values()))
 
     def _refresh(self) -> None:
-        """Read the file again if it has changed."""
+        """Reload the file if it has changed."""
         try:
             status = self._path.stat()
             version = (status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns)
@@ -104,11 +105,11 @@ class PriceFile:
             number = math.nan
         if math.isfinite(number):
             return number
-        rule = f"must hold one number such as 0.21, or a table of time and price, got {text[:40]!r}"
+        rule = f"must contain one number such as 0.21, or a table of time and price, got {text[:40]!r}"
         return self._fault(Fault.UNREADABLE, f"{rule}. {_RENAME_HINT}")
 
     def _parse_table(self) -> PriceTable | NoPrice:
-        """Return the file's table, which must have dates or times of day."""
+        """Parse the file as a price table, which must have dates or times of day."""
         try:
             table = read_prices(PriceOptions(str(self._path)), self._problem.resource_ids)
         except Exception as error:  # noqa: BLE001 - a half-written archive or workbook can raise anything
@@ -127,7 +128,7 @@ class PriceFile:
 
 
 def _mean_price(series: PriceSeries, time: float, seconds: float, cycle: float | None) -> float | None:
-    """Return the mean of the known prices in the ``seconds`` from ``time``; None if ``time`` has no price."""
+    """Return the mean known price over ``seconds`` starting at ``time``, or None if ``time`` has no price."""
     begins = np.array([[time]])
     if cycle is not None:  # a price or the step may reach into the next cycle
         begins = (begins - _MONDAY) % cycle + cycle * np.array([[-1.0], [0.0], [1.0]])

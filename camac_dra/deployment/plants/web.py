@@ -1,15 +1,14 @@
-"""A plant behind a web service: it is read with ``GET URL/state`` and set with ``POST URL/grants``, both
-JSON.
+"""A plant behind a JSON web service, read with ``GET URL/state`` and controlled with ``POST URL/grants``.
 
-The state has amounts by agent and resource, in the units of ``resource_limits``::
+The state lists amounts by agent and resource, in the units of ``resource_limits``::
 
-    {"demand": {"team_a": {"cpu": 3.5, "gpu": 1}, ...},    # what is pending now; left out: 0
-     "used": {...},                                        # since the last GET, for --shadow; optional
-     "capacity": {"cpu": 400, "gpu": 40},                  # of the pool now; optional
-     "price": 0.21}                                        # now, or by resource: {"gpu": 0.21}; optional
+    {"demand": {"team_a": {"cpu": 3.5, "gpu": 1}, ...},    # pending demand; missing entries are 0
+     "used": {...},                                        # usage since the last GET, for --shadow; optional
+     "capacity": {"cpu": 400, "gpu": 40},                  # current pool capacity; optional
+     "price": 0.21}                                        # one price, or {"gpu": 0.21}; optional
 
-Grants look like ``{"grants": {"team_a": {"cpu": 3.5, "gpu": 1}, ...}}`` and hold until the next ones. The
-service must accept the same grants twice. The environment variable PLANT_TOKEN is sent as a bearer token.
+Grants look like ``{"grants": {"team_a": {"cpu": 3.5, "gpu": 1}, ...}}`` and apply until they are replaced.
+The service must tolerate duplicate grants. The environment variable PLANT_TOKEN is sent as a bearer token.
 """
 
 from __future__ import annotations
@@ -28,10 +27,10 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class WebPlant(MeasuredPlant):
-    """Somebody else's service as a plant; this module's docstring says what it has to answer."""
+    """A plant backed by an external web service. The module docstring describes the protocol."""
 
     def __init__(self, url: str, config: EnvironmentConfig, interval: float) -> None:
-        """Take the first measurement from ``url``; decide every ``interval`` seconds."""
+        """Take the first measurement from ``url``. Each step lasts ``interval`` seconds."""
         self._client = HttpClient(url)
         self._url = self._client.url
         self._agents = config.agent_ids
@@ -42,7 +41,7 @@ class WebPlant(MeasuredPlant):
         self._started = True
 
     def measure(self) -> Measurement:
-        """Read the state."""
+        """Fetch the service's current state."""
         state = self._request("GET", "/state")
         if not isinstance(state, Mapping) or not isinstance(state.get("demand"), Mapping):
             raise PlantError(
@@ -53,16 +52,16 @@ class WebPlant(MeasuredPlant):
         pool = None
         if capacity is not None:
             pool = self.env.constraints.capacity.copy()  # (K, R)
-            pool[0] = self._row("capacity", capacity, pool[0])
+            pool[0] = self._parse_row("capacity", capacity, pool[0])
         return Measurement(
-            self._amounts("demand", state["demand"]),
-            used=None if used is None else self._amounts("used", used),
+            self._parse_amounts("demand", state["demand"]),
+            used=None if used is None else self._parse_amounts("used", used),
             capacity=pool,
-            price=self._price(state.get("price")),
+            price=self._parse_price(state.get("price")),
         )
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Send the grants."""
+        """Post the grants to the service."""
         by_agent = {
             agent: dict(zip(self._resources, row, strict=True))
             for agent, row in zip(self._agents, grants.tolist(), strict=True)
@@ -70,54 +69,56 @@ class WebPlant(MeasuredPlant):
         self._request("POST", "/grants", {"grants": by_agent})
 
     def _request(self, method: str, path: str, body: Any = None) -> Any:
-        """Return the service's answer; raise `PlantError` unless it is a success."""
+        """Send a request and return the parsed body of a GET. Raise `PlantError` unless the status is 2xx."""
         with closing(self._client):  # an open connection would block a single-threaded service
-            answer = self._client.request(method, path, body, plant_token())
-        if not 200 <= answer.status < 300:
-            hint = "; check PLANT_TOKEN" if answer.status in (401, 403) else ""
-            raise PlantError(f"{answer.url}: must answer, got {answer.status} {answer.reason}{hint}")
-        # Any reply acknowledges grants, except a page: that is a proxy's login form, or the wrong service.
-        return answer.json() if method == "GET" or answer.body.lstrip().startswith(b"<") else None
+            response = self._client.request(method, path, body, plant_token())
+        if not 200 <= response.status < 300:
+            hint = "; check PLANT_TOKEN" if response.status in (401, 403) else ""
+            raise PlantError(f"{response.url}: must succeed, got {response.status} {response.reason}{hint}")
+        # Any reply acknowledges grants, except HTML, which indicates a login page or the wrong service.
+        return response.json() if method == "GET" or response.body.lstrip().startswith(b"<") else None
 
-    def _price(self, given: Any) -> np.ndarray | None:
-        """Return the price (R,); a malformed one raises `PlantError` at the start, and is NaN later."""
-        if given is None:
+    def _parse_price(self, value: Any) -> np.ndarray | None:
+        """Return the price (R,). A malformed price raises `PlantError` at startup, and becomes NaN later."""
+        if value is None:
             return None
-        by_resource = given if isinstance(given, Mapping) else dict.fromkeys(self._resources, given)
-        known = by_resource and set(by_resource) <= set(self._resources)
-        if known and not any(isinstance(price, bool) for price in by_resource.values()):
+        by_resource = value if isinstance(value, Mapping) else dict.fromkeys(self._resources, value)
+        has_valid_names = by_resource and set(by_resource) <= set(self._resources)
+        if has_valid_names and not any(isinstance(price, bool) for price in by_resource.values()):
             with suppress(OverflowError, TypeError, ValueError):
                 return np.array([float(by_resource.get(name, self._base_price)) for name in self._resources])
         if self._started:
             return np.full(len(self._resources), np.nan)
         raise PlantError(
-            f"{self._url}/state: price must be a number, or numbers by resource "
-            f"({', '.join(self._resources[:5])}), got {given!r:.80}"
+            f"{self._url}/state: price must be a number, or an object of numbers keyed by resource "
+            f"({', '.join(self._resources[:5])}), got {value!r:.80}"
         )
 
-    def _amounts(self, what: str, given: Mapping[str, Any]) -> np.ndarray:
-        """Return amounts (N, R) that are given by agent and resource."""
-        self._check_names(what, "agents", given, self._agents)
-        nothing = np.zeros(len(self._resources))
-        return np.array([self._row(what, given.get(agent, {}), nothing) for agent in self._agents])
+    def _parse_amounts(self, key: str, value: Mapping[str, Any]) -> np.ndarray:
+        """Convert a mapping by agent and resource to an array (N, R)."""
+        self._check_names(key, "agents", value, self._agents)
+        no_demand = np.zeros(len(self._resources))
+        return np.array([self._parse_row(key, value.get(agent, {}), no_demand) for agent in self._agents])
 
-    def _row(self, what: str, given: Any, usual: np.ndarray) -> list[float]:
-        """Return amounts (R,) that are given by resource, and the ``usual`` ones (R,) of those left out."""
-        self._check_names(what, "resources", given, self._resources)
+    def _parse_row(self, key: str, value: Any, defaults: np.ndarray) -> list[float]:
+        """Convert a mapping by resource to a list (R,), taking missing entries from ``defaults`` (R,)."""
+        self._check_names(key, "resources", value, self._resources)
         try:
-            row = [float(given.get(name, u)) for name, u in zip(self._resources, usual, strict=True)]
+            row = [float(value.get(name, u)) for name, u in zip(self._resources, defaults, strict=True)]
         except (OverflowError, TypeError, ValueError):
-            raise PlantError(f"{self._url}/state: {what} must hold numbers, got {given!r:.80}") from None
+            raise PlantError(
+                f"{self._url}/state: {key} must contain only numbers, got {value!r:.80}"
+            ) from None
         if not all(amount >= 0.0 for amount in row):
-            raise PlantError(f"{self._url}/state: {what} must be zero or more, got {given!r:.80}")
+            raise PlantError(f"{self._url}/state: {key} must be zero or more, got {value!r:.80}")
         return row
 
-    def _check_names(self, what: str, kind: str, given: Any, known: Sequence[str]) -> None:
-        """Raise `PlantError` for an unknown name: a misspelled one would count as no demand."""
-        if not isinstance(given, Mapping):
-            raise PlantError(f"{self._url}/state: {what} must be given by {kind}, got {given!r:.80}")
-        if strangers := [name for name in given if name not in known]:
+    def _check_names(self, key: str, kind: str, value: Any, valid_names: Sequence[str]) -> None:
+        """Raise `PlantError` for an unknown name, since a typo would otherwise count as zero demand."""
+        if not isinstance(value, Mapping):
+            raise PlantError(f"{self._url}/state: {key} must be an object keyed by {kind}, got {value!r:.80}")
+        if unknown := [name for name in value if name not in valid_names]:
             raise PlantError(
-                f"{self._url}/state: {what} must be of known {kind} ({', '.join(known[:5])}), got "
-                f"{strangers[0]!r}.{did_you_mean(str(strangers[0]), known)}"
+                f"{self._url}/state: {key} must name only known {kind} ({', '.join(valid_names[:5])}), got "
+                f"{unknown[0]!r}.{did_you_mean(str(unknown[0]), valid_names)}"
             )

@@ -1,4 +1,4 @@
-"""Requests to a Kubernetes API server."""
+"""A minimal client for the Kubernetes API."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from camac_dra.utils.errors import PlantError
 
 Item = TypeVar("Item")
 Result = TypeVar("Result")
-Object = dict[str, Any]  # as the API returns it
+Object = dict[str, Any]  # a Kubernetes object, parsed from JSON
 
-PAGE = 500  # objects
+PAGE = 500  # objects per page of a list
 LIST_SECONDS = 120.0  # for all pages of a list
-WATCH_SECONDS = 5  # of one watch: within a request's deadline, so that a dead connection is noticed
-PARALLEL = 8  # requests at a time
+WATCH_SECONDS = 5  # per watch; below the request deadline, so that a dead connection is noticed
+PARALLEL = 8  # concurrent requests
 GROUPS = {
     **dict.fromkeys(("replicasets", "statefulsets", "daemonsets"), "/apis/apps/v1"),
     "jobs": "/apis/batch/v1",
@@ -34,42 +34,42 @@ class ForbiddenError(PlantError):
 
 
 class ExpiredError(PlantError):
-    """The API server no longer has the changes since a version (status 410)."""
+    """The requested resource version is too old to watch from (status 410)."""
 
 
 _ERRORS: dict[int, type[PlantError]] = {403: ForbiddenError, 410: ExpiredError}
 
 
 def path_of(kind: str, namespace: str = "", name: str = "") -> str:
-    """Return the path of all objects of a kind, such as ``pods``, of those in a namespace, or of one."""
+    """Return the API path for a kind such as ``pods``, optionally narrowed to a namespace and a name."""
     parts = [GROUPS.get(kind, "/api/v1"), namespace and f"namespaces/{namespace}", kind, name]
     return "/".join(filter(None, parts))
 
 
 def in_parallel(work: Callable[[Item], Result], items: Iterable[Item]) -> list[Result]:
-    """Return ``work(item)`` for each item. After an error no more are started, and none is left running."""
+    """Return ``work(item)`` for each item. On an error, cancel queued calls and wait for running ones."""
     with ThreadPoolExecutor(PARALLEL) as pool:
         return list(pool.map(work, items))
 
 
 class Api:
-    """One cluster. Threads may share it.
+    """A thread-safe client for one cluster.
 
     Attributes:
-        url: of the API server.
-        where: opens the same cluster again.
+        url: the URL of the API server.
+        target: a string that opens the same cluster when passed to `Api`.
     """
 
-    def __init__(self, where: str) -> None:
-        """Log in as `login` does; nothing is sent yet."""
-        self._login = login(where)
+    def __init__(self, target: str) -> None:
+        """Load the credentials for ``target`` (see `login`). No request is sent yet."""
+        self._login = login(target)
         self.url = self._login.client.url
-        self.where = self._login.where
+        self.target = self._login.target
 
     def request(
         self, method: str, path: str, body: Any = None, tolerate: tuple[int, ...] = ()
     ) -> Object | None:
-        """Return the answer, or None for a status in ``tolerate``. PATCH is a merge patch.
+        """Return the response object, or None for a status in ``tolerate``. PATCH is a merge patch.
 
         Writes to a namespace that is being deleted return None too.
 
@@ -79,10 +79,10 @@ class Api:
         response = self._send(method, path, body, tolerate)
         if response is None:
             return None
-        found = response.json()
-        if not isinstance(found, dict) or "metadata" not in found:
-            raise PlantError(f"{response.url}: must answer as a Kubernetes API does, got {found!r:.80}")
-        return found
+        result = response.json()
+        if not isinstance(result, dict) or "metadata" not in result:
+            raise PlantError(f"{response.url}: must respond like a Kubernetes API, got {result!r:.80}")
+        return result
 
     def objects(self, kind: str, fields: str = "", tolerate: tuple[int, ...] = ()) -> Iterator[Object]:
         """Yield the objects of a kind in all namespaces that match the selector ``fields``, page by page."""
@@ -96,17 +96,17 @@ class Api:
             query["continue"] = page["metadata"].get("continue")
             if not query["continue"]:
                 return
-        raise PlantError(f"{self.url}{path_of(kind)}: the list must end within {LIST_SECONDS:g} s")
+        raise PlantError(f"{self.url}{path_of(kind)}: listing must finish within {LIST_SECONDS:g} s")
 
     def version(self, kind: str) -> str:
-        """Return the current version of all objects of a kind, for `watch`."""
+        """Return the current resource version of a kind's list, as a starting point for `watch`."""
         return (self.request("GET", f"{path_of(kind)}?limit=1") or {})["metadata"]["resourceVersion"]
 
-    def watch(self, kind: str, fields: str, since: str, note: Callable[[str, Object], None]) -> None:
-        """For `WATCH_SECONDS`, call ``note(change, object)`` on every change after the version ``since``.
+    def watch(self, kind: str, fields: str, since: str, on_event: Callable[[str, Object], None]) -> None:
+        """Call ``on_event(type, object)`` for each change after the version ``since``, for `WATCH_SECONDS`.
 
-        A change is ADDED, MODIFIED, DELETED (also: no longer matches ``fields``), or a BOOKMARK, whose object
-        has only a version.
+        The type is ADDED, MODIFIED, DELETED or BOOKMARK. DELETED also covers an object that no longer matches
+        ``fields``. The object of a BOOKMARK has only a version.
 
         Raises:
             ExpiredError: ``since`` is too old.
@@ -118,22 +118,20 @@ class Api:
             if event["type"] == "ERROR":
                 error = _ERRORS.get(event["object"]["code"], PlantError)
                 raise error(
-                    f"{self.url}{path_of(kind)}: must be watched, got {event['object']['message']!s:.400}"
+                    f"{self.url}{path_of(kind)}: the watch failed: {event['object']['message']!s:.400}"
                 )
-            note(event["type"], event["object"])
+            on_event(event["type"], event["object"])
 
         query = {"fieldSelector": fields, "resourceVersion": since, "timeoutSeconds": WATCH_SECONDS}
         self._send("GET", f"{path_of(kind)}?watch=1&allowWatchBookmarks=1&{urlencode(query)}", on_line=read)
 
     @contextlib.contextmanager
     def parsing_responses(self) -> Iterator[None]:
-        """Turn errors from answers of an unexpected shape into `PlantError`."""
+        """Convert errors caused by malformed responses into `PlantError`."""
         try:
             yield
         except (LookupError, TypeError, AttributeError, ValueError) as error:
-            raise PlantError(
-                f"{self.url}: must answer as a Kubernetes API does, got {error!r:.120}"
-            ) from error
+            raise PlantError(f"{self.url}: must respond like a Kubernetes API, got {error!r:.120}") from error
 
     def close(self) -> None:
         """Close idle connections."""
@@ -147,15 +145,18 @@ class Api:
         tolerate: tuple[int, ...] = (),
         on_line: Callable[[bytes], None] | None = None,
     ) -> HttpResponse | None:
-        """Return a successful answer; otherwise as `request`."""
-        kind = "application/merge-patch+json" if method == "PATCH" else "application/json"
-        send = partial(self._login.client.request, method, path, body, kind=kind, on_line=on_line)
+        """Return the raw response on success. Failures are handled as in `request`."""
+        content_type = "application/merge-patch+json" if method == "PATCH" else "application/json"
+        client = self._login.client
+        send = partial(client.request, method, path, body, content_type=content_type, on_line=on_line)
         response = send(self._login.token())
         if response.status == 401:
             self._login.expire()
-        if response.status in (401, 409) and response.status not in tolerate:  # a new token, or a conflict
+        if response.status in (401, 409) and response.status not in tolerate:  # stale token or conflict
             response = send(self._login.token())
-        if response.status in tolerate or (response.status == 403 and b"NamespaceTerminating" in response.body):
+        if response.status in tolerate or (
+            response.status == 403 and b"NamespaceTerminating" in response.body
+        ):
             return None
         if not 200 <= response.status < 300:
             error = _ERRORS.get(response.status, PlantError)
@@ -163,21 +164,21 @@ class Api:
         return response
 
     def _format_failure(self, response: HttpResponse) -> str:
-        """Return the status, the server's explanation, and what to do about it."""
-        said = f"{response.status} {response.reason}"
+        """Format a failed response: its status, the server's explanation, and the remedy."""
+        message = f"{response.status} {response.reason}"
         if response.status == 401:
-            return f"{said}: the credentials of {self._login.source} are wrong or have expired"
+            return f"{message}: the credentials of {self._login.source} are wrong or have expired"
         with contextlib.suppress(PlantError, LookupError, TypeError):
-            said += f": {response.json()['message']!s:.400}"
-        if response.status == 403 and " cannot " in said:
-            return f"{said}. {_manifest_for(said)} lists the rights that are needed"
-        return said
+            message += f": {response.json()['message']!s:.400}"
+        if response.status == 403 and " cannot " in message:
+            return f"{message}. {_manifest_for(message)} lists the required permissions"
+        return message
 
 
-def _manifest_for(refusal: str) -> str:
-    """Return the file with the right that RBAC's ``refusal`` names."""
-    if "pods/eviction" in refusal:
+def _manifest_for(denial: str) -> str:
+    """Return the manifest that grants the permission named in an RBAC ``denial`` message."""
+    if "pods/eviction" in denial:
         return "cluster/kubernetes-eviction.yaml"
-    if " cannot list " in refusal or " cannot watch " in refusal:
+    if " cannot list " in denial or " cannot watch " in denial:
         return "cluster/kubernetes-plant.yaml"
     return "cluster/kubernetes-quotas.yaml"

@@ -1,4 +1,4 @@
-"""Pods that quotas do not limit, or treat differently from the way their owners intend."""
+"""Detects pods that quotas do not limit, or that quotas treat differently than their owners expect."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ from camac_dra.deployment.plants.kubernetes.api import Object
 from camac_dra.deployment.plants.kubernetes.workloads import (
     Resources,
     containers_of,
-    has_condition,
-    is_out_of_scope,
     declared_requests,
     declares_compute,
+    has_condition,
+    is_out_of_scope,
 )
 
-ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/plants.md, Requests)"
+ADD_REQUESTS = "Add the requests, or a LimitRange with a defaultRequest (docs/kubernetes.md, Requests)"
 
 
 class BlindSpot(Enum):
-    """A kind of such pods; the value completes a warning that begins with "Pods"."""
+    """A kind of pod that quotas handle poorly. The value completes a warning that begins with "Pods"."""
 
     UNLIMITED = f"request no {{compute}}, so quotas do not limit their use of it. {ADD_REQUESTS}"
     INCOMPLETE = (
@@ -33,21 +33,21 @@ class BlindSpot(Enum):
         "take devices through resource claims (DRA), which are neither counted nor limited. Subtract such "
         "devices from environment.resource_limits"
     )
-    GATED = "have scheduling gates. They use nothing yet, but no other namespace gets the room they request"
-    UNSCHEDULABLE = "fit on no node. They use nothing yet, but no other namespace gets the room they request"
+    GATED = "have scheduling gates. They are not running, but their requests still take up capacity"
+    UNSCHEDULABLE = "fit on no node. They are not running, but their requests still take up capacity"
     PRIORITY = (
-        "have a priority class, which quotas ignore. A pod that finds no room in its quota is not created, "
+        "have a priority class, which quotas ignore. A pod that does not fit in its quota is not created, "
         "so it cannot preempt others: leave urgent services out of environment.agent_names"
     )
 
     def warning(self, resources: Resources) -> str:
-        """Return the value with the names of the problem's resources."""
+        """Return the warning text with the problem's resource names filled in."""
         compute = resources.compute
         return self.value.format(compute=" or no ".join(compute), all_compute=" and ".join(compute))
 
 
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
-    """Yield the blind spots of a pod or a template, apart from those of `request_gaps`."""
+    """Yield the blind spots of a pod or pod template, except those that `request_gaps` reports."""
     spec = pod["spec"]
     if resources.compute and is_out_of_scope(pod) and declares_compute(spec, {}):
         yield BlindSpot.MISCLASSIFIED
@@ -62,22 +62,26 @@ def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
 
 
 def request_gaps(spec: Object, required: Collection[str], defaults: Mapping[str, str]) -> Iterator[BlindSpot]:
-    """Yield the effect of missing requests on a new pod with this ``spec``.
+    """Yield the blind spot, if any, that missing requests cause for a new pod with this ``spec``.
 
     Args:
-        required: the resources that our quota requires every container to request.
+        required: the resources that the managed quota requires every container to request.
         defaults: the requests that the namespace's LimitRanges fill in.
     """
-    whole = declared_requests(spec)
-    requests = [{**defaults, **declared_requests(one)} for one in containers_of(spec)]
+    pod_requests = declared_requests(spec)
+    requests = [{**defaults, **declared_requests(container)} for container in containers_of(spec)]
     running = requests[: len(spec["containers"])]  # without init containers
     must_be_complete = "resources" not in spec and declares_compute(spec, defaults)
-    if must_be_complete and any(name not in each for each in requests for name in required):
+    if must_be_complete and any(name not in declared for declared in requests for name in required):
         yield BlindSpot.INCOMPLETE
-    elif any({**each, **whole}.get(name, "0") == "0" for each in running for name in required):
+    elif any({**declared, **pod_requests}.get(name, "0") == "0" for declared in running for name in required):
         yield BlindSpot.UNLIMITED
 
 
 def has_all_requests(spec: Object, required: Collection[str]) -> bool:
     """Return whether every container requests more than 0 of each resource in ``required``."""
-    return all(declared_requests(one).get(name, "0") != "0" for one in containers_of(spec) for name in required)
+    return all(
+        declared_requests(container).get(name, "0") != "0"
+        for container in containers_of(spec)
+        for name in required
+    )

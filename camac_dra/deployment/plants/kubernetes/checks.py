@@ -1,4 +1,4 @@
-"""Errors and warnings about a cluster. A warning is logged when its cause appears, not at every step."""
+"""Cluster checks and warnings. A warning is logged when its cause first appears, not at every step."""
 
 from __future__ import annotations
 
@@ -27,16 +27,16 @@ class ClusterWarnings:
     """
 
     def __init__(self, url: str, resources: Resources, capacities: Mapping[str, float]) -> None:
-        """Take the ``capacities`` by their names and in their units in the configuration."""
+        """Create the checker. ``capacities`` uses the resource names and units of the configuration."""
         self._url = url
         self._resources = resources
         self._capacities = capacities
-        self._warned: set[tuple[BlindSpot, str]] = set()  # with the namespace
+        self._warned: set[tuple[BlindSpot, str]] = set()  # pairs of blind spot and namespace
         self._shortages: set[tuple[str, str]] = set()  # in the last snapshot: resource and cause
         self.incidents: Counter[str] = Counter()
 
     def check(self, snapshot: Snapshot) -> None:
-        """Log the warnings that are new, one for all namespaces with the same blind spot."""
+        """Log new warnings. Namespaces with the same blind spot share one warning."""
         for spot in BlindSpot:
             self._check_blind_spot(spot, snapshot.namespaces)
         self._check_usage(snapshot.namespaces)
@@ -44,9 +44,13 @@ class ClusterWarnings:
             self._check_supply(snapshot.supply)
 
     def _check_blind_spot(self, spot: BlindSpot, namespaces: Sequence[Namespace]) -> None:
-        new = [one for one in namespaces if spot in one.blind_spots and (spot, one.name) not in self._warned]
+        new = [
+            namespace
+            for namespace in namespaces
+            if spot in namespace.blind_spots and (spot, namespace.name) not in self._warned
+        ]
         if new:
-            self._warned |= {(spot, one.name) for one in new}
+            self._warned |= {(spot, namespace.name) for namespace in new}
             _log.warning("Pods in %s %s", _with_examples(new, spot), spot.warning(self._resources))
 
     def _check_usage(self, namespaces: Sequence[Namespace]) -> None:
@@ -57,8 +61,8 @@ class ClusterWarnings:
             incident = f"pods held more {name} than the capacity"
             if incident not in self.incidents:
                 _log.warning(
-                    "Pods hold %g of %s, and its capacity is %g. They keep it, and quotas admit no more "
-                    "of it until enough of them have ended",
+                    "Pods hold %g of %s, but its capacity is %g. They keep running, and quotas reject new "
+                    "requests for this resource until enough pods have ended",
                     amount,
                     name,
                     capacity,
@@ -66,7 +70,7 @@ class ClusterWarnings:
             self.incidents[incident] += 1
 
     def _check_supply(self, supply: Supply) -> None:
-        """Warn about capacities that the nodes do not offer. A cluster can grow, so this is no error."""
+        """Warn if the nodes offer less than a capacity. This is not an error, because a cluster can grow."""
         shortages = {}
         for column, (name, capacity) in enumerate(self._capacities.items()):
             scale = self._resources.scale[column]
@@ -90,66 +94,91 @@ class ClusterWarnings:
 
 
 def check_start(url: str, snapshot: Snapshot) -> None:
-    """Raise `PlantError` for a missing namespace, and warn about the limits of other runs."""
+    """Raise `PlantError` for a missing namespace, and warn about limits set by other runs."""
     if missing := [namespace.name for namespace in snapshot.namespaces if namespace.phase == "missing"]:
         raise PlantError(
             f"{url}: must have a namespace for each of environment.agent_names, got none named "
             f"{missing[0]!r}.{did_you_mean(missing[0], snapshot.all_names)}"
         )
-    if found := [namespace.name for namespace in snapshot.namespaces if namespace.quota or namespace.has_old_limit_range]:
+    if limited := [
+        namespace.name
+        for namespace in snapshot.namespaces
+        if namespace.quota or namespace.has_old_limit_range
+    ]:
         say_once(
-            f"Another `deploy` has set limits in {_format_namespaces(found)}; without --shadow, this one takes over"
+            f"Another `deploy` has set limits in {_format_namespaces(limited)}; "
+            "this run takes them over unless --shadow is set"
         )
-    if snapshot.strays:
-        say_once(f"Another `deploy` has set limits in {_format_namespaces(snapshot.strays)}; if it is gone, run `clean`")
+    if snapshot.stray_namespaces:
+        say_once(
+            f"Another `deploy` has set limits in {_format_namespaces(snapshot.stray_namespaces)}; "
+            "if it is no longer running, run `clean`"
+        )
 
 
 def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resources) -> None:
-    """Say which pods our quotas will refuse; raise `PlantError` if a namespace depends on such pods now."""
+    """Warn about pods that managed quotas will reject. Raise `PlantError` if a namespace has such pods."""
     required = " and ".join(resources.compute)
-    # Where the quota of an earlier run refuses them already, stopping would only freeze that quota.
-    changing = [one for one in namespaces if one.has_old_limit_range or not _limits_compute(one, resources)]
-    if harmed := [one for one in changing if BlindSpot.INCOMPLETE in one.blind_spots]:
+    # If an earlier run's quota already rejects such pods, stopping would only leave that quota frozen.
+    changing = [
+        namespace
+        for namespace in namespaces
+        if namespace.has_old_limit_range or not _limits_compute(namespace, resources)
+    ]
+    if affected := [namespace for namespace in changing if BlindSpot.INCOMPLETE in namespace.blind_spots]:
         raise PlantError(
-            f"{url}: every container must request {required}, or quotas refuse new pods like those in "
-            f"{_with_examples(harmed, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
+            f"{url}: every container must request {required}, or quotas will refuse new pods like those in "
+            f"{_with_examples(affected, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
         )
-    stricter = [one.name for one in namespaces if {*resources.compute} - {*one.defaults, *one.binding_quotas}]
+    stricter = [
+        namespace.name
+        for namespace in namespaces
+        if {*resources.compute} - {*namespace.defaults, *namespace.binding_quotas}
+    ]
     if stricter:
         say_once(
-            f"In {_format_namespaces(stricter)}, quotas will refuse a pod that requests any cpu or memory unless each "
-            f"of its containers requests {required}"
+            f"In {_format_namespaces(stricter)}, quotas will refuse a pod that requests any cpu or memory "
+            f"unless each of its containers requests {required}"
         )
-    shared = [one.name for one in namespaces if any(map(has_other_limits, one.quota.objects.values()))]
+    shared = [
+        namespace.name
+        for namespace in namespaces
+        if any(map(has_other_limits, namespace.quota.objects.values()))
+    ]
     if shared and required:
         say_once(
-            f"In {_format_namespaces(shared)}, the quota {NAME} has limits that `deploy` did not set, so it may "
-            "refuse pods without any requests too: move those limits into a quota of your own"
+            f"In {_format_namespaces(shared)}, the quota {NAME} has limits that `deploy` did not set, so it "
+            "may also refuse pods without any requests. Move those limits to a separate quota"
         )
 
 
 def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stuck: bool) -> None:
-    """Warn about whatever keeps a namespace from its grant; ``stuck``: our quota does not take effect."""
-    where = f"The namespace {namespace.name!r} of {url}"
+    """Warn if a namespace cannot use its grant. ``stuck`` means that its quota is not taking effect."""
+    subject = f"The namespace {namespace.name!r} of {url}"
     if not namespace.active:
-        say_once(f"{where} is being deleted or is gone: its agent is treated as absent")
+        say_once(f"{subject} is being deleted or no longer exists: its agent is treated as absent")
     if namespace.has_kueue:
-        say_once(f"{where} uses Kueue, which admits work that quotas then refuse: leave it out")
+        say_once(
+            f"{subject} uses Kueue, which admits work that quotas then refuse: "
+            "remove it from environment.agent_names"
+        )
     if stuck:
-        say_once(f"{where} has a quota that does not take effect: is kube-controller-manager running?")
+        say_once(f"{subject} has a quota that does not take effect: is kube-controller-manager running?")
     for column in np.flatnonzero(namespace.wanted > np.maximum(namespace.external_limit, namespace.held)):
         name = resources.names[column]
-        say_once(f"{where} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
+        say_once(f"{subject} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
 
 
 def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
-    """Return whether our quota already limits the problem's cpu and memory."""
+    """Return whether the managed quota already limits the problem's cpu and memory."""
     return all(f"requests.{name}" in namespace.quota.hard("spec") for name in resources.compute)
 
 
 def _with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
-    """Return the namespaces' names, each with an object that has the blind spot."""
-    return _format_namespaces([f"{namespace.name} (such as {namespace.blind_spots[spot]})" for namespace in namespaces])
+    """Format the namespace names, each with an example object that has the blind spot."""
+    return _format_namespaces(
+        [f"{namespace.name} (such as {namespace.blind_spots[spot]})" for namespace in namespaces]
+    )
 
 
 def _format_namespaces(names: list[str]) -> str:

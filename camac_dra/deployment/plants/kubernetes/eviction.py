@@ -1,4 +1,4 @@
-"""Evicts pods that Kubernetes admitted above a quota, if the operator has asked for that."""
+"""Evicts pods that Kubernetes admitted above a quota, if the operator has enabled eviction."""
 
 from __future__ import annotations
 
@@ -14,19 +14,17 @@ from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
 
 MAX_POD_AGE = 10.0  # seconds: an older pod is never evicted
-MAX_EVICTIONS = 5  # per namespace and minute: more suggest that we count differently from Kubernetes
+MAX_EVICTIONS = 5  # per namespace and minute: more would suggest that the plant itself is miscounting
 
 
 class Evictor:
-    """Evicts through the Eviction API, within limits that bound the harm of a wrong count."""
+    """Evicts pods through the Eviction API. Age and rate limits bound the damage of a wrong count."""
 
     def __init__(self, api: Api, enabled: bool) -> None:
-        """Send nothing yet; unless it is ``enabled``, it objects to every eviction."""
+        """Create the evictor without sending a request. Unless ``enabled``, it keeps every pod."""
         self._api = api
         self._enabled = enabled
-        self._times = defaultdict[str, deque[float]](
-            partial(deque, maxlen=MAX_EVICTIONS)
-        )  # of the last evictions
+        self._eviction_times = defaultdict[str, deque[float]](partial(deque, maxlen=MAX_EVICTIONS))
 
     def dry_run(self, namespaces: Sequence[Namespace]) -> None:
         """Try an eviction in each namespace as a dry run; raise `PlantError` if one is forbidden."""
@@ -39,22 +37,25 @@ class Evictor:
         )
 
     def reason_to_keep(self, namespace: Namespace, meta: Object) -> str:
-        """Return the reason that the pod with this metadata must stay, or an empty string."""
+        """Return the reason not to evict the pod with this metadata, or an empty string."""
         if not self._enabled:
             return "eviction is off (see --evict)"
         if namespace.eviction_disabled:
             return "its namespace has opted out of eviction"
         if (age := time.time() - parse_timestamp(meta["creationTimestamp"])) > MAX_POD_AGE:
-            return f"by this machine's clock it is already {age:.0f} s old"
-        if sum(time.monotonic() - when < 60.0 for when in self._times[namespace.name]) == MAX_EVICTIONS:
+            return f"it is already {age:.0f} s old according to this machine's clock"
+        if (
+            sum(time.monotonic() - when < 60.0 for when in self._eviction_times[namespace.name])
+            == MAX_EVICTIONS
+        ):
             return f"{MAX_EVICTIONS} pods of its namespace were evicted in the last minute"
         return ""
 
     def evict(self, meta: Object) -> bool:
-        """Evict the pod with this metadata; return False if it is gone already."""
+        """Evict the pod with this metadata. Return False if it no longer exists."""
         if self._request(meta) is None:
             return False
-        self._times[meta["namespace"]].append(time.monotonic())
+        self._eviction_times[meta["namespace"]].append(time.monotonic())
         return True
 
     def _dry_run(self, namespace: Namespace) -> None:

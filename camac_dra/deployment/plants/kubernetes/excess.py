@@ -1,8 +1,8 @@
-"""Finds the pods that a quota should have refused.
+"""Detects pods that a quota should have refused.
 
 Kubernetes recounts a quota whenever it changes or a pod ends. A recount misses pods that are being created,
-and their room is then given out twice (kubernetes/kubernetes#123434). No order of writes prevents that, so
-new pods are checked again as they appear, within moments and normally before their containers start.
+so their share of the quota is handed out twice (kubernetes/kubernetes#123434). No order of writes prevents
+this race, so new pods are checked again as soon as they appear, normally before their containers start.
 
 Amounts are in the units of `Resources.to_base_units`. Axes: N namespaces, R resources.
 """
@@ -26,27 +26,27 @@ from camac_dra.deployment.plants.kubernetes.snapshot import Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
 from camac_dra.utils.errors import PlantError
 
-PAUSE = (1.0, 60.0)  # seconds from one watch to the next: at least, and at most while they fail
+PAUSE = (1.0, 60.0)  # seconds between watches: the minimum, and the maximum backoff after failures
 
 _log = logging.getLogger(__name__)
 
 
 class ExcessMonitor:
-    """Watches pods in a thread of its own, from `start` until `close`.
+    """Watches for excess pods in a background thread, from `start` until `close`.
 
-    A new pod is an excess if it takes its namespace above our quota, and into room that the others hold or
-    may take. It is logged, counted, and handed to the `Evictor`. Pods from before their namespace's first
-    quota took effect are not checked.
+    A new pod is an excess pod if it takes its namespace above the managed quota and into capacity that other
+    namespaces hold or may take. It is logged, counted, and passed to the `Evictor`. Pods created before their
+    namespace's first quota took effect are not checked.
 
     Attributes:
-        incidents: how many such pods were evicted, and how many stayed, by namespace.
-        raising: hold it from counting pods until quotas are raised, or a pod may be spared for room that is
-            just being given away.
+        incidents: the numbers of excess pods that were evicted and kept, by namespace.
+        raise_lock: must be held from counting pods until quotas have been raised. Otherwise a pod may be
+            spared because of free capacity that is about to be given to another namespace.
     """
 
     def __init__(
         self,
-        where: str,
+        target: str,
         resources: Resources,
         capacity: Capacity,
         run: str,
@@ -54,25 +54,25 @@ class ExcessMonitor:
         *,
         evict: bool,
     ) -> None:
-        """Send nothing yet.
+        """Create the monitor without sending a request.
 
         Args:
-            where: the cluster, see `login`.
-            run: only the quotas that this run is in charge of are enforced.
-            spaces: returns the namespaces, with their quotas as they were last read or written.
-            evict: whether an excess may be evicted.
+            target: the cluster, see `login`.
+            run: the run id. Only quotas owned by this run are enforced.
+            namespaces: returns the namespaces, with their quotas as last read or written.
+            evict: whether excess pods may be evicted.
         """
         # Not the plant's client: a disruption budget's Retry-After would hold up all its requests.
-        self._api = Api(where)
+        self._api = Api(target)
         self._evictor = Evictor(self._api, evict)
         self._resources = resources
         self._capacity = capacity
         self._run = run
         self._namespaces = namespaces
         self._rows = {namespace.name: row for row, namespace in enumerate(namespaces())}
-        self._version = ""  # up to which changes have been seen; empty: pods must be listed first
+        self._version = ""  # the last resource version seen; empty if pods must be listed first
         self._sizes: dict[str, np.ndarray] = {}  # (R,) of each pod, by uid
-        self._held = np.zeros((len(self._rows), len(resources.names)))  # (N, R) their sums
+        self._held = np.zeros((len(self._rows), len(resources.names)))  # (N, R) total pod sizes
         self._evicted: set[str] = set()  # uids, until those pods are gone
         self._limited: set[int] = set()  # rows whose quota had taken effect before pods were listed
         self.incidents: Counter[str] = Counter()
@@ -81,34 +81,36 @@ class ExcessMonitor:
         self.raise_lock = threading.Lock()
 
     def dry_run(self) -> None:
-        """Raise `PlantError` if pods are to be evicted, but cannot be."""
+        """Raise `PlantError` if eviction is enabled but not permitted."""
         with contextlib.closing(self._api):
             self._evictor.dry_run([namespace for namespace in self._namespaces() if namespace.active])
 
     def start(self) -> None:
-        """Check all pods that are created from now on; raise `PlantError` if pods cannot be listed."""
+        """Start checking new pods. Raise `PlantError` if pods cannot be listed."""
         with contextlib.closing(self._api):
             self._resync()
         self.started = True
         threading.Thread(target=self._watch_loop, name="excess-monitor", daemon=True).start()
 
     def close(self) -> None:
-        """Check no more pods. The thread ends with its current request."""
+        """Stop checking pods. The thread exits after its current request."""
         self._closed.set()
 
     def _resync(self) -> None:
         limited = self._limited | self._in_effect()
         version = self._api.version("pods")  # before the list: a change may be seen twice, but not missed
-        self._sizes, self._held = self._list()
+        self._sizes, self._held = self._list_pods()
         self._version = version
         self._limited = limited
 
     def _in_effect(self) -> set[int]:
-        """Return the rows whose quota the plant has seen take effect."""
+        """Return the indices of the namespaces whose quota is known to have taken effect."""
         hard = self._resources.hard
         quotas = [namespace.quota for namespace in self._namespaces()]
         return {
-            row for row, one in enumerate(quotas) if one and (hard(one, "spec") == hard(one, "status")).all()
+            row
+            for row, quota in enumerate(quotas)
+            if quota and (hard(quota, "spec") == hard(quota, "status")).all()
         }
 
     def _watch_loop(self) -> None:
@@ -124,7 +126,7 @@ class ExcessMonitor:
                     failing = False
                 except PlantError as error:
                     if not failing and not self._closed.is_set():
-                        _log.warning("Pods above a quota go unnoticed until this works: %s", error)
+                        _log.warning("Cannot watch for pods above a quota, and will retry: %s", error)
                     pause = min(2.0 * pause, PAUSE[1])
                     failing = True
 
@@ -140,7 +142,7 @@ class ExcessMonitor:
     def _handle_event(self, change: str, pod: Object) -> None:
         """Check a pod if it is new, then count it. After an error, the next watch repeats the change."""
         meta = pod["metadata"]
-        if (row := self._rows.get(meta.get("namespace"))) is not None:  # else a bookmark, or somebody else's
+        if (row := self._rows.get(meta.get("namespace"))) is not None:  # skip bookmarks and non-agents
             if change == "ADDED" and row in self._limited and meta["uid"] not in self._sizes:
                 self._check(row, pod)
             self._held[row] -= self._sizes.pop(meta["uid"], 0.0)
@@ -151,7 +153,7 @@ class ExcessMonitor:
                 self._held[row] += size
         self._version = meta["resourceVersion"]
 
-    def _list(self) -> tuple[dict[str, np.ndarray], np.ndarray]:
+    def _list_pods(self) -> tuple[dict[str, np.ndarray], np.ndarray]:
         """Return the current size (R,) of each pod by uid, and their sums by namespace (N, R)."""
         sizes = {}
         held = np.zeros_like(self._held)
@@ -162,19 +164,19 @@ class ExcessMonitor:
         return sizes, held
 
     def _size(self, pod: Object) -> np.ndarray:
-        """Return a pod's size (R,), or 0 if we evicted it: a departing pod must not cost another."""
+        """Return a pod's size (R,). An evicted pod counts as 0, so that it cannot cause another eviction."""
         counts = is_charged(pod) and pod["metadata"]["uid"] not in self._evicted
         return self._resources.of_pod(pod) * counts
 
     def _check(self, row: int, pod: Object) -> None:
-        """Report or evict a new pod if it is an excess. Nothing is sent for one within its quota."""
+        """Report or evict a new pod if it is an excess pod. A pod within its quota causes no request."""
         namespace = self._namespaces()[row]
         size = self._size(pod)
         meta = pod["metadata"]
         held = (self._held[row] + size) * (size > 0.0) / ROUNDING  # (R,) of the resources that it requests
         if (held <= self._resources.hard(namespace.quota, "spec")).all():
             return
-        with self.raise_lock:  # only waited for: a later count of pods includes this one
+        with self.raise_lock:  # wait for a raise in progress; any later one will count this pod
             pass
         if not self._is_excess(row, meta["uid"], held) or self._closed.is_set():
             return
@@ -187,23 +189,27 @@ class ExcessMonitor:
             reason = f"it could not be evicted: {error}"
         if not reason:
             self._evicted.add(meta["uid"])
-        self.incidents[f"a pod above its quota {'stayed' if reason else 'was evicted'} in {namespace.name}"] += 1
+        self.incidents[
+            f"a pod above its quota {'stayed' if reason else 'was evicted'} in {namespace.name}"
+        ] += 1
         _log.warning(
             "%s", f"{event}; it stays, because {reason}" if reason else f"{event}, so it was evicted"
         )
 
     def _is_excess(self, row: int, uid: str, with_pod: np.ndarray) -> bool:
-        """Return whether a namespace is above its quota, and in room that the others hold or may take.
+        """Return whether a namespace exceeds its quota and uses capacity that others hold or may take.
 
-        That must hold for its usage ``with_pod`` (R,), and for its usage now: the watch may be behind.
+        The watch may lag, so this must be true both of the usage ``with_pod`` (R,) and of the current usage.
         """
-        found = read_managed_quotas(self._api)
+        by_namespace = read_managed_quotas(self._api)
         hard = self._resources.hard
-        quotas = [found[name] for name in self._rows]
-        limits = np.array([np.maximum(hard(one, "spec"), hard(one, "status")) for one in quotas])  # (N, R)
+        quotas = [by_namespace[name] for name in self._rows]
+        limits = np.array(
+            [np.maximum(hard(quota, "spec"), hard(quota, "status")) for quota in quotas]
+        )  # (N, R)
         if quotas[row].run != self._run or (with_pod <= limits[row]).all():
             return False
-        sizes, held = self._list()
-        reach = np.where(limits < UNLIMITED, np.maximum(held, limits), held)
-        allowed = np.maximum(limits[row], self._capacity.ceiling(row, reach))
+        sizes, held = self._list_pods()
+        max_usage = np.where(limits < UNLIMITED, np.maximum(held, limits), held)
+        allowed = np.maximum(limits[row], self._capacity.ceiling(row, max_usage))
         return uid in sizes and bool((np.minimum(with_pod, held[row] / ROUNDING) > allowed).any())

@@ -1,7 +1,8 @@
-"""Everything that is written to a cluster, and how it is removed again.
+"""Writes quotas and annotations to a cluster, and removes them again.
 
-Each namespace gets our `Quota`. Kubernetes enforces all quotas of a namespace, and nothing here changes a
-pod, so a pod that the cluster refused before is still refused. Deleting our quotas restores the cluster.
+Each namespace gets a managed `Quota`. Kubernetes enforces all quotas of a namespace, and nothing here changes
+a pod, so a pod that the cluster refused before is still refused. Deleting the managed quotas restores the
+cluster.
 """
 
 from __future__ import annotations
@@ -44,40 +45,42 @@ _ABOUT = (
 
 
 class QuotaWriter:
-    """Writes the limits of one run, whose id is ``run``."""
+    """Writes the quotas of one run. The attribute ``run`` is the run's id."""
 
     def __init__(self, api: Api, resources: Resources) -> None:
-        """Draw an id for the run; nothing is written yet."""
+        """Generate the run id. Nothing is written yet."""
         self._api = api
         self._resources = resources
         self.run = uuid.uuid4().hex
         self._annotations = {RUN: self.run, ABOUT: _ABOUT}
 
     def dry_run(self, namespace: Namespace) -> None:
-        """Try each write of a limit as a dry run; raise `PlantError` if the server would refuse one."""
+        """Send each quota write as a dry run. Raise `PlantError` if the server would refuse one."""
         limits = split(self._resources.as_quota(np.zeros(len(self._resources.names))))
         for name, hard in limits.items():
             body = self._body(name, hard, namespace.quota.objects.get(name))
-            if name not in namespace.quota.objects:  # a quota on the number of objects would refuse a second one
-                self._api.request("POST", f"{path_of('resourcequotas', namespace.name)}?dryRun=All", body, (409,))
+            if name not in namespace.quota.objects:  # an object-count quota would refuse a duplicate
+                self._api.request(
+                    "POST", f"{path_of('resourcequotas', namespace.name)}?dryRun=All", body, (409,)
+                )
             path = f"{path_of('resourcequotas', namespace.name, name)}?dryRun=All"
             self._api.request("DELETE", path, None, (404,))
             self._api.request("PATCH", path, body, (404,))
         needed = len(limits.keys() - namespace.quota.objects.keys())
-        if needed > max(namespace.quota_slots, 0):  # dry runs do not add up
+        if needed > max(namespace.quota_slots, 0):  # each dry run is checked in isolation
             raise PlantError(
-                f"{self._api.url}: the quotas of the namespace {namespace.name!r} must allow {needed} more "
+                f"{self._api.url}: the quotas in namespace {namespace.name!r} must allow {needed} more "
                 f"ResourceQuotas, got {namespace.quota_slots:g}: raise their limit on resourcequotas"
             )
         if namespace.has_old_limit_range:
             _remove_limit_range(self._api, namespace.name, "?dryRun=All")
 
     def set_quota(self, namespace: Namespace, amounts: np.ndarray, recount: bool = False) -> None:
-        """Create or change a namespace's quota to ``amounts`` (R,), and put this run in charge of it."""
+        """Create or update a namespace's quota with ``amounts`` (R,), and make this run its owner."""
         limits = split(self._resources.as_quota(amounts))
         for name, hard in limits.items():
             namespace.quota = namespace.quota.with_object(name, self._write(namespace, name, hard, recount))
-        for name in namespace.quota.objects.keys() - limits.keys():  # of an earlier run with other resources
+        for name in namespace.quota.objects.keys() - limits.keys():  # left by a run with other resources
             _remove_quota(self._api, namespace.quota.objects[name])
             namespace.quota = namespace.quota.with_object(name, None)
         if namespace.has_old_limit_range:
@@ -85,7 +88,7 @@ class QuotaWriter:
             namespace.has_old_limit_range = False
 
     def _write(self, namespace: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
-        """Create or change one ResourceQuota; return it, or None if it or its namespace is gone."""
+        """Create or update one ResourceQuota and return it, or None if it or its namespace was deleted."""
         existing = namespace.quota.objects.get(name)
         body = self._body(name, hard, existing)
         if existing is None:
@@ -101,7 +104,9 @@ class QuotaWriter:
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
             return {"metadata": metadata, "spec": {"hard": hard, "scopeSelector": scope_of(hard)}}
-        replaced = dict.fromkeys(managed_keys(existing)) | hard  # drops RECOUNT, and resources of earlier runs
+        replaced = (
+            dict.fromkeys(managed_keys(existing)) | hard
+        )  # drops RECOUNT, and resources of earlier runs
         if existing["metadata"].get("annotations", {}).get(RUN) == self.run:
             return {"spec": {"hard": replaced}}  # a later run may have taken over since it was read
         scope = None if has_other_limits(existing) else scope_of(hard)  # a scope would loosen those
@@ -109,10 +114,10 @@ class QuotaWriter:
 
 
 def wake(api: Api, controller: str, mark: bool) -> None:
-    """Make the controller at that path retry now, by setting or removing the annotation `WOKEN`.
+    """Make the controller at this API path retry now, by setting or removing the annotation `WOKEN`.
 
-    Controllers do not watch quotas, and their pauses between retries grow to minutes. Going through
-    ``/status`` needs no right to change what runs.
+    Controllers do not watch quotas, and their retry backoff grows to minutes. Patching
+    ``/status`` avoids the need for permission to change the workload itself.
     """
     body = {"metadata": {"annotations": {WOKEN: "true" if mark else None}}}
     try:
@@ -122,16 +127,16 @@ def wake(api: Api, controller: str, mark: bool) -> None:
         say_once(f"{api.url}: patching {kind}/status is forbidden, so their pods may start minutes late")
 
 
-def clean(where: str, names: Collection[str] | None = None, run: str = "") -> list[str]:
-    """Remove our limits and annotations, wake the controllers they held back; return the namespaces.
+def clean(target: str, names: Collection[str] | None = None, run: str = "") -> list[str]:
+    """Remove managed quotas and annotations, wake blocked controllers, and return the cleaned namespaces.
 
     Args:
-        where: the cluster, see `login`.
-        names: of the namespaces to clean; None: all.
-        run: spare the namespaces that a run other than this one has taken over; empty: spare none.
+        target: the cluster, see `login`.
+        names: the namespaces to clean. Defaults to all.
+        run: if given, skip namespaces that a different run has taken over.
 
     Raises:
-        PlantError: the cluster cannot be read, or a write failed; all other writes have been tried.
+        PlantError: the cluster cannot be read, or a write failed. All other writes have been attempted.
     """
     errors: list[PlantError] = []
 
@@ -141,40 +146,42 @@ def clean(where: str, names: Collection[str] | None = None, run: str = "") -> li
         except PlantError as error:
             errors.append(error)
 
-    with contextlib.closing(Api(where)) as api, api.parsing_responses():
+    with contextlib.closing(Api(target)) as api, api.parsing_responses():
         quotas = read_managed_quotas(api)
-        ranges = {one["metadata"]["namespace"] for one in api.objects("limitranges", f"metadata.name={NAME}")}
+        ranges = {
+            item["metadata"]["namespace"] for item in api.objects("limitranges", f"metadata.name={NAME}")
+        }
         limited = ranges | quotas.keys()
-        # A namespace that is being deleted loses our limits anyway, and our rights with its RoleBindings.
-        active = {one["metadata"]["name"] for one in api.objects("namespaces", "status.phase=Active")}
+        # Deleting a namespace removes its quotas anyway, along with the RoleBindings that permit writes.
+        active = {item["metadata"]["name"] for item in api.objects("namespaces", "status.phase=Active")}
         selected = active if names is None else active & {*names}
 
-        def is_ours(name: str) -> bool:
+        def is_owned(name: str) -> bool:
             return name in selected and (not run or quotas[name].run in ("", run))
 
         def remove(name: str) -> None:
             for quota in quotas[name].objects.values():
                 _remove_quota(api, quota)
-            if name in ranges:  # last, or the quota beside it would refuse pods without requests
+            if name in ranges:  # must be last, or the remaining quota would refuse pods without requests
                 _remove_limit_range(api, name)
 
-        cleaned = sorted(filter(is_ours, limited))
+        cleaned = sorted(filter(is_owned, limited))
         in_parallel(partial(attempt, remove), cleaned)
-        held_back = [
-            (kind, one)
+        blocked = [
+            (kind, item)
             for kind in CONTROLLERS.values()
-            for one in api.objects(kind)
-            if is_ours(name := one["metadata"]["namespace"])
-            and (_is_marked(one) or (name in cleaned and _lacks_pods(kind, one)))
+            for item in api.objects(kind)
+            if is_owned(name := item["metadata"]["namespace"])
+            and (_is_marked(item) or (name in cleaned and _lacks_pods(kind, item)))
         ]
-        in_parallel(partial(attempt, partial(_release, api)), held_back)
+        in_parallel(partial(attempt, partial(_release, api)), blocked)
     if errors:
         raise errors[0]
     return cleaned
 
 
 def _remove_quota(api: Api, quota: Object) -> None:
-    """Delete a ResourceQuota, or only our part of it if it has other limits."""
+    """Delete a ResourceQuota, or only its managed entries if it also has other limits."""
     path = path_of("resourcequotas", quota["metadata"]["namespace"], quota["metadata"]["name"])
     if has_other_limits(quota):
         metadata = {"annotations": dict.fromkeys((RUN, ABOUT))}
@@ -194,13 +201,13 @@ def _is_marked(controller: Object) -> bool:
 
 
 def _lacks_pods(kind: str, controller: Object) -> bool:
-    to_base_units = {"jobs": "active", "daemonsets": "currentNumberScheduled"}.get(kind, "replicas")
-    return controller.get("status", {}).get(to_base_units, 0) < wanted_pods(kind, controller)
+    status_field = {"jobs": "active", "daemonsets": "currentNumberScheduled"}.get(kind, "replicas")
+    return controller.get("status", {}).get(status_field, 0) < wanted_pods(kind, controller)
 
 
-def _release(api: Api, found: tuple[str, Object]) -> None:
+def _release(api: Api, kind_and_controller: tuple[str, Object]) -> None:
     """Wake a controller, and leave no annotation on it."""
-    kind, controller = found
+    kind, controller = kind_and_controller
     path = path_of(kind, controller["metadata"]["namespace"], controller["metadata"]["name"])
     if not _is_marked(controller):
         wake(api, path, mark=True)

@@ -1,4 +1,4 @@
-"""The amounts that a cluster's nodes offer to new pods.
+"""Reads the resources that a cluster's nodes offer to new pods.
 
 Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
@@ -15,7 +15,7 @@ from camac_dra.deployment.plants.kubernetes.workloads import Resources
 
 @dataclass(frozen=True, slots=True)
 class Supply:
-    """The sums of the nodes' allocatable resources."""
+    """The total allocatable resources of the nodes."""
 
     total: np.ndarray  # (R,)
     schedulable: np.ndarray  # (R,) without cordoned and tainted nodes
@@ -35,10 +35,10 @@ def read_supply(api: Api, resources: Resources) -> Supply | None:
 
 
 def _is_schedulable(node: Object, resources: Resources) -> bool:
-    """Return whether a node takes ordinary pods.
+    """Return whether a node accepts ordinary pods.
 
-    A taint that is named after a device only keeps out the pods that do not request that device.
+    A taint named after a device is ignored: it only excludes pods that do not request that device.
     """
     spec = node.get("spec", {})
-    taints = [one for one in spec.get("taints", ()) if one["effect"] != "PreferNoSchedule"]
-    return not spec.get("unschedulable") and all(one["key"] in resources.names for one in taints)
+    taints = [taint for taint in spec.get("taints", ()) if taint["effect"] != "PreferNoSchedule"]
+    return not spec.get("unschedulable") and all(taint["key"] in resources.names for taint in taints)

@@ -1,4 +1,4 @@
-"""The Kubernetes plant: it measures namespaces, and moves their quotas in an order that is safe throughout.
+"""The Kubernetes plant. It measures namespaces, and updates their quotas in an order that never overcommits.
 
 Amounts are in the units of `Resources.to_base_units`. Axes: N agents (namespaces), R resources.
 """
@@ -23,21 +23,21 @@ from camac_dra.deployment.plants.kubernetes.excess import ExcessMonitor
 from camac_dra.deployment.plants.kubernetes.limits import QuotaWriter, clean, wake
 from camac_dra.deployment.plants.kubernetes.quotas import read_managed_quotas
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, WaitingPods
-from camac_dra.deployment.plants.kubernetes.whole_pods import rotate, compute_quotas
+from camac_dra.deployment.plants.kubernetes.whole_pods import compute_quotas, rotate
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 BARE_POD_WINDOW = 600.0  # seconds after a bare pod during which another is expected
-MIN_TURN_SECONDS = 1.5  # seconds that a turn lasts at least: the Job controller takes one to react
-MAX_SNAPSHOT_AGE = 2.0  # seconds for which a snapshot is good enough to plan with
-QUOTA_WAIT = (0.3, 10.0)  # seconds to wait for quotas to take effect, at least and at most
-STUCK_SECONDS = 60.0  # seconds after which a quota that has not taken effect is worth a warning
+MIN_TURN_SECONDS = 1.5  # the Job controller needs a second to react to a namespace's turn
+MAX_SNAPSHOT_AGE = 2.0  # seconds for which a snapshot may be used to compute quotas
+QUOTA_WAIT = (0.3, 10.0)  # minimum and maximum seconds to wait for quotas to take effect
+STUCK_SECONDS = 60.0  # warn if a quota has not taken effect after this long
 
 
 class KubernetesPlant(MeasuredPlant):
-    """Each agent is the namespace of its name, held to its grant by a resource quota.
+    """A plant whose agents are namespaces of the same name. A ResourceQuota enforces each grant.
 
     Resources are ``cpu`` (cores), ``memory`` (GiB), ``gpu`` (NVIDIA's), or any other that pods request, in
     its own unit. From the second decision on, the quotas leave no room for a pod that would exceed a
@@ -53,8 +53,8 @@ class KubernetesPlant(MeasuredPlant):
         """Take the first measurement; nothing is written yet.
 
         Args:
-            url: a context of the kubeconfig, or the address of an API server; empty: the current context, or
-                this pod's service account.
+            url: a kubeconfig context, or the URL of an API server. If empty, the current context or this
+                pod's service account is used.
             evict: evict a new pod that Kubernetes admits above its quota. No other pod is ever evicted.
 
         Raises:
@@ -66,25 +66,26 @@ class KubernetesPlant(MeasuredPlant):
         self._writer = QuotaWriter(self._api, self._resources)
         self._warnings = checks.ClusterWarnings(self._api.url, self._resources, config.capacities)
         self._guard: Guard | None = None
-        self._lock, self._closed = threading.Lock(), threading.Event()  # `close` may come from another thread
+        self._lock = threading.Lock()  # `close` may be called from another thread
+        self._closed = threading.Event()
         self._checked = False
         self._turn = 0
         self._turn_started = -math.inf
         self._snapshot_time = -math.inf
         self._bare: dict[str, tuple[float, np.ndarray]] = {}  # by namespace; outlives the pod itself
-        self._claimed: set[str] = set()  # namespaces whose quota this run has been in charge of
-        self._miscounted: dict[str, set[str]] = {}  # by namespace: versions of a quota that counted too much
-        self._pending: dict[str, float] = {}  # by namespace: since when its quota has not taken effect
-        self._woken: dict[str, float] = {}  # by path: when a controller that still waits was last woken
+        self._claimed: set[str] = set()  # namespaces whose quota this run has owned
+        self._miscounted: dict[str, set[str]] = {}  # by namespace: versions of a quota that overcounted
+        self._pending: dict[str, float] = {}  # by namespace: when its quota was first seen pending
+        self._woken: dict[str, float] = {}  # by path: when each waiting controller was last woken
         with contextlib.closing(self._api):
             super().__init__(config, interval)
-        rules = self.env.constraints
-        self._capacity = Capacity(rules.membership, self._resources.to_base_units(rules.capacity))
-        self._allowed = self._resources.to_base_units(rules.agent_limit) * (
-            1 if rules.access is None else rules.access
+        constraints = self.env.constraints
+        self._capacity = Capacity(constraints.membership, self._resources.to_base_units(constraints.capacity))
+        self._allowed = self._resources.to_base_units(constraints.agent_limit) * (
+            1 if constraints.access is None else constraints.access
         )
         self._monitor = ExcessMonitor(
-            self._api.where,
+            self._api.target,
             self._resources,
             self._capacity,
             self._writer.run,
@@ -93,7 +94,7 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def measure(self) -> Measurement:
-        """Return what pods request, plus what controllers still want and the bare pods that are expected."""
+        """Return usage and demand. Demand adds the controllers' missing pods and the expected bare pods."""
         self._take_snapshot()
         namespaces = self._snapshot.namespaces
         scale = self._resources.scale
@@ -104,7 +105,7 @@ class KubernetesPlant(MeasuredPlant):
         )
 
     def check_writable(self) -> None:
-        """Rehearse all writes as dry runs, and check that quotas will not refuse today's workloads."""
+        """Send all writes as dry runs, and check that quotas will not refuse the current workloads."""
         namespaces = [namespace for namespace in self._snapshot.namespaces if namespace.active]
         with contextlib.closing(self._api):
             in_parallel(self._writer.dry_run, namespaces)
@@ -114,36 +115,36 @@ class KubernetesPlant(MeasuredPlant):
         self._checked = True
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Lower quotas, raise the others into the room that is then free, and wake the controllers."""
+        """Lower quotas, raise the others into the freed capacity, and wake the waiting controllers."""
         if not self._checked:
             self.check_writable()
         if time.monotonic() - self._snapshot_time > MAX_SNAPSHOT_AGE:
             self._take_snapshot()
-        self._snapshot_time = -math.inf  # a retry must see what this attempt wrote
+        self._snapshot_time = -math.inf  # a retry must see this attempt's writes
         namespaces = self._snapshot.namespaces
         with self._api.parsing_responses():
             self._check_ownership(namespaces)
-            to_base_units = self._resources.to_base_units(grants * ROUNDING)
-            targets = compute_quotas(to_base_units, namespaces, self._capacity, self._allowed, self._turn)
-            self._lower(namespaces, targets)
+            amounts = self._resources.to_base_units(grants * ROUNDING)
+            targets = compute_quotas(amounts, namespaces, self._capacity, self._allowed, self._turn)
+            self._lower_quotas(namespaces, targets)
             if not self._monitor.started:
-                self._await_quotas(namespaces)  # it begins with those that have taken effect
+                self._await_quotas(namespaces)  # the monitor checks only quotas that are in effect
                 self._monitor.start()
-            self._raise(namespaces, targets)
-            self._wake(namespaces)
+            self._raise_quotas(namespaces, targets)
+            self._wake_controllers(namespaces)
 
     def apply(self, grants: np.ndarray) -> Effect:
-        """Make a step, and also return the quotas at its end: running pods may keep them below the grants."""
+        """Run one step, and also report the resulting quotas, which running pods may keep below grants."""
         effect = super().apply(grants)
         quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
-        return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
+        return replace(effect, limits=np.target(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
         """Return the counts of pods above a quota, of exceeded capacities, and of price faults."""
         return super().incidents() | dict(self._monitor.incidents) | dict(self._warnings.incidents)
 
     def close(self) -> None:
-        """Remove our limits; raise `PlantError` if that fails and is left to the guard."""
+        """Remove the managed quotas. If that fails, raise `PlantError` and let the guard keep retrying."""
         self._closed.set()
         self._monitor.close()
         with self._lock:
@@ -155,7 +156,7 @@ class KubernetesPlant(MeasuredPlant):
             guard.finish()
 
     def _take_snapshot(self) -> None:
-        """Take a snapshot, and warn about what it shows."""
+        """Take a snapshot of the cluster, and log any warnings about it."""
         self._snapshot = Snapshot(self._api, self._names, self._resources)
         now = time.monotonic()
         namespaces = self._snapshot.namespaces
@@ -166,7 +167,9 @@ class KubernetesPlant(MeasuredPlant):
             self._turn_started = now
         self._snapshot_time = now
         self._pending = {
-            one.name: self._pending.get(one.name, now) for one in namespaces if self._is_pending(one)
+            namespace.name: self._pending.get(namespace.name, now)
+            for namespace in namespaces
+            if self._is_pending(namespace)
         }
         for namespace in namespaces:
             stuck = now - self._pending.get(namespace.name, now) > STUCK_SECONDS
@@ -175,27 +178,37 @@ class KubernetesPlant(MeasuredPlant):
         self._expect_bare_pods(namespaces)
 
     def _expect_bare_pods(self, namespaces: list[Namespace]) -> None:
-        """Add a waiting pod wherever a bare one was created recently: a refused one leaves no trace.
+        """Add one expected pod to each namespace with a recent bare pod, since refused pods leave no trace.
 
-        Namespaces whose last one is older take turns, so that together they tie up the room of one pod.
+        Namespaces whose last bare pod is older take turns, so together they reserve room for only one pod.
         """
-        self._bare |= {namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None}
-        known = [row for row, namespace in enumerate(namespaces) if namespace.active and namespace.name in self._bare]
-        quiet = [row for row in known if time.time() - self._bare[namespaces[row].name][0] > BARE_POD_WINDOW]
-        for row in {*known} - {*rotate(quiet, self._turn)[1:]}:
+        self._bare |= {
+            namespace.name: namespace.bare for namespace in namespaces if namespace.bare is not None
+        }
+        with_bare_pods = [
+            row
+            for row, namespace in enumerate(namespaces)
+            if namespace.active and namespace.name in self._bare
+        ]
+        quiet = [
+            row
+            for row in with_bare_pods
+            if time.time() - self._bare[namespaces[row].name][0] > BARE_POD_WINDOW
+        ]
+        for row in {*with_bare_pods} - {*rotate(quiet, self._turn)[1:]}:
             namespaces[row].waiting.append(WaitingPods(self._bare[namespaces[row].name][1], 1))
 
     def _check_ownership(self, namespaces: list[Namespace]) -> None:
-        """Give way to a later run, instead of fighting over the quotas."""
+        """Raise `PlantError` if a later run has taken over, so that two runs never fight over quotas."""
         for namespace in namespaces:
             if namespace.name in self._claimed and namespace.quota.run not in ("", self._writer.run):
                 raise PlantError(
-                    f"{self._api.url}: the namespace {namespace.name!r} must be limited by one `deploy` only, "
-                    "but another has taken over"
+                    f"{self._api.url}: another `deploy` has taken over the namespace {namespace.name!r}; "
+                    "only one may set limits at a time"
                 )
 
-    def _lower(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Write all changes that cannot admit more: new, lower and inherited quotas, and recounts."""
+    def _lower_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
+        """Write the changes that cannot admit more pods: new, lowered and inherited quotas, and recounts."""
 
         def write(row: int) -> None:
             namespace = namespaces[row]
@@ -209,67 +222,79 @@ class KubernetesPlant(MeasuredPlant):
         self._write(write, [row for row, namespace in enumerate(namespaces) if namespace.active])
 
     def _set_or_skip(self, namespace: Namespace, amounts: np.ndarray, recount: bool) -> None:
-        """Set a quota. A namespace that was recreated without our rights must not hold up the others."""
+        """Set a quota, but skip a namespace that was recreated without the plant's permissions."""
         try:
             self._writer.set_quota(namespace, amounts, recount)
         except ForbiddenError as error:
             if namespace.quota:
                 raise
             namespace.is_forbidden = True
-            say_once(f"The namespace {namespace.name!r} is not limited until its quota can be created: {error}")
+            say_once(
+                f"The namespace {namespace.name!r} is not limited until its quota can be created: {error}"
+            )
 
-    def _raise(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
-        """Raise quotas towards their targets, but only into room that nobody can take any more."""
+    def _raise_quotas(self, namespaces: list[Namespace], targets: np.ndarray) -> None:
+        """Raise quotas towards their targets, using only capacity that no other namespace can still take."""
         if not (targets > [self._hard(namespace, "spec") for namespace in namespaces]).any():
             return
         self._await_quotas(namespaces)
         with self._monitor.raise_lock:
-            self._count_pods(namespaces)  # after the quotas, so that no pod admitted under an old one is missed
+            self._count_pods(namespaces)  # after the wait, to include pods admitted under old quotas
             before = np.array([self._hard(namespace, "spec") for namespace in namespaces])
             rows = [row for row, namespace in enumerate(namespaces) if namespace.active and namespace.quota]
             rows.sort(key=lambda row: (not namespaces[row].waiting, namespaces[row].held.any()))
-            raised = self._capacity.raised(before, targets, np.array([*map(self._max_usage, namespaces)]), rows)
+            raised = self._capacity.raise_limits(
+                before, targets, np.array([*map(self._max_usage, namespaces)]), rows
+            )
             changed = [row for row in rows if (raised[row] > before[row]).any()]
             self._write(lambda row: self._writer.set_quota(namespaces[row], raised[row]), changed)
 
-    def _wake(self, namespaces: list[Namespace]) -> None:
-        """Wake as many waiting controllers as have room, those that were woken least recently first.
+    def _wake_controllers(self, namespaces: list[Namespace]) -> None:
+        """Wake the waiting controllers whose pods fit, least recently woken first.
 
-        None is woken until its quota has taken effect: Kubernetes misses pods that are created meanwhile.
+        A controller is woken only after its quota has taken effect, since a recount misses concurrent pods.
         """
         self._woken = {
-            one.controller: self._woken.get(one.controller, -math.inf)
+            pods.controller: self._woken.get(pods.controller, -math.inf)
             for namespace in namespaces
-            for one in namespace.waiting
+            for pods in namespace.waiting
         }
         namespaces = [namespace for namespace in namespaces if self._pods_with_room(namespace)]
         if not namespaces:
             return
         self._await_quotas(namespaces)
         self._correct_counts(namespaces)
-        ready = [one for namespace in namespaces if not self._is_pending(namespace) for one in self._pods_with_room(namespace)]
-        self._woken |= {one.controller: time.monotonic() for one in ready}
-        self._write(lambda one: wake(self._api, one.controller, mark=not one.marked), ready)
+        ready = [
+            pods
+            for namespace in namespaces
+            if not self._is_pending(namespace)
+            for pods in self._pods_with_room(namespace)
+        ]
+        self._woken |= {pods.controller: time.monotonic() for pods in ready}
+        self._write(lambda pods: wake(self._api, pods.controller, mark=not pods.marked), ready)
 
     def _correct_counts(self, namespaces: list[Namespace]) -> None:
-        """Have Kubernetes count again where a change of the quota made it miss a new pod."""
+        """Trigger a recount of every quota that missed a new pod while the quota was being changed."""
         self._count_pods(namespaces)
         self._read_quotas(namespaces)
-        wrong = [namespace for namespace in namespaces if namespace.quota and self._undercounts(namespace)]
+        undercounted = [
+            namespace for namespace in namespaces if namespace.quota and self._undercounts(namespace)
+        ]
         self._write(
-            lambda namespace: self._writer.set_quota(namespace, self._hard(namespace, "spec"), recount=True), wrong
+            lambda namespace: self._writer.set_quota(namespace, self._hard(namespace, "spec"), recount=True),
+            undercounted,
         )
-        if wrong:
-            self._await_quotas(wrong)
+        if undercounted:
+            self._await_quotas(undercounted)
 
     def _pods_with_room(self, namespace: Namespace) -> list[WaitingPods]:
         room = np.minimum(self._hard(namespace, "spec"), namespace.external_limit) - namespace.held
-        found = []
-        for one in sorted(namespace.waiting, key=lambda one: self._woken[one.controller]):
-            if one.controller and one.pod.any() and (one.pod <= room.clip(0.0)).all():
-                room = room - one.count * one.pod
-                found.append(one)
-        return found
+        fitting = []
+        for pods in sorted(namespace.waiting, key=lambda pods: self._woken[pods.controller]):
+            if pods.controller and pods.pod.any() and (pods.pod <= room.clip(0.0)).all():
+                room = room - pods.count * pods.pod
+                fitting.append(pods)
+        return fitting
 
     def _write(self, write: Callable[[Item], None], items: Iterable[Item]) -> None:
         """Write in parallel: never before the guard is ready, and never after `close`."""
@@ -281,17 +306,21 @@ class KubernetesPlant(MeasuredPlant):
         with self._lock:
             if self._closed.is_set():
                 raise PlantError("the plant is closed")
-            self._guard = self._guard or Guard(clean, self._api.where, self._names, self._writer.run)
+            self._guard = self._guard or Guard(clean, self._api.target, self._names, self._writer.run)
             in_parallel(unless_closed, items)
 
     def _await_quotas(self, namespaces: list[Namespace]) -> None:
-        """Read our quotas until they have taken effect, for up to half of what is left of the step."""
+        """Poll the managed quotas until they take effect, for up to half of the step's remaining time."""
         deadline = time.monotonic() + np.clip((self._next - self._clock()) / 2.0, *QUOTA_WAIT)
         pause = 0.02
         while True:
             self._read_quotas(namespaces)
             left = deadline - time.monotonic()
-            if not any(map(self._is_pending, namespaces)) or left <= 0.0 or self._closed.wait(min(pause, left)):
+            if (
+                not any(map(self._is_pending, namespaces))
+                or left <= 0.0
+                or self._closed.wait(min(pause, left))
+            ):
                 return
             pause *= 2.0
 
@@ -313,16 +342,16 @@ class KubernetesPlant(MeasuredPlant):
         return self._resources.hard(namespace.quota, part)
 
     def _used(self, namespace: Namespace) -> np.ndarray:
-        """Return what our quota has counted (R,)."""
+        """Return the usage (R,) recorded in the managed quota."""
         return self._resources.in_quota(namespace.quota.used, missing=0.0)
 
     def _is_pending(self, namespace: Namespace) -> bool:
-        """Return whether Kubernetes has yet to act on our last change of a quota, or on a recount."""
+        """Return whether Kubernetes has yet to apply the last quota change or recount."""
         changed = bool((self._hard(namespace, "spec") != self._hard(namespace, "status")).any())
         return namespace.active and (changed or namespace.quota.is_recounting)
 
     def _max_usage(self, namespace: Namespace) -> np.ndarray:
-        """Return the most (R,) that a namespace can come to hold if we do nothing."""
+        """Return the largest usage (R,) that a namespace can reach under its current quota."""
         if not namespace.active or namespace.is_forbidden:
             return namespace.held
         hard = np.maximum(self._hard(namespace, "spec"), self._hard(namespace, "status"))
@@ -330,12 +359,14 @@ class KubernetesPlant(MeasuredPlant):
         return np.minimum(np.maximum(namespace.held, used) + (hard - used).clip(0.0), UNLIMITED)
 
     def _undercounts(self, namespace: Namespace) -> bool:
-        return not self._is_pending(namespace) and bool((self._used(namespace) * ROUNDING < namespace.held).any())
+        return not self._is_pending(namespace) and bool(
+            (self._used(namespace) * ROUNDING < namespace.held).any()
+        )
 
     def _needs_recount(self, namespace: Namespace) -> bool:
-        """Return whether our quota has miscounted, which Kubernetes corrects only after minutes.
+        """Return whether the managed quota has miscounted. Kubernetes takes minutes to correct that itself.
 
-        Too much is normal while pods are being created, so that has to be seen twice.
+        An overcount is normal while pods are being created, so it must be seen twice.
         """
         seen_before = self._miscounted.pop(namespace.name, None)
         if not namespace.quota:

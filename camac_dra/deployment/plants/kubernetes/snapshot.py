@@ -1,4 +1,4 @@
-"""The namespaces' usage and demand at one moment, from ten lists however many namespaces there are.
+"""A snapshot of the namespaces' usage and demand. It takes ten list calls for any number of namespaces.
 
 Amounts are in the units of `Resources.to_base_units`. Axis: R resources.
 """
@@ -39,75 +39,75 @@ EVICT = "camac-dra/evict"  # label on namespaces: "false" opts out of `eviction`
 
 @dataclass(frozen=True, slots=True)
 class WaitingPods:
-    """Pods of one size that do not exist yet."""
+    """A batch of equally sized pods that are wanted but not created yet."""
 
     pod: np.ndarray  # (R,)
     count: int
-    controller: str = ""  # its path; empty for a bare pod that is only expected
+    controller: str = ""  # the controller's API path; empty for an expected bare pod
     since: str = ""  # when the controller was created
-    marked: bool = False  # whether it has the annotation `WOKEN`
+    marked: bool = False  # whether the controller has the annotation `WOKEN`
 
 
 @dataclass(slots=True)
 class Namespace:
-    """One agent's part of the cluster."""
+    """The state of one agent's namespace."""
 
     name: str
     held: np.ndarray  # (R,) requested by unfinished pods
     largest: np.ndarray  # (R,) the largest requests of any pod, finished ones too
-    external_limit: np.ndarray  # (R,) what the quotas of others allow
+    external_limit: np.ndarray  # (R,) the tightest limit among external quotas
     phase: str = "missing"  # or Active, or Terminating
     waiting: list[WaitingPods] = field(default_factory=list)  # oldest first
     bare: tuple[float, np.ndarray] | None = None  # the newest bare pod: when it was created, its size (R,)
-    quota: Quota = field(default_factory=Quota)  # ours
-    has_old_limit_range: bool = False  # that an earlier release left; it weakens policies on requests
-    defaults: dict[str, str] = field(default_factory=dict)  # requests that the limit ranges of others fill in
-    binding_quotas: dict[str, str] = field(default_factory=dict)  # by resource: the quota that sets ``most``
+    quota: Quota = field(default_factory=Quota)  # the managed quota
+    has_old_limit_range: bool = False  # left by an earlier release; it weakens policies on requests
+    defaults: dict[str, str] = field(default_factory=dict)  # default requests from external LimitRanges
+    binding_quotas: dict[str, str] = field(default_factory=dict)  # the tightest quota's name, by resource
     blind_spots: dict[BlindSpot, str] = field(default_factory=dict)  # with an example: KIND/NAME
     has_controllers: bool = False  # even idle or finished ones
-    quota_slots: float = math.inf  # how many more ResourceQuotas the quotas of others allow
-    is_forbidden: bool = False  # whether creating our quota has just been refused
+    quota_slots: float = math.inf  # how many more ResourceQuotas the external quotas allow
+    is_forbidden: bool = False  # whether creating the managed quota has just been refused
     has_kueue: bool = False
     eviction_disabled: bool = False  # whether it has opted out with the label `EVICT`
 
     @property
     def active(self) -> bool:
-        """Whether pods can be created in it."""
+        """Whether pods can be created in the namespace."""
         return self.phase == "Active"
 
     @property
     def wanted(self) -> np.ndarray:
-        """What it would hold (R,) without any quota."""
-        return sum((one.count * one.pod for one in self.waiting), self.held)
+        """The usage (R,) that the namespace would reach without any quota."""
+        return sum((pods.count * pods.pod for pods in self.waiting), self.held)
 
     @property
     def demand(self) -> np.ndarray:
-        """What it would hold (R,) without our quota."""
+        """The usage (R,) that the namespace would reach without the managed quota."""
         return np.minimum(self.wanted, np.maximum(self.external_limit, self.held))
 
 
 class Snapshot:
-    """Reads the cluster once.
+    """The state of the cluster, read once.
 
     Attributes:
-        namespaces: those that were asked for, in that order.
-        all_names: of the cluster's namespaces.
-        strays: other namespaces that have a quota of ours.
-        supply: of the nodes, if it is known.
+        namespaces: the requested namespaces, in the given order.
+        all_names: the names of all namespaces in the cluster.
+        stray_namespaces: other namespaces that have a managed quota.
+        supply: the nodes' allocatable resources, if known.
     """
 
     def __init__(self, api: Api, names: Sequence[str], resources: Resources) -> None:
-        """Raise `PlantError` if a list cannot be read."""
+        """Read the cluster. Raise `PlantError` if a list call fails."""
         self._api = api
         self._resources = resources
         zeros = partial(np.zeros, len(resources.names))
         self._by_name = {name: Namespace(name, zeros(), zeros(), zeros() + UNLIMITED) for name in names}
         self.namespaces = list(self._by_name.values())
         self.all_names: list[str] = []
-        self.strays: list[str] = []
+        self.stray_namespaces: list[str] = []
         self.supply: Supply | None = None
         self._live: Counter[str] = Counter()  # pods by the uid of their controller
-        self._sizes: dict[str, np.ndarray] = {}  # (R,) of a pod, by the same
+        self._sizes: dict[str, np.ndarray] = {}  # (R,) pod size by the uid of its controller
         self._complete: set[str] = set()  # controllers whose pods have all requests, perhaps from a webhook
         self._active_controllers: list[tuple[Namespace, str, Object]] = []
         rules = [self._read_namespaces, self._read_quotas, self._read_limit_ranges]
@@ -121,19 +121,21 @@ class Snapshot:
                 self._add_waiting(namespace, kind, controller)
         self._active_controllers.clear()
         for namespace in self.namespaces:
-            namespace.waiting.sort(key=lambda one: (one.since, one.controller))
+            namespace.waiting.sort(key=lambda pods: (pods.since, pods.controller))
 
     def _agent_objects(self, kind: str) -> Iterator[tuple[Namespace, Object]]:
-        for one in self._api.objects(kind):
-            if (namespace := self._by_name.get(one["metadata"]["namespace"])) is not None:
-                yield namespace, one
+        for item in self._api.objects(kind):
+            if (namespace := self._by_name.get(item["metadata"]["namespace"])) is not None:
+                yield namespace, item
 
     def _read_namespaces(self) -> None:
-        for one in self._api.objects("namespaces"):
-            self.all_names.append(name := one["metadata"]["name"])
+        for item in self._api.objects("namespaces"):
+            self.all_names.append(name := item["metadata"]["name"])
             if (namespace := self._by_name.get(name)) is not None:
-                namespace.phase = one["status"]["phase"]
-                namespace.eviction_disabled = one["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
+                namespace.phase = item["status"]["phase"]
+                namespace.eviction_disabled = (
+                    item["metadata"].get("labels", {}).get(EVICT, "").lower() == "false"
+                )
 
     def _read_nodes(self) -> None:
         self.supply = read_supply(self._api, self._resources)
@@ -164,23 +166,24 @@ class Snapshot:
             spec = quota["spec"]
             namespace = self._by_name.get(meta["namespace"])
             if namespace is None:
-                self.strays += [meta["namespace"]] if meta["name"] == NAME else []
+                self.stray_namespaces += [meta["namespace"]] if meta["name"] == NAME else []
             elif meta["name"] in NAMES:
                 namespace.quota = namespace.quota.with_object(meta["name"], quota)
-            elif not spec.get("scopes") and not spec.get("scopeSelector"):  # else it limits only some pods
+            elif not spec.get("scopes") and not spec.get("scopeSelector"):  # scoped ones limit only some pods
                 hard = self._resources.in_quota(spec.get("hard", {}))
                 namespace.binding_quotas |= {
-                    self._resources.names[r]: meta["name"] for r in np.flatnonzero(hard < namespace.external_limit)
+                    self._resources.names[r]: meta["name"]
+                    for r in np.flatnonzero(hard < namespace.external_limit)
                 }
                 namespace.external_limit = np.minimum(namespace.external_limit, hard)
                 namespace.quota_slots = min(namespace.quota_slots, free_quota_slots(quota))
 
     def _read_limit_ranges(self) -> None:
-        for namespace, one in self._agent_objects("limitranges"):
-            if one["metadata"]["name"] == NAME:
+        for namespace, limit_range in self._agent_objects("limitranges"):
+            if limit_range["metadata"]["name"] == NAME:
                 namespace.has_old_limit_range = True
             else:
-                namespace.defaults |= _default_requests(one)
+                namespace.defaults |= _default_requests(limit_range)
 
     def _read_controllers(self, kind: str) -> None:
         for namespace, controller in self._agent_objects(kind):
@@ -218,11 +221,11 @@ class Snapshot:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
     def _required(self, namespace: Namespace) -> list[str]:
-        """Return the requests that our quota requires, and the namespace's own quotas do not."""
+        """Return the requests that the managed quota requires and the external quotas do not."""
         return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 
 
 def _default_requests(limit_range: Object) -> dict[str, str]:
     """Return the requests that a LimitRange gives to containers without any."""
-    limits = [one for one in limit_range["spec"].get("limits") or () if one["type"] == "Container"]
-    return {name: amount for one in limits for name, amount in one.get("defaultRequest", {}).items()}
+    limits = [item for item in limit_range["spec"].get("limits") or () if item["type"] == "Container"]
+    return {name: amount for item in limits for name, amount in item.get("defaultRequest", {}).items()}

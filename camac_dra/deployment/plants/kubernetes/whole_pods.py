@@ -1,6 +1,6 @@
-"""From grants to quotas. Pods come whole and running pods stay, so a quota cannot simply be the grant.
+"""Converts grants to quotas. The two differ because pods are indivisible and running pods are not stopped.
 
-No I/O happens here. Amounts are whole numbers. Axes: N namespaces, R resources.
+This module does no I/O. Amounts are whole numbers. Axes: N namespaces, R resources.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ def compute_quotas(
 ) -> np.ndarray:
     """Return quotas (N, R) under which no new pod takes a group above its capacity, whichever pods end.
 
-    Free room goes, in this order, to:
+    Free capacity goes, in this order, to:
 
-    1. one pod of each namespace that holds nothing of a resource it waits for, whatever its grant;
+    1. one pod for each namespace that holds none of a resource it is waiting for, regardless of its grant;
     2. waiting pods within the grants;
-    3. one more pod where a grant covers part of one;
-    4. pods that nobody can foresee: room for one per namespace, and more for one namespace in turn.
+    3. one more pod if a grant covers part of it;
+    4. unexpected pods: headroom for one per namespace, and more for one namespace at a time, in rotation.
 
     Args:
         grants: (N, R).
-        allowed: (N, R) the most that the configuration lets each agent have.
-        turn: rotates who goes first.
+        allowed: (N, R) each agent's configured maximum.
+        turn: a counter that rotates the order of the namespaces.
     """
     ledger = _Ledger(grants, namespaces, capacity, allowed)
     active = [row for row, namespace in enumerate(namespaces) if namespace.active]
@@ -45,13 +45,13 @@ def compute_quotas(
 
 
 def rotate(rows: list[int], turn: int) -> list[int]:
-    """Return the rows rotated, so that each is first once in so many turns."""
+    """Return the rows rotated by ``turn``, so that each comes first once every ``len(rows)`` turns."""
     first = turn % max(len(rows), 1)
     return rows[first:] + rows[:first]
 
 
 class _Ledger:
-    """Quotas while room is handed out."""
+    """Tracks the quotas while free capacity is being distributed."""
 
     def __init__(
         self, grants: np.ndarray, namespaces: Sequence[Namespace], capacity: Capacity, allowed: np.ndarray
@@ -60,12 +60,16 @@ class _Ledger:
         self._namespaces = namespaces
         self._capacity = capacity
         self._held = np.array([namespace.held for namespace in namespaces])  # (N, R)
-        self._upper_bounds = np.minimum(allowed, [namespace.external_limit for namespace in namespaces])  # (N, R)
-        self._left = [[one.count for one in namespace.waiting] for namespace in namespaces]  # pods without room yet
+        self._upper_bounds = np.minimum(
+            allowed, [namespace.external_limit for namespace in namespaces]
+        )  # (N, R)
+        self._remaining = [
+            [pods.count for pods in namespace.waiting] for namespace in namespaces
+        ]  # pods without room yet
         self._taken = self._held.copy()  # (N, R) held, or allowed by the quota
         self._reserved = np.zeros_like(self._held)  # (N, R) kept free for granted pods that do not fit yet
-        # A quota of what is held would let a namespace replace every pod that ends, even above its grant or
-        # while others keep the group above its capacity.
+        # A quota equal to current usage would let a namespace replace every pod that ends, even above its
+        # grant or while others keep the group above its capacity.
         ceilings = [capacity.ceiling(row, self._held) for row in range(len(namespaces))]
         self.quotas = np.minimum(np.minimum(self._held, grants), ceilings)  # (N, R)
 
@@ -73,47 +77,49 @@ class _Ledger:
         return float((self._taken[row] / np.maximum(self._grants[row], 1.0)).max())
 
     def is_satisfied(self, row: int) -> bool:
-        """Whether all its waiting pods have room, and it holds no more than its quota."""
-        return not any(self._left[row]) and bool((self.quotas[row] >= self._held[row]).all())
+        """Return whether all waiting pods of a namespace fit, and its usage is within its quota."""
+        return not any(self._remaining[row]) and bool((self.quotas[row] >= self._held[row]).all())
 
     def admit_first(self, row: int) -> None:
-        for place, pod in self._unplaced(row):
+        for index, pod in self._unplaced(row):
             if not self._taken[row][pod > 0.0].all():
-                self._left[row][place] -= self._admit(row, pod, 1)
+                self._remaining[row][index] -= self._admit(row, pod, 1)
 
     def admit_granted(self, row: int) -> None:
-        for place, pod in self._unplaced(row):
-            granted = _count_fitting(pod, self._grants[row] - self._taken[row], self._left[row][place])
-            self._left[row][place] -= self._admit(row, pod, granted)
+        for index, pod in self._unplaced(row):
+            granted = _count_fitting(pod, self._grants[row] - self._taken[row], self._remaining[row][index])
+            self._remaining[row][index] -= self._admit(row, pod, granted)
 
     def reserve(self, row: int) -> None:
-        """Keep room for a granted pod that does not fit yet; smaller ones would take it as it comes free."""
+        """Reserve room for a granted pod that does not fit yet, so that smaller pods cannot starve it."""
         room = np.minimum(self._grants[row], self._upper_bounds[row]) - self._taken[row]
-        self._reserved[row] = next((pod for _, pod in self._unplaced(row) if _count_fitting(pod, room, 1)), 0.0)
+        self._reserved[row] = next(
+            (pod for _, pod in self._unplaced(row) if _count_fitting(pod, room, 1)), 0.0
+        )
 
     def round_up(self, row: int) -> None:
-        for place, pod in self._unplaced(row):
+        for index, pod in self._unplaced(row):
             if (self._taken[row] < self._grants[row])[pod > 0.0].all() and self._admit(row, pod, 1):
-                self._left[row][place] -= 1
+                self._remaining[row][index] -= 1
                 return
 
     def share_spare(self, rows: list[int], turn: int) -> None:
-        """Give each row room for a pod like its largest, empty namespaces first, and one row more."""
+        """Give each namespace headroom for its largest pod, empty ones first, and one namespace extra."""
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)
         for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
             own = self._namespaces[row].largest
             pod = own if own.any() else largest
             self._admit(row, pod * (pod <= self._room(row)), 1)  # a pod without GPUs needs no free GPU
-        # Every other turn belongs to the empty ones: nothing else tells us that they want something.
+        # Every other turn goes to the empty namespaces, which have no other way to reveal their demand.
         for row in rotate(empty if empty and turn % 2 else rows, turn // 2)[:1]:
             self.quotas[row] += self._extra(row, largest)
 
     def _extra(self, row: int, largest: np.ndarray) -> np.ndarray:
-        """Return the room (R,) that a namespace gets in its turn, for a pod larger than any it has had.
+        """Return the extra headroom (R,) for the namespace whose turn it is, for an unusually large pod.
 
-        Controllers would fill any room at once and for good, past the agents. So their namespace gets only
-        an equal share, or the ``largest`` pod (R,) of all namespaces.
+        Controllers would fill any headroom at once and keep it, bypassing the agents. So a namespace with
+        controllers gets only an equal share, or room for the ``largest`` pod (R,) of all namespaces.
         """
         room = self._room(row)
         if self._namespaces[row].has_controllers:
@@ -124,15 +130,17 @@ class _Ledger:
 
     def _unplaced(self, row: int) -> list[tuple[int, np.ndarray]]:
         waiting = self._namespaces[row].waiting
-        return [(place, one.pod) for place, one in enumerate(waiting) if self._left[row][place]]
+        return [(index, pods.pod) for index, pods in enumerate(waiting) if self._remaining[row][index]]
 
     def _room(self, row: int) -> np.ndarray:
-        """Return what a namespace could still get (R,). Reservations do not hold back an empty one."""
+        """Return the capacity (R,) still available to a namespace. Empty namespaces ignore reservations."""
         taken = self._taken + self._reserved if self._held[row].any() else self._taken
-        return (np.minimum(self._capacity.ceiling(row, taken), self._upper_bounds[row]) - self._taken[row]).clip(0.0)
+        return (
+            np.minimum(self._capacity.ceiling(row, taken), self._upper_bounds[row]) - self._taken[row]
+        ).clip(0.0)
 
     def _admit(self, row: int, pod: np.ndarray, count: int) -> int:
-        """Raise a quota by up to ``count`` pods (R,); return how many there was room for."""
+        """Raise a quota by up to ``count`` pods (R,), and return the number of pods that fit."""
         if count := count and _count_fitting(pod, self._room(row), count):
             self._taken[row] += count * pod
             self.quotas[row] = np.where(pod > 0.0, self._taken[row], self.quotas[row])

@@ -1,4 +1,4 @@
-"""What pods request, and how many pods controllers want, by the rules of Kubernetes.
+"""Computes pod requests and the controllers' desired pod counts, following the rules of Kubernetes.
 
 Amounts are whole millicores, bytes or devices, so that sums are exact. Axis: R resources.
 """
@@ -20,7 +20,7 @@ from camac_dra.deployment.plants.kubernetes.api import Object
 from camac_dra.deployment.plants.kubernetes.quotas import Quota
 from camac_dra.utils.errors import PlantError, did_you_mean
 
-CONTROLLERS = {  # that create pods and say how many they want: by apiVersion and kind, their name in paths
+CONTROLLERS = {  # (apiVersion, kind) -> name in API paths, for controllers that declare a pod count
     ("apps/v1", "ReplicaSet"): "replicasets",
     ("apps/v1", "StatefulSet"): "statefulsets",
     ("apps/v1", "DaemonSet"): "daemonsets",
@@ -29,27 +29,27 @@ CONTROLLERS = {  # that create pods and say how many they want: by apiVersion an
 }
 COMPUTE = ("cpu", "memory")  # a pod that requests neither is best-effort
 ROUNDING = 1.0 + 1e-6  # agents compute in float32, and Kubernetes sums fractions of bytes
-UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"  # selects pods
+UNFINISHED = "status.phase!=Succeeded,status.phase!=Failed"  # a field selector for pods
 _JOB_ENDS = ("Complete", "Failed", "SuccessCriteriaMet", "FailureTarget")
-_KNOWN = re.compile(r"cpu|memory|gpu|ephemeral-storage|hugepages-\w+|[a-z0-9.-]+/[\w.-]+")
+_RESOURCE_NAME = re.compile(r"cpu|memory|gpu|ephemeral-storage|hugepages-\w+|[a-z0-9.-]+/[\w.-]+")
 _QUANTITY = re.compile(r"\+?((?:\d+\.?\d*|\.\d+)(?:[eE][+-]?\d{1,2})?)([numkMGTPE]|[KMGTPE]i|)")
 _SUFFIXES = {sign: Fraction(1000) ** power for power, sign in enumerate([*"num", "", *"kMGTPE"], -3)}
 _SUFFIXES |= {f"{sign}i": Fraction(1024) ** power for power, sign in enumerate("KMGTPE", 1)}
 
 
 class Resources:
-    """The resources of a problem as Kubernetes names and counts them.
+    """Maps a problem's resources to the names and units of Kubernetes.
 
     Attributes:
-        names: in pods, such as ``nvidia.com/gpu``.
-        compute: those of ``names`` that a quota requires every container to request.
+        names: the names used in pods, such as ``nvidia.com/gpu``.
+        compute: the subset of ``names`` that a quota requires every container to request.
         scale: (R,) millicores, bytes or devices per unit of the configuration.
     """
 
     def __init__(self, configured: Sequence[str]) -> None:
         """Raise `PlantError` for a resource that pods cannot request."""
         for name in configured:
-            if not _KNOWN.fullmatch(name):
+            if not _RESOURCE_NAME.fullmatch(name):
                 raise PlantError(
                     "resources on Kubernetes must be cpu, memory, gpu, ephemeral-storage, hugepages-SIZE or "
                     f"a device such as amd.com/gpu, got {name!r} in environment.resource_limits."
@@ -60,39 +60,42 @@ class Resources:
         self.scale = np.array([{"cpu": 1000.0, "memory": 2.0**30}.get(name, 1.0) for name in configured])
 
     def to_base_units(self, amounts: np.ndarray) -> np.ndarray:
-        """Return amounts (..., R) in the configuration's units as whole ones of Kubernetes, rounded down."""
+        """Convert amounts (..., R) from configured units to millicores, bytes or devices, rounding down."""
         return np.minimum(np.floor(amounts * self.scale + 1e-6), UNLIMITED)
 
-    def amounts(self, given: Mapping[str, str]) -> np.ndarray:
-        """Return quantities by resource name as an array (R,); 0 for those that are left out."""
-        return np.array([_amount(given.get(name, "0"), name) for name in self.names])
+    def amounts(self, quantities: Mapping[str, str]) -> np.ndarray:
+        """Convert quantities by resource name to an array (R,). Missing resources are 0."""
+        return np.array([_parse_quantity(quantities.get(name, "0"), name) for name in self.names])
 
-    def in_quota(self, given: Mapping[str, str], missing: float = UNLIMITED) -> np.ndarray:
+    def in_quota(self, quantities: Mapping[str, str], missing: float = UNLIMITED) -> np.ndarray:
         """Return the requests (R,) in a quota's ``hard`` or ``used``; ``cpu`` means ``requests.cpu``."""
-        stated = [[given[key] for key in (f"requests.{name}", name) if key in given] for name in self.names]
-        pairs = zip(self.names, stated, strict=True)
+        specified = [
+            [quantities[key] for key in (f"requests.{name}", name) if key in quantities]
+            for name in self.names
+        ]
+        pairs = zip(self.names, specified, strict=True)
         return np.array(
-            [min((_amount(text, name) for text in texts), default=missing) for name, texts in pairs]
+            [min((_parse_quantity(text, name) for text in texts), default=missing) for name, texts in pairs]
         )
 
     def hard(self, quota: Quota, part: str) -> np.ndarray:
-        """Return what a quota allows (R,) as it was written (``spec``), or as it is enforced (``status``)."""
+        """Return a quota's requested (``spec``) or enforced (``status``) limits (R,)."""
         return self.in_quota(quota.hard(part))
 
     def as_quota(self, amounts: np.ndarray) -> dict[str, str]:
-        """Return amounts (R,) as a quota's ``hard``."""
+        """Format amounts (R,) as the ``hard`` field of a quota."""
         pairs = zip(self.names, amounts, strict=True)
         return {f"requests.{name}": f"{int(amount)}{'m' * (name == 'cpu')}" for name, amount in pairs}
 
     def of_pod(self, pod: Object) -> np.ndarray:
-        """Return our quota's charge (R,) for an existing pod.
+        """Return the amount (R,) that the managed quota charges for an existing pod.
 
         A container that is being resized is charged the larger of its old and its new size, and only the old
         one if its node cannot offer the new one (KEP-1287).
         """
         status = pod.get("status", {})
         states = [*status.get("containerStatuses", ()), *status.get("initContainerStatuses", ())]
-        sized = {one["name"]: one for one in states if "resources" in one}
+        sized = {entry["name"]: entry for entry in states if "resources" in entry}
         for container in pod["spec"].get("initContainers", ()):
             if not _is_sidecar(container):  # it cannot be resized
                 sized.pop(container["name"], None)
@@ -110,21 +113,21 @@ class Resources:
         return self._total(pod["spec"], charge) * [name not in exempt for name in self.names]
 
     def of_template(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
-        """Return a quota's charge (R,) for a future pod; ``defaults`` come from LimitRanges."""
+        """Return the amount (R,) that a quota will charge for a pod. ``defaults`` come from LimitRanges."""
         return self._total(spec, lambda container: self.amounts({**defaults, **declared_requests(container)}))
 
     def _total(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
-        """Return the charge (R,) for a pod, given that for each of its containers."""
+        """Combine the charges of a pod's containers into the charge (R,) for the pod."""
         sidecars, startup = np.zeros((2, len(self.names)))
-        for container in spec.get("initContainers", ()):  # one at a time, beside the sidecars before it
+        for container in spec.get("initContainers", ()):  # each runs alone with the earlier sidecars
             startup = np.maximum(startup, sidecars + charge(container))
             if _is_sidecar(container):
                 sidecars = sidecars + charge(container)
         total = np.maximum(startup, sum(map(charge, spec["containers"]), sidecars))
-        if whole := spec.get("resources"):  # of the whole pod; its limit counts only if nothing else does
-            total = np.where(total > 0.0, total, self.amounts(whole.get("limits", {})))
-            stated = whole.get("requests", {})
-            total = np.where([name in stated for name in self.names], self.amounts(stated), total)
+        if pod_level := spec.get("resources"):  # its limit counts only if nothing is requested
+            total = np.where(total > 0.0, total, self.amounts(pod_level.get("limits", {})))
+            specified = pod_level.get("requests", {})
+            total = np.where([name in specified for name in self.names], self.amounts(specified), total)
         return total + self.amounts(spec["overhead"]) if "overhead" in spec else total
 
 
@@ -142,20 +145,20 @@ def containers_of(spec: Object) -> list[Object]:
 def declares_compute(spec: Object, defaults: Mapping[str, str]) -> bool:
     """Return whether any container has a request or limit of cpu or memory above 0, with ``defaults``."""
     containers = containers_of(spec)
-    stated = [{**defaults, **declared_requests(one)} for one in containers]
-    stated += [one.get("resources", {}).get("limits", {}) for one in containers]
-    return any(_amount(each.get(name, "0"), name) for each in stated for name in COMPUTE)
+    specified = [{**defaults, **declared_requests(container)} for container in containers]
+    specified += [container.get("resources", {}).get("limits", {}) for container in containers]
+    return any(_parse_quantity(declared.get(name, "0"), name) for declared in specified for name in COMPUTE)
 
 
 def is_out_of_scope(pod: Object) -> bool:
-    """Return whether a pod has the class BestEffort, so that our quota ignores its cpu and memory."""
+    """Return whether a pod is BestEffort, in which case the managed quota ignores its cpu and memory."""
     return pod.get("status", {}).get("qosClass") == "BestEffort"
 
 
 def has_condition(pod: Object, kind: str, reason: str) -> bool:
-    """Return whether a pod has the condition of that type, for that reason."""
+    """Return whether a pod has a condition with the given type and reason."""
     conditions = pod.get("status", {}).get("conditions", ())
-    return any(one["type"] == kind and one.get("reason") == reason for one in conditions)
+    return any(condition["type"] == kind and condition.get("reason") == reason for condition in conditions)
 
 
 def _is_sidecar(init_container: Object) -> bool:
@@ -169,16 +172,20 @@ def is_charged(pod: Object) -> bool:
         return False
     if "deletionTimestamp" not in meta:
         return True
-    return time.time() <= parse_timestamp(meta["deletionTimestamp"]) + meta.get("deletionGracePeriodSeconds", 0)
+    return time.time() <= parse_timestamp(meta["deletionTimestamp"]) + meta.get(
+        "deletionGracePeriodSeconds", 0
+    )
 
 
 def controller_of(pod: Object) -> str | None:
-    """Return the uid of a pod's controller, or None for a bare pod: one that none of `CONTROLLERS` owns."""
+    """Return the uid of a pod's controller, or None for a bare pod (not owned by any of `CONTROLLERS`)."""
     owners = pod["metadata"].get("ownerReferences", ())
-    known = (
-        one for one in owners if one.get("controller") and (one["apiVersion"], one["kind"]) in CONTROLLERS
+    controllers = (
+        owner
+        for owner in owners
+        if owner.get("controller") and (owner["apiVersion"], owner["kind"]) in CONTROLLERS
     )
-    return next((one["uid"] for one in known), None)
+    return next((owner["uid"] for owner in controllers), None)
 
 
 def wanted_pods(kind: str, controller: Object) -> int:
@@ -191,15 +198,20 @@ def wanted_pods(kind: str, controller: Object) -> int:
         return _wanted_by_job(spec, status)
     if kind == "daemonsets":
         return status.get("desiredNumberScheduled", 0)
-    if kind == "statefulsets" and spec.get("podManagementPolicy") != "Parallel":  # one after the other
+    if kind == "statefulsets" and spec.get("podManagementPolicy") != "Parallel":  # ordered startup
         return min(spec.get("replicas", 1), status.get("readyReplicas", 0) + 1)
     return spec.get("replicas", 1)
 
 
 def _wanted_by_job(spec: Object, status: Object) -> int:
-    ended = any(one["type"] in _JOB_ENDS and one["status"] == "True" for one in status.get("conditions", ()))
-    elsewhere = spec.get("managedBy", "kubernetes.io/job-controller") != "kubernetes.io/job-controller"
-    if ended or elsewhere or spec.get("suspend"):
+    ended = any(
+        condition["type"] in _JOB_ENDS and condition["status"] == "True"
+        for condition in status.get("conditions", ())
+    )
+    managed_externally = (
+        spec.get("managedBy", "kubernetes.io/job-controller") != "kubernetes.io/job-controller"
+    )
+    if ended or managed_externally or spec.get("suspend"):
         return 0
     parallel = spec.get("parallelism", 1)
     done = status.get("succeeded", 0) + len(status.get("uncountedTerminatedPods", {}).get("succeeded", ()))
@@ -210,7 +222,7 @@ def _wanted_by_job(spec: Object, status: Object) -> int:
 
 
 def count_indexes(intervals: str) -> int:
-    """Return the number of indexes in a Job's list of them, such as ``1,3-5``."""
+    """Return the number of indexes in a Job's interval list, such as ``1,3-5``."""
     bounds = (interval.split("-") for interval in intervals.split(",") if interval)
     return sum(int(ends[-1]) - int(ends[0]) + 1 for ends in bounds)
 
@@ -220,18 +232,21 @@ def free_quota_slots(quota: Object) -> float:
     hard = quota.get("status", {}).get("hard", {})
     used = quota.get("status", {}).get("used", {})
     keys = hard.keys() & {"resourcequotas", "count/resourcequotas"}
-    return min((_amount(hard[key], key) - _amount(used.get(key, "0"), key) for key in keys), default=math.inf)
+    return min(
+        (_parse_quantity(hard[key], key) - _parse_quantity(used.get(key, "0"), key) for key in keys),
+        default=math.inf,
+    )
 
 
 def parse_timestamp(timestamp: str) -> float:
-    """Return a timestamp of the API in seconds since 1970."""
+    """Convert an API timestamp to Unix time."""
     return datetime.fromisoformat(timestamp).timestamp()
 
 
 @lru_cache(maxsize=4096)
-def _amount(text: str, resource: str) -> float:
-    """Return a quantity such as 500m, 2 or 1.5Gi in whole millicores, bytes or devices, rounded up."""
-    found = _QUANTITY.fullmatch(str(text))
-    if found is None:
+def _parse_quantity(text: str, resource: str) -> float:
+    """Parse a quantity such as 500m, 2 or 1.5Gi as whole millicores, bytes or devices, rounding up."""
+    match = _QUANTITY.fullmatch(str(text))
+    if match is None:
         raise PlantError(f"a quantity of {resource} must look like 500m, 2 or 1.5Gi, got {text!r}")
-    return float(math.ceil(Fraction(found[1]) * _SUFFIXES[found[2]] * (1000 if resource == "cpu" else 1)))
+    return float(math.ceil(Fraction(match[1]) * _SUFFIXES[match[2]] * (1000 if resource == "cpu" else 1)))
