@@ -66,7 +66,7 @@ def test_pods_without_requests_warn_and_are_admitted_unchanged(teams, start: Sta
 
 
 @pytest.mark.parametrize("capacities", [{"gpu": 1.0}, {"cpu": 4.0, "gpu": 1.0}], ids=["alone", "with cpu"])
-def test_a_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capacities) -> None:
+def test_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capacities) -> None:
     search = teams[0]
     search.run("replicasets", "web", {GPU: "1"}, replicas=0)
     plant = start(**capacities)
@@ -127,7 +127,7 @@ def test_later_workload_with_incomplete_requests_warns_and_allows_a_restart(
 
 
 @pytest.mark.parametrize("then", ["clean", "deploy"])
-def test_the_default_requests_of_an_earlier_release_are_removed(with_policy, start: Start, then) -> None:
+def test_default_requests_of_an_earlier_release_are_removed(with_policy, start: Start, then) -> None:
     search = with_policy
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "1", f"requests.{GPU}": "1"}})
     search.create("limitranges", "camac-dra", ZERO_DEFAULTS)
@@ -158,7 +158,7 @@ def test_workloads_that_relied_on_old_default_requests_fail_the_check(teams, sta
         start(cpu=4.0, memory=4.0).check_writable()
 
 
-def test_inherited_quota_on_other_resources_does_not_skip_the_amountscheck(teams, start: Start) -> None:
+def test_inherited_quota_on_other_resources_does_not_skip_the_request_check(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {f"requests.{GPU}": "1"}})
     search.create("pods", "old", BARE_INIT_CONTAINER, finalizers=["example.com/keep"])
@@ -197,7 +197,7 @@ def test_namespace_without_quota_or_permissions_does_not_block_the_others(
     decide_until(plant, ads.quota)
 
 
-def test_template_completed_by_admission_passes_the_amountscheck(teams, start: Start) -> None:
+def test_template_completed_by_admission_passes_the_request_check(teams, start: Start) -> None:
     search = teams[0]
     defaults = {"limits": [{"type": "Container", "defaultRequest": {"memory": "1Mi"}}]}
     search.create("limitranges", "webhook", defaults)  # deleted below, so only the pod shows its effect
@@ -210,7 +210,7 @@ def test_template_completed_by_admission_passes_the_amountscheck(teams, start: S
     decide_until(start(cpu=4.0, memory=4.0), search.quota)
 
 
-def test_missing_pod_level_amountstriggers_a_warning(teams, start: Start, caplog) -> None:
+def test_missing_pod_level_request_triggers_a_warning(teams, start: Start, caplog) -> None:
     search = teams[0]
     spec = {**pod_spec({}), "resources": {"requests": {"memory": "1Mi"}}}
     search.create("pods", "whole", spec)
@@ -231,7 +231,7 @@ def test_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
     )
 
 
-def test_a_run_with_other_resources_replaces_both_quotas(teams, start: Start) -> None:
+def test_run_with_other_resources_replaces_both_quotas(teams, start: Start) -> None:
     search = teams[0]
     decide_until(start(cpu=4.0, gpu=1.0), lambda: search.quota("camac-dra-devices"))
     decide_until(start(gpu=1.0), lambda: list(search.quota()) == [f"requests.{GPU}"])

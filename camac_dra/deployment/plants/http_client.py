@@ -97,9 +97,7 @@ class HttpClient:
             raise PlantError(f"the proxy for {self.url} must start with http://, got {self._proxy.scheme}://")
         self._pool: HTTPConnectionPool | None = None  # created on first use
         self._pool_lock = threading.Lock()
-        self._backoff: tuple[float, HttpResponse] | None = (
-            None  # the last Retry-After: its end and its response
-        )
+        self._backoff: tuple[float, HttpResponse] | None = None  # the last Retry-After: end time, response
 
     def request(
         self,
@@ -110,7 +108,7 @@ class HttpClient:
         content_type: str = "application/json",
         on_line: Callable[[bytes], None] | None = None,
     ) -> HttpResponse:
-        """Send a request and return the response, even an error. The request must be idempotent.
+        """Send an idempotent request and return the response, even if it has an error status.
 
         The statuses in `RETRY` are retried. Nothing is sent while a Retry-After is in force: the call waits,
         or returns the response that set it if the wait would outlast the deadline. A connection error is

@@ -204,9 +204,8 @@ class ExcessMonitor:
         by_namespace = read_managed_quotas(self._api)
         hard = self._resources.hard
         quotas = [by_namespace[name] for name in self._rows]
-        limits = np.array(
-            [np.maximum(hard(quota, "spec"), hard(quota, "status")) for quota in quotas]
-        )  # (N, R)
+        # (N, R) the larger of the requested and the enforced limit
+        limits = np.array([np.maximum(hard(quota, "spec"), hard(quota, "status")) for quota in quotas])
         if quotas[row].run != self._run or (with_pod <= limits[row]).all():
             return False
         sizes, held = self._list_pods()

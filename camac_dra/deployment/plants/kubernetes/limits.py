@@ -104,9 +104,8 @@ class QuotaWriter:
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
             return {"metadata": metadata, "spec": {"hard": hard, "scopeSelector": scope_of(hard)}}
-        replaced = (
-            dict.fromkeys(managed_keys(existing)) | hard
-        )  # drops RECOUNT, and resources of earlier runs
+        # A key set to None is deleted: this drops RECOUNT, and the resources of earlier runs.
+        replaced = dict.fromkeys(managed_keys(existing)) | hard
         if existing["metadata"].get("annotations", {}).get(RUN) == self.run:
             return {"spec": {"hard": replaced}}  # a later run may have taken over since it was read
         scope = None if has_other_limits(existing) else scope_of(hard)  # a scope would loosen those

@@ -137,7 +137,7 @@ class KubernetesPlant(MeasuredPlant):
         """Run one step, and also report the resulting quotas, which running pods may keep below grants."""
         effect = super().apply(grants)
         quotas = np.array([self._hard(namespace, "spec") for namespace in self._snapshot.namespaces])
-        return replace(effect, limits=np.target(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
+        return replace(effect, limits=np.where(quotas < UNLIMITED, quotas / self._resources.scale, np.inf))
 
     def incidents(self) -> dict[str, int]:
         """Return the counts of pods above a quota, of exceeded capacities, and of price faults."""

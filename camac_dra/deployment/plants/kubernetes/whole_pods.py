@@ -60,12 +60,10 @@ class _Ledger:
         self._namespaces = namespaces
         self._capacity = capacity
         self._held = np.array([namespace.held for namespace in namespaces])  # (N, R)
-        self._upper_bounds = np.minimum(
-            allowed, [namespace.external_limit for namespace in namespaces]
-        )  # (N, R)
-        self._remaining = [
-            [pods.count for pods in namespace.waiting] for namespace in namespaces
-        ]  # pods without room yet
+        external_limits = [namespace.external_limit for namespace in namespaces]
+        self._upper_bounds = np.minimum(allowed, external_limits)  # (N, R)
+        # The number of pods in each waiting batch that have no room yet.
+        self._remaining = [[pods.count for pods in namespace.waiting] for namespace in namespaces]
         self._taken = self._held.copy()  # (N, R) held, or allowed by the quota
         self._reserved = np.zeros_like(self._held)  # (N, R) kept free for granted pods that do not fit yet
         # A quota equal to current usage would let a namespace replace every pod that ends, even above its
@@ -104,7 +102,7 @@ class _Ledger:
                 return
 
     def share_spare(self, rows: list[int], turn: int) -> None:
-        """Give each namespace headroom for its largest pod, empty ones first, and one namespace extra."""
+        """Give each namespace headroom for its largest pod, empty ones first, then extra headroom to one."""
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)
         for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
