@@ -15,7 +15,7 @@ from camac_dra.run import main
 
 NINES = "9" * 5000
 
-# What a file says, and what the user must be told.
+# Pairs of file contents and the expected error message.
 YAML = [
     # No configuration at all
     ("", "the file is empty"),
@@ -99,7 +99,7 @@ YAML = [
     ("model: {type: market, hidden_sizes: []}\n", "model.hidden_sizes: must be a list of at least 1"),
     ("model: {hidden_sizes: 64}\n", "model.hidden_sizes: must be a list"),
     ("model: {hidden_sizes: [64, 0]}\n", "model.hidden_sizes.1: must be a whole number of at least 1, got 0"),
-    # What would need more than there is
+    # Settings that need too much memory or time
     ("environment: {num_agents: 1000000000}\n", "environment.num_agents 1000000000: .*memory"),
     ("environment: {num_agents: 1e12, num_resources: 1e6}\n", "environment.num_agents .*memory"),
     ("environment: {num_resources: 1000000000}\n", "environment.num_resources 1000000000: .*memory"),
@@ -237,8 +237,11 @@ COMMANDS = [
     (["--config", "."], "a configuration file must end in .yaml, .yml or .json"),
     (["--config", "folder.yaml"], "folder.yaml: cannot be read: it is a folder"),
     (["--config", "latin.yaml"], "latin.yaml, line 2: must be text in UTF-8, got byte 0xe9"),
-    (["--config", "large.yaml"], "large.yaml: cannot be read: it has 5242880 bytes, and may have 4194304"),
-    (["--config", "endless.yaml"], "endless.yaml: cannot be read: it is no ordinary file"),
+    (
+        ["--config", "large.yaml"],
+        "large.yaml: cannot be read: it has 5242880 bytes, but the limit is 4194304",
+    ),
+    (["--config", "endless.yaml"], "endless.yaml: cannot be read: it is not a regular file"),
     (["--config", "a\0b.yaml"], "cannot be read: embedded null byte|no such file"),
     (["validate"], "the following arguments are required: FILE"),
     (
@@ -255,7 +258,7 @@ COMMANDS = [
         ["--environment.num_agents=3", "--environment.num_agents=4"],
         "--environment.num_agents: is given twice",
     ),
-    (["--environment", "3"], "--environment: must be one of its settings, as --environment.NAME VALUE"),
+    (["--environment", "3"], "--environment: is a section, not a setting. Use --environment.NAME VALUE"),
     (["--environment.", "3"], "environment.: is not a setting"),
     (["--environment.resource_limits.gpu.x", "3"], "is not a setting|must be a number above 0"),
     (["--environment.resource_limits", "{[1]: 2}"], "a key must be a name, got a list"),
@@ -281,10 +284,10 @@ COMMANDS = [
     (["resume", "x.yaml"], "x.yaml: is neither a checkpoint"),
     (["resume", "begun"], "begun: was stopped before its first checkpoint, and must start anew"),
     (["evaluate", "--checkpoint", "begun"], "begun: was stopped before its first checkpoint"),
-    (["evaluate"], "--checkpoint: must be given, or --policy"),
+    (["evaluate"], "--checkpoint: is required unless --policy"),
     (["evaluate", "--checkpoint", "nowhere"], "nowhere: no such run or checkpoint"),
     (["evaluate", "--checkpoint", "", "--episodes", "x"], "--episodes: invalid int value: 'x'"),
-    (["deploy"], "--checkpoint: must be given, or --policy"),
+    (["deploy"], "--checkpoint: is required unless --policy"),
     (["deploy", "--checkpoint", "nowhere"], "nowhere: no such run or checkpoint"),
     (["deploy", "--checkpoint", ".", "--chaos", "storm=1"], r"--chaos\.storm: is not a setting"),
     (["deploy", "--checkpoint", ".", "--interval", "inf"], "--interval must be .*got inf"),
@@ -322,12 +325,12 @@ TRACES = [
 
 @pytest.fixture
 def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """Return the folder in which a command is given, with files of all kinds."""
+    """Return a working directory that holds various invalid files."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(
         "camac_dra.utils.config.requirements.memory_bytes", lambda: 16 * 2**30
-    )  # whatever machine this is
-    monkeypatch.setattr("ray.is_initialized", lambda: False)  # as in a process of its own
+    )  # independent of this machine
+    monkeypatch.setattr("ray.is_initialized", lambda: False)  # as in a fresh process
     for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
         monkeypatch.setenv(name, os.environ.get(name, "0"))  # commands set them
     (tmp_path / "x.yaml").write_text("training: {num_episodes: 1}\n")
@@ -342,42 +345,48 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path
 
 
-def refused(folder: Path, arguments: list[str], phrase: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """Check that a command ends with 2 and one message, and leaves everything as it was."""
+def assert_rejected(
+    folder: Path, arguments: list[str], phrase: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Assert that a command exits with 2, prints one error, and changes no files."""
     before = sorted(folder.rglob("*"))
     try:
         code = main(arguments)
-    except SystemExit as error:  # argparse's own way to say so
+    except SystemExit as error:  # argparse exits instead of returning
         code = int(str(error.code))
-    said = capsys.readouterr()
-    assert re.search(phrase, said.err), said.err[:2000]
-    assert re.search("^(.*\n)*.*error: ", said.err), said.err[:2000]
-    assert len(said.err) < 8000
-    assert (code, said.out) == (2, "")
+    captured = capsys.readouterr()
+    assert re.search(phrase, captured.err), captured.err[:2000]
+    assert re.search("^(.*\n)*.*error: ", captured.err), captured.err[:2000]
+    assert len(captured.err) < 8000
+    assert (code, captured.out) == (2, "")
     assert sorted(folder.rglob("*")) == before
 
 
-def names(cases: list[tuple[str, str]]) -> list[str]:
+def case_ids(cases: list[tuple[str, str]]) -> list[str]:
     return [re.sub(r"\W+", " ", text)[:40] + f" {number}" for number, (text, _) in enumerate(cases)]
 
 
-@pytest.mark.parametrize(("text", "phrase"), YAML, ids=names(YAML))
-def test_bad_yaml(folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str) -> None:
+@pytest.mark.parametrize(("text", "phrase"), YAML, ids=case_ids(YAML))
+def test_bad_yaml_is_rejected(
+    folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str
+) -> None:
     (folder / "bad.yaml").write_text(text)
-    refused(folder, ["--config", "bad.yaml", "--quiet"], phrase, capsys)
+    assert_rejected(folder, ["--config", "bad.yaml", "--quiet"], phrase, capsys)
 
 
-@pytest.mark.parametrize(("text", "phrase"), JSON, ids=names(JSON))
-def test_bad_json(folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str) -> None:
+@pytest.mark.parametrize(("text", "phrase"), JSON, ids=case_ids(JSON))
+def test_bad_json_is_rejected(
+    folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str
+) -> None:
     (folder / "bad.json").write_text(text)
-    refused(folder, ["validate", "bad.json"], phrase, capsys)
+    assert_rejected(folder, ["validate", "bad.json"], phrase, capsys)
 
 
 @pytest.mark.parametrize(("arguments", "phrase"), COMMANDS, ids=lambda value: str(value)[:60])
-def test_bad_commands(
+def test_bad_command_lines_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], phrase: str
 ) -> None:
-    refused(folder, arguments, phrase, capsys)
+    assert_rejected(folder, arguments, phrase, capsys)
 
 
 REPLAY = """
@@ -390,15 +399,17 @@ environment:
 """
 
 
-@pytest.mark.parametrize(("text", "phrase"), TRACES, ids=names(TRACES))
-def test_bad_traces(folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str) -> None:
+@pytest.mark.parametrize(("text", "phrase"), TRACES, ids=case_ids(TRACES))
+def test_bad_traces_are_rejected(
+    folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str
+) -> None:
     (folder / "trace.csv").write_text(text)
     (folder / "replay.yaml").write_text(REPLAY.replace("FILE", "trace.csv"))
-    refused(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
+    assert_rejected(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
 
 
 @pytest.mark.parametrize("cut", [False, True])
-def test_packed_traces_are_not_unpacked_without_end(
+def test_truncated_or_oversized_gzip_traces_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, *, cut: bool
 ) -> None:
     monkeypatch.setattr("camac_dra.tables.strict_csv.MOST_BYTES", 2**24 + 2**20)
@@ -406,10 +417,10 @@ def test_packed_traces_are_not_unpacked_without_end(
     (folder / "trace.csv.gz").write_bytes(block[:-1000] if cut else block * 640)  # 10 GB out of 10 MB
     (folder / "replay.yaml").write_text(REPLAY.replace("FILE", "trace.csv.gz"))
     phrase = "must be a whole .gz file" if cut else "at most 17,825,792 bytes when it is unpacked"
-    refused(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
+    assert_rejected(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
 
 
-def test_a_process_of_its_own_says_the_same(folder: Path) -> None:
+def test_subprocess_exits_with_2_and_one_error_line(folder: Path) -> None:
     """No traceback, and the exit code that scripts see."""
     command = [sys.executable, "-m", "camac_dra.run", "--config", "nowhere.yaml"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)

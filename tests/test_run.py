@@ -1,4 +1,4 @@
-"""The command line, as users meet it: results, exit codes, messages, and nothing half-written."""
+"""The command line: results, exit codes, messages, and no partial output."""
 
 from __future__ import annotations
 
@@ -28,8 +28,8 @@ from tests.training.small_runs import metrics_of
 
 
 @pytest.fixture(autouse=True)
-def _surroundings(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Put back what commands set in the environment."""
+def _restore_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Restore the environment variables that commands set."""
     for name in ("RAY_ENABLE_AUTO_CONNECT", "RAY_USAGE_STATS_ENABLED"):
         monkeypatch.setenv(name, os.environ.get(name, "0"))
 
@@ -44,16 +44,16 @@ def small(root: Path) -> str:
 
 @pytest.fixture
 def config_of(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Config]:
-    """Return what gives the configuration that a command would train."""
+    """Return a function that captures the configuration a command would train with."""
 
-    class Begun(Exception):  # noqa: N818
+    class Started(Exception):  # noqa: N818
         pass
 
     def start(config: Config, options: Any) -> None:
-        raise Begun(config)
+        raise Started(config)
 
     def begin(*arguments: str) -> Config:
-        with pytest.raises(Begun, match="environment") as begun:
+        with pytest.raises(Started, match="environment") as begun:
             main(list(arguments))
         return begun.value.args[0]
 
@@ -61,7 +61,7 @@ def config_of(monkeypatch: pytest.MonkeyPatch) -> Callable[..., Config]:
     return begin
 
 
-def test_without_arguments_the_default_problem_is_trained_on(config_of: Callable[..., Config]) -> None:
+def test_no_arguments_trains_on_the_default_problem(config_of: Callable[..., Config]) -> None:
     assert config_of() == build_config()
 
 
@@ -82,7 +82,7 @@ def test_without_arguments_the_default_problem_is_trained_on(config_of: Callable
         "--model.action_size 5",
     ],
 )
-def test_what_the_specification_advises_goes_with_the_default_file(
+def test_overrides_from_the_specification_work_with_the_default_config(
     root: Path, flags: str, config_of: Callable[..., Config]
 ) -> None:
     config = config_of("--config", str(root / "rllib_configs" / "default.yaml"), *flags.split())
@@ -101,7 +101,7 @@ def finished(root: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "run"
 
 
-def test_evaluating_again_gives_the_figures_of_the_end(
+def test_evaluate_reproduces_the_final_training_metrics(
     finished: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     target = tmp_path / "figures.json"
@@ -115,9 +115,7 @@ def test_evaluating_again_gives_the_figures_of_the_end(
     assert captured.err == ""
 
 
-def test_tables_reach_a_terminal_that_takes_few_signs(
-    finished: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_tables_print_on_an_ascii_terminal(finished: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding="ascii"))
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "none"]) == 0
     written = sys.stdout.buffer.getvalue().decode("ascii")  # type: ignore[attr-defined]
@@ -125,7 +123,7 @@ def test_tables_reach_a_terminal_that_takes_few_signs(
     assert "\u2500" in (finished / "comparison.txt").read_text(encoding="utf-8"), "files keep all signs"
 
 
-def test_a_tilde_is_the_home_folder(
+def test_tilde_expands_to_the_home_folder(
     finished: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -139,7 +137,7 @@ def test_a_tilde_is_the_home_folder(
         assert f"{tmp_path}/x" in capsys.readouterr().err
 
 
-def test_names_with_a_slash_are_recorded_too(root: Path, tmp_path: Path) -> None:
+def test_record_escapes_slashes_in_agent_names(root: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     names = ("--environment.agent_names", "[ml, ml/train, <b>web</b>]")
     arguments = ["--config", str(root / "rllib_configs" / "test.yaml"), "--training.name", "run", "--quiet"]
@@ -149,7 +147,7 @@ def test_names_with_a_slash_are_recorded_too(root: Path, tmp_path: Path) -> None
     assert {"/actions/ml", "/actions/ml%2Ftrain", "/actions/<b>web<%2Fb>"} <= set(FileHandler.load(target))
 
 
-def test_what_agents_saw_and_did_is_recorded(finished: Path, tmp_path: Path) -> None:
+def test_record_saves_observations_and_actions(finished: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     arguments = ["evaluate", "--checkpoint", str(finished), "--episodes", "3", "--heuristics", "none"]
     assert main([*arguments, "--record", str(target), "--action_mode", "most_likely"]) == 0
@@ -192,14 +190,14 @@ def test_episodes_seed_heuristics_and_problem_can_be_chosen(
     assert "3 held-out episodes, seed 7" in capsys.readouterr().out
 
 
-def test_evaluating_without_heuristics_is_quick(finished: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_evaluate_can_skip_the_heuristics(finished: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "none"]) == 0
     assert "greedy" not in capsys.readouterr().out
 
 
 @pytest.fixture
 def stations(tmp_path: Path) -> str:
-    """Return a configuration of two charging stations and an episode of training."""
+    """Return a configuration with two charging stations and one training episode."""
     rows = ["station_id,arrival,departure,amount,estimated_departure"]
     rows += [f"{name},2019-07-01T00:00:00Z,2019-07-01T06:00:00Z,4.0,2019-07-01T05:00:00Z" for name in "ab"]
     (tmp_path / "sessions.csv").write_text("\n".join(rows) + "\n")
@@ -229,9 +227,9 @@ def test_charging_heuristics_can_be_named(
     stations: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["--config", stations]) == 0
-    said = capsys.readouterr()
-    assert "a unit costs 0, and all agents count the same" in said.err
-    assert "earliest_deadline" in said.out  # the end of training compares with them, too
+    captured_output = capsys.readouterr()
+    assert "a unit costs 0, and all agents count the same" in captured_output.err
+    assert "earliest_deadline" in captured_output.out  # the end of training compares with them, too
     arguments = ["evaluate", "--checkpoint", str(tmp_path / "run"), "--json", str(tmp_path / "figures.json")]
     assert main([*arguments, "--heuristics", "least_laxity,greedy"]) == 0
     rows = json.loads((tmp_path / "figures.json").read_text())["rows"]
@@ -241,7 +239,7 @@ def test_charging_heuristics_can_be_named(
     assert "got 'market_planner', which needs the daily cycle" in capsys.readouterr().err
 
 
-def test_charging_heuristics_are_refused_where_there_are_no_sessions(
+def test_charging_heuristics_are_rejected_without_charging_sessions(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "greedy,least_laxity"]) == 2
@@ -252,7 +250,7 @@ def test_charging_heuristics_are_refused_where_there_are_no_sessions(
     assert "Did you mean 'greedy'?" in capsys.readouterr().err
 
 
-def test_resuming_prolongs_a_run(
+def test_resume_extends_a_finished_run(
     root: Path, tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = ["--config", small, "--training.output_dir", str(tmp_path), "--training.name", "r", "--quiet"]
@@ -263,7 +261,7 @@ def test_resuming_prolongs_a_run(
     assert metrics_of(tmp_path / "r")["curves"]["iteration"] == [1, 2, 3, 4, 5, 6]
 
 
-def test_divergence_ends_with_1_and_names_the_last_good_checkpoint(
+def test_divergence_exits_with_1_and_names_the_last_good_checkpoint(
     tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = ["--config", small, "--training.output_dir", str(tmp_path), "--quiet"]
@@ -304,7 +302,7 @@ def corrupted(finished: Path, folder: Path, name: str, change: Callable[[bytes],
         ("manifest.json", lambda data: b"{}", "manifest.json is foreign or damaged"),
     ],
 )
-def test_bad_checkpoints_get_a_message_and_leave_nothing(
+def test_bad_checkpoint_is_rejected_without_writing_files(
     finished: Path,
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -325,7 +323,7 @@ def test_bad_checkpoints_get_a_message_and_leave_nothing(
     assert [path.name for path in tmp_path.iterdir()] == ["copy"]
 
 
-def test_another_problem_than_the_policy_s_is_refused(
+def test_evaluate_rejects_an_incompatible_environment(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     changes = ["--environment.num_agents", "4", "--environment.action_size", "7"]
@@ -333,14 +331,16 @@ def test_another_problem_than_the_policy_s_is_refused(
     assert "belongs to another environment: agents: 3" in capsys.readouterr().err
 
 
-def test_more_episodes_than_there_is_memory_for_are_refused(
+def test_episode_count_that_exceeds_memory_is_rejected(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--episodes", "1000000000"]) == 2
     assert "training.evaluation_episodes 1000000000: would need about" in capsys.readouterr().err
 
 
-def test_a_policy_for_all_plays_with_more_agents(finished: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_shared_policy_can_be_evaluated_with_more_agents(
+    finished: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     few = ["--environment.num_agents", "4", "--episodes", "2", "--heuristics", "fair_share"]
     assert main(["evaluate", "--checkpoint", str(finished), *few]) == 0
     assert "trained" in capsys.readouterr().out
@@ -349,13 +349,13 @@ def test_a_policy_for_all_plays_with_more_agents(finished: Path, capsys: pytest.
 # The other commands
 
 
-def test_valid_configurations_are_said_to_be(small: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_validate_accepts_a_valid_configuration(small: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["validate", small]) == 0
     assert capsys.readouterr().out == f"{small}: valid\n"
 
 
 @pytest.mark.parametrize(("status", "code"), [(doctor.Severity.OK, 0), (doctor.Severity.FAILURE, 1)])
-def test_the_doctor_s_findings_are_shown(
+def test_doctor_prints_its_checks_and_sets_the_exit_code(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
     small: str,
@@ -375,13 +375,15 @@ def test_the_doctor_s_findings_are_shown(
 
 
 @pytest.mark.parametrize("arguments", [["--help"], ["train", "--help"], ["--version"]])
-def test_help_is_there(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_and_version_are_printed(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="0"):
         main(arguments)
     assert re.search("usage: python -m camac_dra.run|camac-dra 0", capsys.readouterr().out)
 
 
-def test_commands_to_copy_work_from_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_printed_commands_are_quoted_and_use_a_relative_interpreter_path(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys, "executable", str(tmp_path / "venv" / "bin" / "python"))
     assert curves_command(Path("r")) == f"{tmp_path}/venv/bin/python -m tensorboard.main --logdir r"
     monkeypatch.chdir(tmp_path)

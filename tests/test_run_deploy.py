@@ -1,4 +1,4 @@
-"""`deploy` from the command line: the figures of evaluation, a summary, events; clear words for bad input."""
+"""The ``deploy`` command: agreement with evaluation, summaries, events, and errors for bad input."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ def trained(tmp_path_factory: pytest.TempPathFactory, root: Path):
         yield folder / "runs" / "t"
 
 
-def figures(path: Path) -> dict:
+def load_json(path: Path) -> dict:
     return json.loads(path.read_text())
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_deployed_agents_earn_what_evaluation_says(trained: Path, tmp_path: Path, capsys) -> None:
+def test_deployment_metrics_match_evaluation(trained: Path, tmp_path: Path, capsys) -> None:
     seed = ["--seed", "77"]
     evaluated = ["evaluate", "--checkpoint", str(trained), *seed, "--episodes", "1", "--heuristics", "none"]
     assert run.main([*evaluated, "--json", str(tmp_path / "evaluated.json")]) == 0
@@ -48,20 +48,18 @@ def test_deployed_agents_earn_what_evaluation_says(trained: Path, tmp_path: Path
     capsys.readouterr()
     assert run.main([*deployed, *log]) == 0
     shown = capsys.readouterr().out
-    expected = next(row for row in figures(tmp_path / "evaluated.json")["rows"] if row["name"] == "trained")
-    got = figures(tmp_path / "deployed.json")
-    assert got["episodes"][0]["efficiency"] == expected["measures"]["efficiency"]
-    assert (got["rounds"], got["messages"]) == (expected["rounds"], expected["messages"])
-    assert got["over_capacity"] == 0
+    expected = next(row for row in load_json(tmp_path / "evaluated.json")["rows"] if row["name"] == "trained")
+    metrics = load_json(tmp_path / "deployed.json")
+    assert metrics["episodes"][0]["efficiency"] == expected["measures"]["efficiency"]
+    assert (metrics["rounds"], metrics["messages"]) == (expected["rounds"], expected["messages"])
+    assert metrics["over_capacity"] == 0
     assert "Latency:" in shown
     assert "Curves:" in shown
     assert list((tmp_path / "log").glob("events.out.*"))
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_what_agents_learned_to_tell_each_other_goes_over_the_bus(
-    tmp_path: Path, root: Path, capsys, monkeypatch
-) -> None:
+def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, capsys, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
     changes = {
         **SETTINGS,
@@ -77,89 +75,89 @@ def test_what_agents_learned_to_tell_each_other_goes_over_the_bus(
     capsys.readouterr()
     assert run.main(["deploy", "--quiet", "--agents_per_actor", "2", *common, "deployed.json"]) == 0
     assert "Learned:     6.0 messages, 0.1 KiB per decision; 0.00 not in time" in capsys.readouterr().out
-    expected = next(row for row in figures(Path("evaluated.json"))["rows"] if row["name"] == "trained")
-    got = figures(Path("deployed.json"))
-    assert got["episodes"][0]["efficiency"] == expected["measures"]["efficiency"]
-    assert (got["learned_messages"], got["learned_bytes"]) == (6, 96)
+    expected = next(row for row in load_json(Path("evaluated.json"))["rows"] if row["name"] == "trained")
+    metrics = load_json(Path("deployed.json"))
+    assert metrics["episodes"][0]["efficiency"] == expected["measures"]["efficiency"]
+    assert (metrics["learned_messages"], metrics["learned_bytes"]) == (6, 96)
     assert (expected["decides"], expected["rounds"], expected["messages"]) == ("together", 1, 6)
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_in_the_shadow_a_plant_is_not_written_to(trained: Path, tmp_path: Path, capsys) -> None:
+def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, capsys) -> None:
     shadow = ["deploy", "--quiet", "--checkpoint", str(trained), "--shadow", "--plant", f"{PLANTS}.works"]
     few = ["--agents_per_actor", "4", "--steps", "3", "--json", str(tmp_path / "shadow.json")]
     assert run.main([*shadow, *few, "--log", str(tmp_path / "log")]) == 0
-    got = figures(tmp_path / "shadow.json")
-    assert not got["problems"]
-    assert set(got["granted"]) == set(got["applied"])
-    assert all(amount > 0.0 for amount in got["applied"].values())
+    metrics = load_json(tmp_path / "shadow.json")
+    assert not metrics["problems"]
+    assert set(metrics["granted"]) == set(metrics["applied"])
+    assert all(amount > 0.0 for amount in metrics["applied"].values())
     shown = capsys.readouterr().out
     assert "Granted:     per decision, had the agents been in charge: " in shown
-    assert f"would have earned {abs(got['shadow_gain']):.3g} " in shown
+    assert f"would have earned {abs(metrics['shadow_gain']):.3g} " in shown
 
 
 @pytest.mark.parametrize("name", ["greedy", "market_planner", "receding_horizon"])
-def test_a_simple_rule_works_without_agents_and_says_what_it_did(
+def test_heuristic_deploys_without_ray_and_matches_evaluation(
     trained: Path, tmp_path: Path, monkeypatch, name: str
 ) -> None:
     monkeypatch.setattr("ray.init", None)
     rule = ["deploy", "--quiet", "--checkpoint", str(trained), "--policy", name, "--seed", "5"]
     files = ["--json", str(tmp_path / "rule.json"), "--log", str(tmp_path / "log")]
     assert run.main([*rule, *files, "--training.evaluation_episodes", "1"]) == 0
-    deployed = figures(tmp_path / "rule.json")["episodes"][0]["efficiency"]
+    deployed = load_json(tmp_path / "rule.json")["episodes"][0]["efficiency"]
     evaluated = ["evaluate", "--checkpoint", str(trained), "--policy", name, "--heuristics", "none"]
     more = ["--seed", "5", "--episodes", "1", "--json", str(tmp_path / "evaluated.json")]
     assert run.main([*evaluated, *more]) == 0
-    row = figures(tmp_path / "evaluated.json")["rows"][0]
+    row = load_json(tmp_path / "evaluated.json")["rows"][0]
     assert row["name"] == name
     assert row["measures"]["efficiency"] == pytest.approx(deployed)
 
 
-def test_a_deployment_says_how_far_it_is(
+def test_deployment_prints_progress(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("camac_dra.deployment.runtime.deploy.SECONDS_BETWEEN_LINES", 0.0)
     monkeypatch.chdir(tmp_path)
     config = ["--config", str(root / "rllib_configs" / "test.yaml")]
     assert run.main(["deploy", "--policy", "fair_share", *config, "--steps", "2"]) == 0
-    said = capsys.readouterr()
-    assert "1 of 2 decisions: " in said.out + said.err
-    assert "2 of 2 decisions: " in said.out + said.err
+    captured = capsys.readouterr()
+    assert "1 of 2 decisions: " in captured.out + captured.err
+    assert "2 of 2 decisions: " in captured.out + captured.err
 
 
-def test_it_says_who_got_least_and_fails_if_the_plant_cannot_be_put_back(tmp_path, capsys, monkeypatch):
+def test_deploy_reports_the_least_served_agent_and_fails_if_cleanup_fails(tmp_path, capsys, monkeypatch):
     def refuse(plant):
         raise PlantError("the server is gone")
 
     monkeypatch.setattr(SimulatedPlant, "close", refuse)
     rule = ["deploy", "--config", "test", "--policy", "random", "--steps", "5", "--log", str(tmp_path)]
     assert run.main(rule) == 1
-    said = capsys.readouterr()
-    assert re.search(r"Got least: +agent_\d: \d+% of the \w+ it wanted, mostly because", said.out)
-    assert "its limits may still be set" in said.err
+    captured = capsys.readouterr()
+    assert re.search(r"Got least: +agent_\d: \d+% of the \w+ it wanted, mostly because", captured.out)
+    assert "its limits may still be set" in captured.err
     assert len((tmp_path / "decisions.csv").read_text().splitlines()) == 1 + 5 * 3 * 2
 
 
 @pytest.mark.usefixtures("ray_cluster")
-def test_there_is_a_process_for_each_core_and_their_start_is_shown(trained, tmp_path, capsys, monkeypatch):
+def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("camac_dra.deployment.runtime.fleet._TELLING", 0.001)
     monkeypatch.setattr("camac_dra.deployment.runtime.deployment.usable_cores", lambda: 2)
     assert run.main(["deploy", "--checkpoint", str(trained), "--steps", "1", "--log", str(tmp_path)]) == 0
-    said = "".join(capsys.readouterr())
-    assert "Starting 3 agents in 2 processes" in said
-    assert "0 of 2 processes are up" in said
+    captured = "".join(capsys.readouterr())
+    assert "Starting 3 agents in 2 processes" in captured
+    assert "0 of 2 processes are up" in captured
 
 
 @pytest.mark.parametrize(("command", "shown"), [("deploy", "Reward: "), ("evaluate", "The optimum is ")])
-def test_figures_that_cannot_be_written_are_shown(
+def test_results_are_printed_even_if_the_json_file_is_unwritable(
     trained: Path, tmp_path: Path, capsys, command: str, shown: str
 ) -> None:
     rule = ["--checkpoint", str(trained), "--policy", "greedy", "--json", str(tmp_path)]
     log = ["--log", str(tmp_path / "log")] if command == "deploy" else ["--heuristics", "none"]
     assert run.main([command, *rule, *log]) == 2
-    said = capsys.readouterr()
-    assert shown in said.out
-    assert f"{tmp_path}: cannot be written: Is a directory" in said.err
+    captured = capsys.readouterr()
+    assert shown in captured.out
+    assert f"{tmp_path}: cannot be written: Is a directory" in captured.err
 
 
 @pytest.mark.parametrize(
@@ -189,18 +187,18 @@ def test_figures_that_cannot_be_written_are_shown(
         (["--address", "localhost:1"], "--address: must be where a Ray cluster answers"),
     ],
 )
-def test_bad_input_gets_a_message(
+def test_bad_options_are_rejected_without_writing_files(
     trained: Path, capsys, monkeypatch, arguments: list[str], message: str
 ) -> None:
     monkeypatch.setattr("ray.is_initialized", lambda: False)
     before = set(trained.iterdir())
     assert run.main(["deploy", "--quiet", "--checkpoint", str(trained), *arguments]) == 2
-    assert set(trained.iterdir()) == before, "nothing is left of what was refused"
+    assert set(trained.iterdir()) == before, "a rejected command leaves no files"
     error = capsys.readouterr().err
     assert re.search(message, error), error
     assert "Traceback" not in error
 
 
-def test_no_checkpoint_gets_a_message(tmp_path: Path, capsys) -> None:
+def test_folder_without_a_checkpoint_is_rejected(tmp_path: Path, capsys) -> None:
     assert run.main(["deploy", "--checkpoint", str(tmp_path)]) == 2
     assert "checkpoint" in capsys.readouterr().err

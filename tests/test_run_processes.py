@@ -1,4 +1,4 @@
-"""The command line in processes of its own: whole jobs, signals, ``kill -9``, a full disk."""
+"""The command line in subprocesses: whole jobs, signals, ``kill -9``, and a full disk."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.reporting.progress import Display
 from tests.training.small_runs import SignalAfter, assert_same_training, metrics_of
 
-SECONDS = 240.0  # within which a command must have ended, on the slowest machine
+TIMEOUT = 240.0  # per command, long enough for the slowest machine
 TINY = {
     "environment.max_episode_length": "5",
     "training.num_envs": "2",
@@ -39,12 +39,12 @@ def settings(values: dict[str, str]) -> list[str]:
     return [token for name, value in values.items() for token in (f"--{name}", value)]
 
 
-def surroundings(root: Path) -> dict[str, str]:
+def process_env(root: Path) -> dict[str, str]:
     return {**os.environ, "PYTHONPATH": str(root)}
 
 
-def run_in_a_process(folder: Path, surroundings: dict[str, str], *arguments: str) -> Any:
-    """Run the command line in a process that ends with no Ray running."""
+def run_in_a_process(folder: Path, process_env: dict[str, str], *arguments: str) -> Any:
+    """Run the command line in a subprocess, and assert that it leaves Ray stopped."""
     script = (
         "import sys, ray; from camac_dra.run import main; code = main(sys.argv[1:]);"
         "assert not ray.is_initialized(); sys.exit(code)"
@@ -52,27 +52,25 @@ def run_in_a_process(folder: Path, surroundings: dict[str, str], *arguments: str
     result = subprocess.run(
         [sys.executable, "-c", script, *arguments],
         cwd=folder,
-        env=surroundings,
+        env=process_env,
         capture_output=True,
         text=True,
-        timeout=SECONDS,
+        timeout=TIMEOUT,
     )
     assert result.returncode == 0, result.stderr
     assert "Traceback" not in result.stderr
     return result
 
 
-def test_it_trains_compares_and_says_where_everything_is_without_starting_ray(
-    root: Path, tmp_path: Path
-) -> None:
+def test_train_compares_and_prints_result_paths_without_starting_ray(root: Path, tmp_path: Path) -> None:
     """From a folder without configurations, as an installed package is used."""
-    result = run_in_a_process(tmp_path, surroundings(root), "--training.name", "mine", *settings(TINY))
+    result = run_in_a_process(tmp_path, process_env(root), "--training.name", "mine", *settings(TINY))
     out = result.stdout
     for name in ("trained", "random", "greedy", "fair_share", "myopic", "receding_horizon"):
         assert re.search(rf"^ +{name} ", out, re.MULTILINE), out
     assert "The optimum is" in out
     mine = Path("runs") / "mine"
-    assert f"Run:         {mine} (all figures: comparison.json)\n" in out
+    assert f"Run:         {mine} (all metrics: comparison.json)\n" in out
     assert f"--logdir {mine}\n" in out
     assert re.search(rf"Best policy: {mine}/checkpoints/iteration_00000\d\n", out)
     assert f"evaluate --checkpoint {mine}\n" in out
@@ -108,7 +106,7 @@ train(build_config(sys.argv[1]), SignalAfter(5, signal.SIGKILL))
 """
 
 
-def test_a_run_killed_in_mid_training_resumes_to_the_same_bits(root: Path, tmp_path: Path) -> None:
+def test_killed_run_resumes_bit_exactly(root: Path, tmp_path: Path) -> None:
     """Killed with ``kill -9``; metrics, weights, optimisers, environments and
     generators are compared exactly.
     """
@@ -125,10 +123,10 @@ def test_a_run_killed_in_mid_training_resumes_to_the_same_bits(root: Path, tmp_p
     )
     process = subprocess.run(
         [sys.executable, "-c", KILLED, str(tmp_path / "killed.yaml")],
-        env={**surroundings(root), "PYTHONHASHSEED": "7"},
+        env={**process_env(root), "PYTHONHASHSEED": "7"},
         capture_output=True,
         text=True,
-        timeout=SECONDS,
+        timeout=TIMEOUT,
     )
     assert process.returncode == -signal.SIGKILL, process.stderr
     killed = tmp_path / "killed"
@@ -162,24 +160,22 @@ def test_signals_save_a_checkpoint_and_end_cleanly(
     latest = sorted(Path("runs/r/checkpoints").iterdir())[-1]
     assert metrics["status"] == "interrupted"
     assert read_checkpoint(latest).iteration == metrics["curves"]["iteration"][-1]
-    said = capsys.readouterr().out
-    assert f"Stopped with a checkpoint in {latest}" in said
-    assert "camac_dra.run resume runs/r" in said
+    output = capsys.readouterr().out
+    assert f"Stopped with a checkpoint in {latest}" in output
+    assert "camac_dra.run resume runs/r" in output
 
 
 @pytest.mark.slow
 @pytest.mark.exclusive
-def test_without_arguments_it_runs_the_main_job_and_with_settings_it_trains(
-    root: Path, tmp_path: Path
-) -> None:
+def test_no_arguments_runs_the_main_job_and_settings_alone_run_train(root: Path, tmp_path: Path) -> None:
     def out(*arguments: str) -> str:
         done = subprocess.run(
             [sys.executable, "-m", "camac_dra.run", *arguments],
             cwd=tmp_path,
-            env=surroundings(root),
+            env=process_env(root),
             capture_output=True,
             text=True,
-            timeout=SECONDS,
+            timeout=TIMEOUT,
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -200,7 +196,7 @@ def test_without_arguments_it_runs_the_main_job_and_with_settings_it_trains(
     assert "Best policy: runs/mine/" in out("--training.name", "mine", *settings(TINY))
 
 
-def test_the_program_finds_modules_where_it_is_called(root: Path, tmp_path: Path) -> None:
+def test_console_script_imports_modules_from_the_current_folder(root: Path, tmp_path: Path) -> None:
     (tmp_path / "rewards.py").write_text("def even(agent_id, allocation, resources):\n    return 1.0\n")
     (tmp_path / "mine.yaml").write_text("environment: {reward_fn: rewards.even}\n")
     program = "import sys; from camac_dra.run import command; sys.exit(command())"
@@ -214,7 +210,7 @@ def test_the_program_finds_modules_where_it_is_called(root: Path, tmp_path: Path
     assert (done.returncode, done.stdout) == (0, "mine.yaml: valid\n"), done.stderr
 
 
-def test_ctrl_c_while_it_loads_says_nothing(root: Path, tmp_path: Path) -> None:
+def test_ctrl_c_during_imports_exits_silently(root: Path, tmp_path: Path) -> None:
     (tmp_path / "numpy.py").write_text("import os, signal\nos.kill(os.getpid(), signal.SIGINT)")
     done = subprocess.run(
         [sys.executable, "-m", "camac_dra.run", "doctor"],
@@ -227,7 +223,7 @@ def test_ctrl_c_while_it_loads_says_nothing(root: Path, tmp_path: Path) -> None:
 
 
 class FullDisk(Display):
-    """From the third iteration on, the system refuses all but small files, as a full disk does."""
+    """Simulates a full disk from the third iteration on, by limiting the file size."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -239,7 +235,7 @@ class FullDisk(Display):
             resource.setrlimit(resource.RLIMIT_FSIZE, (4096, resource.getrlimit(resource.RLIMIT_FSIZE)[1]))
 
 
-def test_a_full_disk_ends_with_a_message_and_the_last_checkpoint(
+def test_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
     tmp_path: Path, small: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("camac_dra.utils.reporting.progress.make_display", lambda quiet: FullDisk())
@@ -257,8 +253,8 @@ def test_a_full_disk_ends_with_a_message_and_the_last_checkpoint(
 
 
 @pytest.mark.slow
-def test_workers_sample_in_a_ray_of_the_command_s_own(root: Path, tmp_path: Path, small: str) -> None:
-    others = {name: value for name, value in surroundings(root).items() if not name.startswith("RAY_A")}
+def test_num_workers_starts_a_private_ray_instance(root: Path, tmp_path: Path, small: str) -> None:
+    others = {name: value for name, value in process_env(root).items() if not name.startswith("RAY_A")}
     few = ["--training.num_episodes", "8", "--training.evaluation_time_limit", "0", "--training.name", "r"]
     result = run_in_a_process(
         tmp_path, {**others, "HOME": str(tmp_path)}, "--config", small, "--num_workers", "1", *few

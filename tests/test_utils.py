@@ -1,4 +1,4 @@
-"""What the utils module promises; each part's details are tested in ``tests/utils``."""
+"""The public API of `camac_dra.utils`; detailed tests are in ``tests/utils``."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from camac_dra.utils import (
 )
 
 
-def test_a_file_holds_only_what_differs_from_the_defaults(tmp_path: Path) -> None:
+def test_config_file_is_merged_with_the_defaults(tmp_path: Path) -> None:
     (tmp_path / "own.yaml").write_text("environment: {num_agents: 3}\n")
     config = ConfigLoader.load_config(tmp_path / "own.yaml")
     default = ConfigLoader.get_default_config()
@@ -28,7 +28,7 @@ def test_a_file_holds_only_what_differs_from_the_defaults(tmp_path: Path) -> Non
     assert ConfigLoader.validate_config(config)
 
 
-def test_a_wrong_setting_is_named_with_its_rule_and_its_line(tmp_path: Path) -> None:
+def test_invalid_setting_error_names_the_rule_and_line(tmp_path: Path) -> None:
     (tmp_path / "own.yaml").write_text("environment:\n  num_agents: -3\n")
     with pytest.raises(ConfigurationError, match=r"num_agents: must be a whole number .* got -3 \(line 2\)"):
         ConfigLoader.load_config(tmp_path / "own.yaml")
@@ -36,7 +36,7 @@ def test_a_wrong_setting_is_named_with_its_rule_and_its_line(tmp_path: Path) -> 
         EnvironmentValidator({"environment": {"num_agents": -3}}).validate()
 
 
-def test_tables_and_records_come_back_as_they_were(tmp_path: Path) -> None:
+def test_csv_and_json_round_trip(tmp_path: Path) -> None:
     loader = DataLoader(tmp_path)
     table = pd.DataFrame({"agent_id": ["agent_0"], "amount": [1.5]})
     loader.save_csv(table, "resources.csv")
@@ -45,7 +45,7 @@ def test_tables_and_records_come_back_as_they_were(tmp_path: Path) -> None:
     assert loader.load_json("metrics.json") == {"rewards": [1, 2]}
 
 
-def test_a_log_goes_to_its_file(tmp_path: Path) -> None:
+def test_logger_writes_to_its_file(tmp_path: Path) -> None:
     logger = Logger("a_test_of_logs", level="INFO")
     logger.configure_file_handler(tmp_path / "debug.log")
     logger.debug("too small")
@@ -55,7 +55,7 @@ def test_a_log_goes_to_its_file(tmp_path: Path) -> None:
     assert "too small" not in text
 
 
-def test_metrics_become_a_summary_a_page_and_a_picture(tmp_path: Path) -> None:
+def test_metrics_export_as_json_html_and_png(tmp_path: Path) -> None:
     metrics = {"episode_rewards": list(np.arange(5.0))}
     exporter = MetricsExporter()
     exporter.export(metrics, tmp_path / "metrics.json")

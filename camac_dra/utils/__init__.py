@@ -1,4 +1,4 @@
-"""Configuration, files, records and statistics; imports nothing else of the package but migrations."""
+"""Configuration, files, logging and statistics. This layer imports only `camac_dra.migrations`."""
 
 from camac_dra.migrations.names import keep_importable, moved_from
 from camac_dra.utils.config.config_loader import ConfigLoader, EnvironmentValidator
@@ -21,5 +21,5 @@ __all__ = [
 
 __getattr__ = moved_from(__name__)
 
-for _gone in ("config_loader", "reports"):
-    keep_importable(f"{__name__}.{_gone}")
+for _moved_module in ("config_loader", "reports"):
+    keep_importable(f"{__name__}.{_moved_module}")

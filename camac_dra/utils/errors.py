@@ -1,7 +1,7 @@
-"""The exceptions of CAMAC-DRA, one per cause, and checks of arguments that raise them.
+"""CAMAC-DRA's exceptions, one per cause, and argument checks that raise them.
 
-Every message names the thing, the rule, the value it got and what would be right. All of them pickle, because
-they cross process borders on Ray: they are built from their message alone.
+Every message names the argument, the rule, the actual value and the remedy. All exceptions are built from
+their message alone, so that they can be pickled and sent between Ray processes.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from typing import Any, ClassVar, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-MOST_NAMES = 30  # that a message lists
-_MAX_WARNING_NAMES = 5  # that a warning lists
+_MAX_LISTED_CHOICES = 30
+_MAX_WARNING_NAMES = 5
 _T = TypeVar("_T")
 
 
 class CamacError(Exception):
-    """Root of all errors that CAMAC-DRA raises on purpose; commands that end with one exit with its code."""
+    """Base class of all CAMAC-DRA errors. A command that fails with one exits with its ``exit_code``."""
 
     exit_code: ClassVar[int] = 2  # bad input
 
@@ -31,11 +31,11 @@ class ConfigurationError(CamacError, ValueError):
 
 
 class CapabilityError(ConfigurationError):
-    """A setting that is known but whose capability this version does not have."""
+    """A setting is valid, but this version does not support it."""
 
 
 class AllocationError(CamacError, ValueError):
-    """Arguments of an allocation mechanism do not fit together or are out of range."""
+    """The arguments of an allocation mechanism are inconsistent or out of range."""
 
 
 class ActionError(CamacError, ValueError):
@@ -57,11 +57,11 @@ class ResourceError(CamacError, ValueError):
 
 
 class ProtocolError(CamacError, ValueError):
-    """Agents cannot be coordinated together, or a strategy of coordination is unknown."""
+    """The agents cannot be coordinated with each other, or the coordination strategy is unknown."""
 
 
 class AgentError(CamacError, ValueError):
-    """An agent is unknown or there twice, or what it is given as its state makes no sense."""
+    """An agent is unknown or duplicated, or its state is invalid."""
 
 
 class StateSyncError(CamacError, ValueError):
@@ -73,17 +73,17 @@ class StatisticsError(CamacError, ValueError):
 
 
 class FleetError(CamacError, RuntimeError):
-    """Processes of agents do not start on the cluster."""
+    """The agents' processes failed to start on the cluster."""
 
 
 class ClusterError(CamacError, RuntimeError):
-    """A training lost processes that it cannot do without; its checkpoints are intact."""
+    """A training run lost essential processes; its checkpoints are intact."""
 
     exit_code = 1
 
 
 class PlantError(CamacError, RuntimeError):
-    """What is measured of a real plant has the wrong shape, is negative or not finite."""
+    """A real plant's measurements have the wrong shape, or are negative or not finite."""
 
     exit_code = 1
 
@@ -95,15 +95,15 @@ class OracleError(CamacError, RuntimeError):
 
 
 class OutOfTimeError(CamacError, TimeoutError):
-    """Work takes, or would take, longer than the time limit around it."""
+    """An operation exceeded, or would exceed, the enclosing time limit."""
 
 
 class ModelError(CamacError, ValueError):
-    """Inputs of a model have the wrong shape, or it cannot do what is asked of it."""
+    """A model's inputs have the wrong shape, or the model does not support the operation."""
 
 
 class ExperienceError(CamacError, ValueError):
-    """An experience does not fit a replay buffer, or more are asked of it than it has."""
+    """A transition does not fit the replay buffer, or the buffer holds fewer than were requested."""
 
 
 class CheckpointError(CamacError, RuntimeError):
@@ -111,15 +111,15 @@ class CheckpointError(CamacError, RuntimeError):
 
 
 class EpisodesLostError(CheckpointError):
-    """Running episodes of somebody else's environment cannot be restored; new ones have to begin."""
+    """The running episodes of a third-party environment cannot be restored and must be restarted."""
 
 
 class OutputError(CamacError, OSError):
-    """Results cannot be written where they were asked for."""
+    """Results cannot be written to the requested location."""
 
 
 class BusError(CamacError):
-    """Root of the errors of the message bus."""
+    """Base class of the message bus's errors."""
 
 
 class BusArgumentError(BusError, ValueError):
@@ -131,7 +131,7 @@ class MessageError(BusError, ValueError):
 
 
 class UnknownAgentError(BusError, LookupError):
-    """An agent that is to be acknowledged, rejected or unregistered is not known in this process."""
+    """An acknowledge, reject or unregister call names an agent that this process does not know."""
 
 
 class DuplicateAgentError(BusError, ValueError):
@@ -139,19 +139,19 @@ class DuplicateAgentError(BusError, ValueError):
 
 
 class BusClosedError(BusError, RuntimeError):
-    """The bus was closed, or its actors are gone for good."""
+    """The bus was closed, or its actors are permanently lost."""
 
 
 class BusPlacementError(BusError, RuntimeError):
-    """The actors of the bus do not start."""
+    """The bus's actors failed to start."""
 
 
 class JournalError(BusError, OSError):
     """The journal of a bus cannot be written or read."""
 
 
-class MessageDeliveryTimeout(BusError, TimeoutError):  # noqa: N818  the name that users know
-    """What was admitted was not acknowledged in time."""
+class MessageDeliveryTimeout(BusError, TimeoutError):  # noqa: N818  public name
+    """A message was accepted for delivery but not acknowledged in time."""
 
 
 class TrainingDivergedError(CamacError, ArithmeticError):
@@ -162,7 +162,7 @@ class TrainingDivergedError(CamacError, ArithmeticError):
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return ``" Did you mean 'x'?"`` for the known name nearest to ``name``, or an empty string."""
-    names = {one.casefold(): one for one in reversed(list(known))}  # capital letters are no difference
+    names = {choice.casefold(): choice for choice in reversed(list(known))}  # ignore case
     near = difflib.get_close_matches(name.casefold(), names, n=1, cutoff=0.5)
     return f" Did you mean {names[near[0]]!r}?" if near else ""
 
@@ -177,35 +177,38 @@ def case_twins(names: Iterable[str]) -> tuple[str, str] | None:
 
 
 def some_names(names: Iterable[str]) -> str:
-    """Return the first names for a message, and the number of the others."""
+    """Format the first few names for a message, followed by a count of the rest."""
     listed = [repr(str(name)) for name in names]
     others = len(listed) - _MAX_WARNING_NAMES
     return ", ".join(listed[:_MAX_WARNING_NAMES]) + f" and {others:,} more" * (others > 0)
 
 
-# Each check returns the value, or raises ``error``. ``name`` comes first in the message, before "must".
+# Each check raises ``error`` with a message that starts with ``name``.
 
 
 def check_text(name: str, value: Any, error: type[Exception]) -> str:
-    """Return text that is not empty."""
+    """Check that ``value`` is a non-empty string, and return it."""
     if isinstance(value, str) and value:
         return value
-    raise error(f"{name} must be text that is not empty, got {value!r}")
+    raise error(f"{name} must be a non-empty string, got {value!r}")
 
 
 def check_one_of(name: str, value: Any, known: Iterable[str], error: type[Exception]) -> Any:
-    """Return one of the ``known`` names; of these, the message has the one nearest to what it got."""
+    """Check that ``value`` is in ``known``, and return it; the error suggests the closest match."""
     names = list(known)
     if value in names:
         return value
-    choice = ", ".join(names) if len(names) <= MOST_NAMES else f"{names[0]} to {names[-1]}"
+    choice = ", ".join(names) if len(names) <= _MAX_LISTED_CHOICES else f"{names[0]} to {names[-1]}"
     raise error(f"{name} must be one of {choice}, got {value!r}.{did_you_mean(str(value), names)}")
 
 
 def check_whole(
     name: str, value: Any, least: int, error: type[Exception], *, optional: str | None = None
 ) -> Any:
-    """Return a whole number from ``least``, or None where it is ``optional`` (which says what None means)."""
+    """Check that ``value`` is an integer of at least ``least``, and return it.
+
+    If ``optional`` is given, None is accepted too, and ``optional`` explains its meaning in the message.
+    """
     if isinstance(value, Integral) and not isinstance(value, bool) and int(value) >= least:
         return int(value)
     if value is None and optional is not None:
@@ -217,7 +220,7 @@ def check_whole(
 def check_number(
     name: str, value: Any, error: type[Exception], *, least: float = -math.inf, of: str = "a number"
 ) -> float:
-    """Return a number that is not NaN, from ``least``; ``of`` says of what."""
+    """Return ``value`` as a float that is at least ``least`` and not NaN; ``of`` names the quantity."""
     if isinstance(value, int | float) and not math.isnan(value) and value >= least:
         return float(value)
     rule = of if least == -math.inf else f"{of} of at least {least:g}"
@@ -227,7 +230,7 @@ def check_number(
 def check_array(
     name: str, value: Any, error: type[Exception], shape: tuple[int, ...] | None = None
 ) -> NDArray[np.float64]:
-    """Return numbers as an array of floats, of that ``shape`` where one is given; not a copy of an array."""
+    """Return ``value`` as a float array, copying only if necessary, and check its ``shape`` if given."""
     try:
         array = np.asarray(value, np.float64)
     except (TypeError, ValueError):
@@ -238,14 +241,14 @@ def check_array(
 
 
 def check_each(name: str, values: np.ndarray, fits: np.ndarray, rule: str, error: type[Exception]) -> None:
-    """Refuse an array unless each number ``fits`` the rule; the message has the first that does not."""
+    """Check that the mask ``fits`` is true everywhere; the error shows the first offending element."""
     if not fits.all():
-        place = tuple(int(index) for index in np.argwhere(~fits)[0])
-        raise error(f"{name} must be {rule}, got {values[place]} at {list(place)}")
+        position = tuple(int(index) for index in np.argwhere(~fits)[0])
+        raise error(f"{name} must be {rule}, got {values[position]} at {list(position)}")
 
 
 def check_kind(name: str, value: Any, kind: type[_T], error: type[Exception]) -> _T:
-    """Return an instance of ``kind``."""
+    """Check that ``value`` is an instance of ``kind``, and return it."""
     if isinstance(value, kind):
         return value
     article = "an" if kind.__name__[0] in "AEIOU" else "a"
@@ -253,14 +256,14 @@ def check_kind(name: str, value: Any, kind: type[_T], error: type[Exception]) ->
 
 
 def check_list(name: str, value: Any, of: str, error: type[Exception]) -> list[Any]:
-    """Return a list of what can be iterated over; text, though it can be, is none. ``of`` says of what."""
+    """Return an iterable as a list; strings are rejected. ``of`` names the items in the message."""
     if isinstance(value, Iterable) and not isinstance(value, str | bytes):
         return list(value)
     raise error(f"{name} must be a list of {of}, got {value!r}")
 
 
 def check_rows(name: str, value: Any, columns: tuple[str, ...], error: type[Exception]) -> list[Any]:
-    """Return a list of tuples or lists with one entry for each of ``columns``."""
+    """Return ``value`` as a list of rows, checking that each has one entry per column."""
     of = f"({', '.join(columns)})"
     rows = check_list(name, value, of, error)
     for row in rows:

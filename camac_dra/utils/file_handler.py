@@ -1,7 +1,7 @@
-"""Data files by their format, and files and folders that are there in full or not at all.
+"""Reading and writing of data files, and atomic writes of files and folders.
 
-Everything is written aside in the same folder, forced to the disk (fsync), and renamed. A crash leaves at
-most a leftover whose name begins with a dot and ends in ``.partial``.
+Every write goes to a temporary name in the same folder, is flushed to disk (fsync), and is then renamed. A
+crash leaves at most a temporary entry whose name starts with a dot and ends in ``.partial``.
 """
 
 from __future__ import annotations
@@ -27,33 +27,33 @@ if TYPE_CHECKING:
     import pandas as pd
 
 SUFFIXES = (".json", ".csv", ".hdf5")
-_READ_ONLY_TABLE_SUFFIXES = (".csv.gz", ".tsv", ".tsv.gz", ".xlsx", ".xls")  # that are read, but not written
+_READ_ONLY_TABLE_SUFFIXES = (".csv.gz", ".tsv", ".tsv.gz", ".xlsx", ".xls")
 PARTIAL = ".partial"
 REPLACED = ".replaced"
-OPEN_SECONDS = 5.0  # to wait on Windows for another program to close a file
+OPEN_SECONDS = 5.0  # how long to wait on Windows for another program to close a file
 StrPath = str | os.PathLike[str]
 Result = TypeVar("Result")
 
-_DISK_FULL = ", the disk is full: free space or write elsewhere"
-_PERMISSION_DENIED = ", permission is missing: choose another place"
-_OPEN_ELSEWHERE = ", another program has it open or permission is missing: close it, or choose another place"
+_DISK_FULL = ", the disk is full. Free up space or write elsewhere"
+_PERMISSION_DENIED = ", permission was denied. Choose another location"
+_OPEN_ELSEWHERE = ", another program has it open or permission was denied. Close it or write elsewhere"
 _REASONS = dict.fromkeys((errno.ENOSPC, errno.EDQUOT, errno.EFBIG), _DISK_FULL) | dict.fromkeys(
     (errno.EACCES, errno.EPERM, errno.EROFS), _PERMISSION_DENIED
 )
 
 
 class FileHandler:
-    """Reads and writes whole data files, in the format that their suffix says.
+    """Reads and writes data files, choosing the format by suffix.
 
-    ``.json`` holds plain values, ``.csv`` a table (a pandas ``DataFrame``), ``.hdf5`` arrays by name.
+    ``.json`` holds plain values, ``.csv`` a table (a pandas ``DataFrame``), and ``.hdf5`` named arrays.
     """
 
     @staticmethod
     def load(path: StrPath, dataset: str | None = None) -> Any:
-        """Return what a file holds; of an HDF5 file all arrays by name, or the one named ``dataset``.
+        """Return a file's contents; for HDF5, a dict of all arrays, or only the array named ``dataset``.
 
         Raises:
-            TraceError: there is no such file or dataset, or it is damaged; also where JSON has NaN.
+            TraceError: the file or dataset is missing or corrupt, or a JSON file contains NaN.
         """
         suffix = ".csv" if _is_table(path) else _suffix(path)
         try:
@@ -73,7 +73,7 @@ class FileHandler:
 
     @staticmethod
     def save(data: Any, path: StrPath) -> None:
-        """Write a file; afterwards it has all of ``data``, or is as it was.
+        """Write ``data`` to a file atomically.
 
         Raises:
             OutputError: it cannot be written there, the disk is full, or ``data`` does not fit the format.
@@ -92,13 +92,13 @@ class FileHandler:
 
 
 class DataLoader:
-    """The tables, JSON and arrays of one folder; errors are those of `FileHandler`."""
+    """Loads and saves tables, JSON and arrays in one folder; raises the same errors as `FileHandler`."""
 
     def __init__(self, data_path: StrPath) -> None:
         self.data_path = Path(data_path)
 
     def load_csv(self, filename: str) -> pd.DataFrame:
-        """Return a table, such as ``resources.csv``; also of a ``.tsv``, ``.gz`` or ``.xlsx`` file.
+        """Load a table such as ``resources.csv``; ``.tsv``, ``.gz`` and ``.xlsx`` files also work.
 
         The separator, decimal sign, encoding and title rows are detected.
         """
@@ -106,10 +106,10 @@ class DataLoader:
         return FileHandler.load(path)
 
     def load_json(self, filename: str) -> dict[str, Any]:
-        """Return the object of a JSON file, such as ``metrics.json``."""
+        """Load a JSON object from a file such as ``metrics.json``."""
         data = FileHandler.load(self._path(filename, ".json"))
         if not isinstance(data, dict):
-            raise TraceError(f"{filename}: must hold values by name, got {type(data).__name__}")
+            raise TraceError(f"{filename}: must contain a JSON object, got {type(data).__name__}")
         return data
 
     def load_hdf5(self, filename: str, dataset: str) -> np.ndarray:
@@ -121,7 +121,7 @@ class DataLoader:
         FileHandler.save(data, self._path(filename, ".csv"))
 
     def save_json(self, data: dict[str, Any], filename: str) -> None:
-        """Write plain values by name; NaN becomes null."""
+        """Write a dict as JSON; NaN becomes null."""
         FileHandler.save(data, self._path(filename, ".json"))
 
     def _path(self, filename: str, suffix: str) -> Path:
@@ -142,7 +142,7 @@ def _suffix(path: StrPath) -> str:
 
 
 def _reject_non_finite(name: str) -> None:
-    raise ValueError(f"{name}, which JSON does not have: write null")
+    raise ValueError(f"{name}, which is not valid JSON. Use null instead")
 
 
 def _read_arrays(path: StrPath, dataset: str | None) -> Any:
@@ -172,10 +172,9 @@ def _arrays_bytes(arrays: Mapping[str, Any]) -> bytes:
 
 
 def json_bytes(value: Any) -> bytes:
-    """Return plain data and arrays as JSON, a line for each entry of a mapping, for each list, and for each
-    mapping of mere values in a list.
+    """Encode plain data and arrays as indented JSON; NaN and infinities become null.
 
-    NaN and infinities, which JSON does not have, become null.
+    Each mapping entry gets its own line. Lists of values, and flat mappings in a list, stay on one line.
     """
     return (_json(value, "\n") + "\n").encode()
 
@@ -195,18 +194,18 @@ def _is_flat(value: Any) -> bool:
     return isinstance(value, dict) and not any(isinstance(e, (dict, list, tuple)) for e in value.values())
 
 
-_encode = json.JSONEncoder(allow_nan=False).encode  # `json.dumps` would make one for every value
+_encode = json.JSONEncoder(allow_nan=False).encode  # `json.dumps` would build an encoder per call
 
 
 def _inline_json(value: Any) -> str:
     try:
         return _encode(value)
-    except (TypeError, ValueError):  # there is an array in it, or something that is not finite
+    except (TypeError, ValueError):  # it contains an array or a non-finite number
         return _encode(_to_json_compatible(value))
 
 
 def _to_json_compatible(value: Any) -> Any:
-    if hasattr(value, "tolist"):  # of NumPy
+    if hasattr(value, "tolist"):  # a NumPy array or scalar
         value = value.tolist()
     if isinstance(value, float):
         return value if math.isfinite(value) else None
@@ -218,18 +217,18 @@ def _to_json_compatible(value: Any) -> Any:
 
 
 def atomic_write_text(path: StrPath, text: str) -> None:
-    """Write text in UTF-8, as `atomic_write_bytes` does."""
+    """Write UTF-8 text atomically; see `atomic_write_bytes`."""
     atomic_write_bytes(path, text.encode("utf-8"))
 
 
 def atomic_write_bytes(path: StrPath, data: bytes) -> None:
-    """Write bytes; afterwards the file has all of them on the disk, or is as it was.
+    """Write bytes atomically: the file ends up either complete and flushed to disk, or unchanged.
 
-    Missing folders above it are made. An existing file keeps its permissions; one that is a link is written
-    to where it points. A device or a pipe, such as ``/dev/stdout``, is written to, and stays what it is.
+    Missing parent folders are created. An existing file keeps its permissions, and symbolic links are
+    followed. A device or pipe, such as ``/dev/stdout``, is written to directly and is not replaced.
 
     Raises:
-        OutputError: it cannot be written there, or the disk is full.
+        OutputError: the path is not writable, or the disk is full.
     """
     with output_errors(path):
         if os.path.exists(path) and not os.path.isfile(path):
@@ -241,7 +240,8 @@ def atomic_write_bytes(path: StrPath, data: bytes) -> None:
         try:
             with temporary.open("xb") as file:
                 file.write(data)
-            if target.exists() and sys.platform != "win32":  # there a read-only copy could not be removed
+            # On Windows, a read-only temporary file could not be deleted.
+            if target.exists() and sys.platform != "win32":
                 shutil.copymode(target, temporary)
             _sync(temporary)
             retry_while_open(temporary.replace, target)
@@ -253,14 +253,14 @@ def atomic_write_bytes(path: StrPath, data: bytes) -> None:
 
 @contextmanager
 def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
-    """Give an empty folder to fill; when the block ends without an error, it becomes ``path``.
+    """Yield an empty temporary folder, and rename it to ``path`` if the block succeeds.
 
-    All files in it are forced to the disk before the renaming. An error in the block, Ctrl-C too, removes it
-    and leaves ``path`` as it was. With ``replace`` an existing folder is first renamed aside; a crash just
-    between the two renamings leaves it there, and ``recover_directory`` brings it back.
+    Its files are flushed to disk before the rename. An exception or Ctrl-C removes the temporary
+    folder and leaves ``path`` unchanged. With ``replace``, an existing folder is first renamed as a backup.
+    After a crash between the two renames, `recover_directory` restores that backup.
 
     Raises:
-        OutputError: it cannot be written, the disk is full, or ``path`` exists and is not to be replaced.
+        OutputError: the path is not writable, the disk is full, or ``path`` exists and may not be replaced.
     """
     target = Path(os.path.abspath(path))
     temporary = _temporary_path(target)
@@ -286,7 +286,7 @@ def atomic_directory(path: StrPath, *, replace: bool = False) -> Iterator[Path]:
 
 
 def recover_directory(path: StrPath) -> None:
-    """Finish what replacing a folder left: remove the old one, or bring it back where there is no new one."""
+    """Clean up after a folder replacement: delete the backup, or restore it if ``path`` is missing."""
     target = Path(os.path.abspath(path))
     old = target.with_name(f".{target.name}{REPLACED}")
     if target.exists():
@@ -296,15 +296,15 @@ def recover_directory(path: StrPath) -> None:
 
 
 def writable_directory(path: StrPath) -> Path:
-    """Make the folder if need be, prove by writing that it can be written, and return it.
+    """Create the folder if necessary, verify it with a test write, and return it.
 
     Raises:
-        OutputError: it cannot be made or written, or the disk is full.
+        OutputError: the folder cannot be created or written to, or the disk is full.
     """
     folder = Path(path)
     with output_errors(path):
         folder.mkdir(parents=True, exist_ok=True)
-        # Not tempfile: on Windows it answers a missing permission by trying two billion other names.
+        # Avoid tempfile: on Windows, it tries two billion names if permission is denied.
         probe = _temporary_path(folder / "probe")
         try:
             probe.write_bytes(bytes(4096))
@@ -316,10 +316,10 @@ def writable_directory(path: StrPath) -> Path:
 
 
 def retry_while_open(operation: Callable[[Path], Result], path: Path) -> Result:
-    """Return ``operation(path)``, which renames or removes files.
+    """Return ``operation(path)``, retrying a rename or deletion while the file is in use on Windows.
 
-    Windows refuses that while a reader, such as a virus scanner or an upload, has one of them open. There
-    a `PermissionError` is raised only after `OPEN_SECONDS`.
+    Windows rejects these while another program, such as a virus scanner, has the file open. The
+    `PermissionError` is raised only after `OPEN_SECONDS`.
     """
     deadline = time.monotonic() + OPEN_SECONDS
     while sys.platform == "win32" and time.monotonic() < deadline:
@@ -334,11 +334,11 @@ def _temporary_path(target: Path) -> Path:
 
 
 def _sync(path: Path) -> None:
-    """Force a file, or a folder's own entries, to the disk; Windows cannot do the latter."""
+    """Flush a file or a folder's entries to disk; folders are skipped on Windows, which cannot sync them."""
     windows = sys.platform == "win32"
     if windows and path.is_dir():
         return
-    descriptor = os.open(path, os.O_RDWR if windows else os.O_RDONLY)  # Windows syncs only for a writer
+    descriptor = os.open(path, os.O_RDWR if windows else os.O_RDONLY)  # Windows needs write access
     try:
         os.fsync(descriptor)
     finally:
@@ -347,7 +347,7 @@ def _sync(path: Path) -> None:
 
 @contextmanager
 def output_errors(path: StrPath) -> Iterator[None]:
-    """Say of every error of the system in the block that ``path`` cannot be written, and what would help."""
+    """Convert any `OSError` in the block into an `OutputError` that names ``path`` and suggests a remedy."""
     try:
         yield
     except OutputError:

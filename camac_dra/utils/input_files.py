@@ -1,4 +1,4 @@
-"""Read ordinary files of a bounded size: not devices or pipes, which may never end."""
+"""Size-limited reading of regular files. Devices and pipes are rejected, since they may never end."""
 
 from __future__ import annotations
 
@@ -8,25 +8,25 @@ import stat
 
 
 def checked_size(path: str | os.PathLike[str], max_bytes: int) -> int:
-    """Return the size of an ordinary file, in bytes.
+    """Return the size of a regular file, in bytes.
 
     Raises:
-        OSError: there is none, or it has more than ``most`` bytes.
+        OSError: the file is missing, not a regular file, or larger than ``max_bytes``.
     """
-    found = os.stat(path)
-    if not stat.S_ISREG(found.st_mode):
-        what = "it is a folder" if stat.S_ISDIR(found.st_mode) else "it is no ordinary file"
-        raise OSError(errno.EINVAL, what)
-    if found.st_size > max_bytes:
-        raise OSError(errno.EFBIG, f"it has {found.st_size} bytes, and may have {max_bytes}")
-    return found.st_size
+    status = os.stat(path)
+    if not stat.S_ISREG(status.st_mode):
+        reason = "it is a folder" if stat.S_ISDIR(status.st_mode) else "it is not a regular file"
+        raise OSError(errno.EINVAL, reason)
+    if status.st_size > max_bytes:
+        raise OSError(errno.EFBIG, f"it has {status.st_size} bytes, but the limit is {max_bytes}")
+    return status.st_size
 
 
 def read_file(path: str | os.PathLike[str], max_bytes: int) -> bytes:
-    """Return the content of an ordinary file.
+    """Return the contents of a regular file.
 
     Raises:
-        OSError: there is none, it cannot be read, or has more than ``most`` bytes.
+        OSError: the file is missing, unreadable, not a regular file, or larger than ``max_bytes``.
     """
     size = checked_size(path, max_bytes)
     with open(path, "rb") as file:

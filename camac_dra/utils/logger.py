@@ -1,4 +1,4 @@
-"""``Logger``: messages with time, level and name, on standard error and, if wanted, in a file."""
+"""A logger that writes timestamped messages to standard error and, optionally, to a file."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ FORMAT = "%(asctime)s %(levelname)-7s %(name)s: %(message)s"
 
 
 class Logger:
-    """A named logger; two of the same name share handlers, so that no message is written twice."""
+    """A named logger. Loggers with the same name share handlers, so no message is written twice."""
 
     def __init__(self, name: str, level: str = "INFO") -> None:
         self._logger = logging.getLogger(name)
@@ -20,26 +20,26 @@ class Logger:
         except (TypeError, ValueError) as error:
             raise ConfigurationError(f"level: must be DEBUG, INFO, WARNING or ERROR, got: {error}") from None
         if not any(type(handler) is logging.StreamHandler for handler in self._logger.handlers):
-            self._add(logging.StreamHandler())
+            self._add_handler(logging.StreamHandler())
 
     def debug(self, message: str) -> None:
-        """Log a message for whoever looks for a defect."""
+        """Log a message at DEBUG level."""
         self._logger.debug(message)
 
     def info(self, message: str) -> None:
-        """Log what is going on."""
+        """Log a message at INFO level."""
         self._logger.info(message)
 
     def warning(self, message: str) -> None:
-        """Log what may turn out wrong."""
+        """Log a message at WARNING level."""
         self._logger.warning(message)
 
     def error(self, message: str) -> None:
-        """Log what went wrong."""
+        """Log a message at ERROR level."""
         self._logger.error(message)
 
     def configure_file_handler(self, log_file: str | Path) -> None:
-        """Write all messages into a file too, after what it has; asking twice for one file changes nothing.
+        """Also append all messages to a file. Adding the same file again has no effect.
 
         Raises:
             OutputError: the file cannot be written.
@@ -53,9 +53,9 @@ class Logger:
             handler = logging.FileHandler(path, encoding="utf-8")
         except OSError as error:
             raise OutputError(f"{log_file}: the log cannot be written there: {error.strerror}") from error
-        self._add(handler)
+        self._add_handler(handler)
 
-    def _add(self, handler: logging.Handler) -> None:
+    def _add_handler(self, handler: logging.Handler) -> None:
         handler.setFormatter(logging.Formatter(FORMAT))
         self._logger.addHandler(handler)
-        self._logger.propagate = False  # else the root logger writes the message once more
+        self._logger.propagate = False  # otherwise the root logger would repeat each message

@@ -1,4 +1,4 @@
-"""What this machine has, and the record of what made a run."""
+"""This machine's resources, and the provenance record of a run."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ CGROUPS = Path("/sys/fs/cgroup")
 OWN_CGROUPS = Path("/proc/self/cgroup")  # lines of ID:CONTROLLERS:PATH; version 2 names no controllers
 MMAP_THRESHOLD = -3  # glibc's names for mallopt are not exported
 TRIM_THRESHOLD = -1
-MAX_POOLED_BYTES = 32 * 2**20  # bytes; larger arrays still go back to the system at once
-LARGEST_KEPT = 512 * 2**20  # bytes of free memory that a process keeps at most
+MAX_POOLED_BYTES = 32 * 2**20  # larger arrays are still returned to the system immediately
+LARGEST_KEPT = 512 * 2**20  # maximum bytes of freed memory that a process retains
 
 
 def available_cores() -> int:
-    """Return the cores this process may use, by its affinity and its CPU quota.
+    """Return the number of cores this process may use, given its CPU affinity and quota.
 
     A fractional quota is rounded down, as Ray does, but not below one.
     """
@@ -38,13 +38,13 @@ def available_cores() -> int:
 
 
 def memory_bytes() -> int | None:
-    """Return the memory that this process may use, or None where the system does not tell."""
+    """Return the memory available to this process in bytes, or None if it is unknown."""
     physical = physical_memory_bytes()
     return None if physical is None else int(min(physical, _memory_limit()))
 
 
 def physical_memory_bytes() -> int | None:
-    """Return the machine's memory, whatever this process's limit, or None where the system does not tell."""
+    """Return the machine's physical memory in bytes, ignoring cgroup limits, or None if it is unknown."""
     if sys.platform == "win32":
         status = (ctypes.c_uint64 * 8)(64)  # MEMORYSTATUSEX: its own size in bytes, then ullTotalPhys
         return status[1] if ctypes.windll.kernel32.GlobalMemoryStatusEx(status) else None
@@ -55,7 +55,7 @@ def physical_memory_bytes() -> int | None:
 
 
 def gib(size: float) -> str:
-    """Return a number of bytes in GiB."""
+    """Format a size in bytes as GiB."""
     return f"{size / 2**30:.3g} GiB" if size >= 1e14 else f"{size / 2**30:.1f} GiB"
 
 
@@ -67,11 +67,11 @@ def gpu_names() -> list[str]:
 
 
 def keep_freed_memory() -> None:
-    """Let this process reuse freed arrays of up to 32 MiB instead of asking the system for new pages.
+    """Make the allocator reuse freed arrays of up to 32 MiB instead of requesting new pages.
 
-    Sampling and learning free and allocate arrays of about a megabyte thousands of times per second; glibc
-    gives such memory back and the kernel then clears every page anew, which took a fifth of a training step.
-    With other C libraries than glibc nothing changes.
+    Sampling and learning allocate and free megabyte-sized arrays thousands of times per second. By default,
+    glibc returns that memory and the kernel zeroes each page again, which costs a fifth of a training step.
+    This has no effect with other C libraries.
     """
     with suppress(OSError, AttributeError):
         mallopt = ctypes.CDLL("libc.so.6").mallopt
@@ -80,13 +80,13 @@ def keep_freed_memory() -> None:
 
 
 def provenance() -> dict[str, Any]:
-    """Return when, by which command, code and packages, and on which machine this process runs, for JSON."""
+    """Return this process's time, command, commit, package versions and hardware as JSON-ready data."""
     return {
         "time": datetime.now(UTC).isoformat(timespec="seconds"),
         "command": shlex.join([sys.executable, *sys.argv]),
         "commit": package_commit(),
         "python": platform.python_version(),
-        "packages": {found.name: found.version for found in importlib.metadata.distributions()},
+        "packages": {package.name: package.version for package in importlib.metadata.distributions()},
         "machine": {
             "system": platform.platform(),
             "processor": _processor(),
@@ -99,13 +99,10 @@ def provenance() -> dict[str, Any]:
 
 @cache
 def package_commit() -> str | None:
-    """Return the commit of this package: its repository's, or the one that it was built from and installed.
-
-    None where it is neither.
-    """
+    """Return the git commit of this package's checkout or installed build, or None if it is unknown."""
     file = Path(__file__).resolve()
-    if (found := commit_of(file)) is not None:
-        return found
+    if (commit := commit_of(file)) is not None:
+        return commit
     with suppress(importlib.metadata.PackageNotFoundError):
         installed = importlib.metadata.distribution("camac-dra")
         if file.parents[1] == Path(str(installed.locate_file("camac_dra"))).resolve():  # not another copy
@@ -114,21 +111,21 @@ def package_commit() -> str | None:
 
 
 def made_by() -> str:
-    """Return the version that writes a file, as ``camac-dra 0.1.0 (74f5e3e)``."""
+    """Return the version stamp for saved files, such as ``camac-dra 0.1.0 (74f5e3e)``."""
     commit = package_commit()
     return f"camac-dra {__version__}" + (f" ({commit[:7]}{commit[40:]})" if commit else "")
 
 
 def commit_of(file: Path) -> str | None:
-    """Return the git commit that a file's repository is at, with ``-dirty`` where tracked files differ.
+    """Return the HEAD commit of a file's repository, with ``-dirty`` appended if tracked files changed.
 
-    None where there is no git, or the file is not tracked, as that of a package installed inside somebody
-    else's repository.
+    Returns None if git is unavailable or the file is untracked, as when the package is installed inside an
+    unrelated repository.
     """
     git = ["git", "-C", str(file.parent)]
     try:
         subprocess.run([*git, "ls-files", "--error-unmatch", file.name], check=True, capture_output=True)
-        found = subprocess.run(
+        result = subprocess.run(
             [*git, "describe", "--always", "--dirty", "--abbrev=40", "--exclude=*"],
             check=True,
             capture_output=True,
@@ -136,7 +133,7 @@ def commit_of(file: Path) -> str | None:
         )
     except (OSError, subprocess.CalledProcessError):
         return None
-    return found.stdout.strip()
+    return result.stdout.strip()
 
 
 def _processor() -> str:
@@ -148,31 +145,32 @@ def _processor() -> str:
     return models[0] if models else platform.processor()
 
 
-# Control groups, versions 1 and 2. A limit binds all groups below it: a container has it on the root of the
-# hierarchy that it sees, Slurm and systemd on the process's own group or a parent. The smallest one counts.
+# Control groups, versions 1 and 2. A limit applies to all descendant groups, so the smallest one wins.
+# Containers set it on the visible root; Slurm and systemd set it on the process's group or an ancestor.
 
 
 def _cpu_limit() -> float:
-    """Return the CPU quota in cores, which may be fractional; infinity where there is none."""
+    """Return the CPU quota in cores, which may be fractional, or infinity if there is no quota."""
     quotas = [_read_words(group / "cpu.max") for group in _cgroup_folders("")]
     quotas += [
-        _read_words(group / "cpu.cfs_quota_us") + _read_words(group / "cpu.cfs_period_us") for group in _cgroup_folders("cpu")
+        _read_words(group / "cpu.cfs_quota_us") + _read_words(group / "cpu.cfs_period_us")
+        for group in _cgroup_folders("cpu")
     ]
     cores = [int(quota[0]) / int(quota[1]) for quota in quotas if _is_limit(quota, 2)]
     return min(cores, default=math.inf)
 
 
 def _memory_limit() -> float:
-    """Return the memory limit in bytes; infinity, or in version 1 about 2**63, where there is none."""
+    """Return the memory limit in bytes; without a limit, infinity (about 2**63 in cgroups v1)."""
     limits = [_read_words(group / "memory.max") for group in _cgroup_folders("")]
     limits += [_read_words(group / "memory.limit_in_bytes") for group in _cgroup_folders("memory")]
     return min((int(limit[0]) for limit in limits if _is_limit(limit, 1)), default=math.inf)
 
 
 def _cgroup_folders(controller: str) -> Iterator[Path]:
-    """Yield the folders of this process's group and its parents, for a controller of version 1 or ``""``.
+    """Yield the folders of this process's cgroup and its ancestors; ``controller`` is ``""`` for v2.
 
-    Some may not exist: a container can see its group's path on the host, but has that group as its root.
+    Some may not exist: a container can see its group's host path, but has that group mounted as the root.
     """
     yield CGROUPS / controller
     for line in _read_text(OWN_CGROUPS).splitlines():

@@ -1,7 +1,7 @@
-"""The signals that ask a process to stop: Ctrl-C (SIGINT), SIGTERM, and a terminal's hangup (SIGHUP).
+"""Handling of the stop signals: Ctrl-C (SIGINT), SIGTERM, and terminal hangup (SIGHUP).
 
-A hangup does not mean "stop at once", and arrives twice, from the shell and from the kernel. So it counts
-only as the first signal. Under ``nohup`` it stays ignored.
+A hangup arrives twice, from the shell and from the kernel, and the second must not force an immediate stop.
+It is therefore handled only if it is the first signal. Under ``nohup`` it stays ignored.
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from types import FrameType
 
 HANGUP: tuple[int, ...] = (signal.SIGHUP,) if hasattr(signal, "SIGHUP") else ()  # Windows has none
 
-_received_by_block: dict[object, list[int]] = {}  # of every `handling` block that is open
+_received_by_block: dict[object, list[int]] = {}  # one entry per active `handling` block
 
 
 @contextmanager
 def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator[list[int]]:
-    """Call ``handler`` with each of these signals in the block.
+    """Call ``handler`` whenever one of these signals arrives during the block.
 
-    Yields a list of the signals received so far, including those that inner blocks handled. Only the main
-    thread gets signals: elsewhere nothing is handled.
+    Yields a list of the signals received so far, including those that inner blocks handled. Outside the main
+    thread, which alone receives signals, no handlers are installed.
     """
     received: list[int] = []
     if not _in_main_thread():
@@ -49,7 +49,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
 
 @contextmanager
 def keeping_handlers(numbers: Iterable[int]) -> Iterator[None]:
-    """Restore the present handlers of these signals after the block."""
+    """Restore the current handlers of these signals after the block."""
     with ExitStack() as stack:
         for number in numbers if _in_main_thread() else ():
             before = signal.getsignal(number)  # None: it was set outside Python
@@ -59,11 +59,11 @@ def keeping_handlers(numbers: Iterable[int]) -> Iterator[None]:
 
 def as_ctrl_c(numbers: Iterable[int]) -> AbstractContextManager[list[int]]:
     """Treat these signals as Ctrl-C within the block; see `handling`."""
-    return handling(numbers, _press_ctrl_c)
+    return handling(numbers, _raise_sigint)
 
 
-def _press_ctrl_c(number: int) -> None:
-    if not callable(signal.getsignal(signal.SIGINT)):  # ignored, as in the background of a script
+def _raise_sigint(number: int) -> None:
+    if not callable(signal.getsignal(signal.SIGINT)):  # ignored, as in a script's background job
         raise KeyboardInterrupt
     signal.raise_signal(signal.SIGINT)
 

@@ -1,4 +1,4 @@
-"""The process's standard output and error, made so that a failed write never ends the work."""
+"""Wrappers for standard output and error that keep a failed write from stopping the program."""
 
 from __future__ import annotations
 
@@ -14,23 +14,23 @@ _WRITE_ERRORS = (OSError, ValueError, RuntimeError)
 
 
 class TolerantStream:
-    """Wraps an output stream: unwritable text is dropped, and the error is kept instead of raised.
+    """An output stream wrapper that drops unwritable text and records the error instead of raising it.
 
-    Every write is tried, so a log continues once its disk has room again.
+    Every write is attempted, so a log continues once its disk has free space again.
     """
 
     def __init__(self, stream: Any, errors: dict[int | None, Exception] | None = None) -> None:
-        """Wrap ``stream``; a text stream shares its ``errors``, by error number, with its buffer."""
+        """Wrap ``stream``. A text stream shares ``errors``, keyed by errno, with its binary buffer."""
         self._stream = stream
         self._errors = {} if errors is None else errors
-        self._is_terminal = self.isatty()  # a terminal that has hung up no longer says so
+        self._is_terminal = self.isatty()  # cached, since isatty() is false after a hangup
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._stream, name)
 
     @property
     def buffer(self) -> TolerantStream:
-        """The binary stream below a text stream."""
+        """The underlying binary stream."""
         return TolerantStream(self._stream.buffer, self._errors)
 
     def isatty(self) -> bool:
@@ -55,19 +55,19 @@ class TolerantStream:
         self._attempt("flush")
 
     def loss(self) -> Exception | None:
-        """Return the error that cost output which is still wanted, as on a full disk.
+        """Return the error that caused output to be lost, such as a full disk, or None.
 
-        A reader that has left (``| head``, a closed terminal) wants no more, so that is no loss.
+        Errors from a closed reader (``| head``, a closed terminal) do not count.
         """
-        reader_left = {errno.EPIPE, errno.ECONNRESET} | ({errno.EIO} if self._is_terminal else set())
+        reader_closed = {errno.EPIPE, errno.ECONNRESET} | ({errno.EIO} if self._is_terminal else set())
         if sys.platform == "win32":
-            reader_left.add(errno.EINVAL)  # its error for a closed pipe
-        return next((error for number, error in self._errors.items() if number not in reader_left), None)
+            reader_closed.add(errno.EINVAL)  # Windows reports a closed pipe this way
+        return next((error for number, error in self._errors.items() if number not in reader_closed), None)
 
     def release(self) -> None:
-        """Flush, and point a stream that failed to the null device.
+        """Flush the stream and, if a write has failed, redirect it to the null device.
 
-        Python flushes it again at exit, and would answer another failure with exit code 120.
+        Python flushes it again at exit, and another failure would change the exit code to 120.
         """
         self.flush()
         if self._errors:
@@ -83,7 +83,7 @@ class TolerantStream:
 
 @contextmanager
 def tolerant_output() -> Iterator[TolerantStream]:
-    """Make ``sys.stdout`` and ``sys.stderr`` tolerant in the block, and yield the former."""
+    """Wrap ``sys.stdout`` and ``sys.stderr`` in `TolerantStream` during the block, and yield stdout."""
     with ExitStack() as stack:
         stdout = stack.enter_context(_tolerant("stdout"))
         stack.enter_context(_tolerant("stderr"))
@@ -92,7 +92,7 @@ def tolerant_output() -> Iterator[TolerantStream]:
 
 @contextmanager
 def _tolerant(name: str) -> Iterator[TolerantStream]:
-    # Where the shell closed it (``>&-``) its descriptor is free, and the next file would get all output.
+    # If the shell closed the stream (``>&-``), the next file opened would take its descriptor and its output.
     original = getattr(sys, name) or open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115 (until exit)
     stream = TolerantStream(original)
     setattr(sys, name, stream)

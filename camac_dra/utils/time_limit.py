@@ -1,6 +1,6 @@
-"""How long the work in hand may take, as a scope around it: ``with time_limit(20.0): ...``.
+"""Cooperative, nestable time limits: ``with time_limit(20.0): ...``.
 
-Whatever takes long asks `seconds_left` now and then and ends early with what it has, or calls `refuse_late`.
+Long-running code polls `seconds_left` and returns a partial result, or calls `refuse_late` to abort.
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ from dataclasses import dataclass
 
 from camac_dra.utils.errors import OutOfTimeError
 
-MAX_STEP_OVERRUN = 4.0  # times its even part of what is left that a step may take, since steps differ
-WARMUP_FRACTION = 0.1  # of all steps, after which their pace is known
+MAX_STEP_OVERRUN = 4.0  # a step may take this multiple of its equal share of the remaining time
+WARMUP_FRACTION = 0.1  # fraction of the steps to time before extrapolating the total
 
 
 @dataclass
 class TimeLimit:
-    """A limit in force, within that of the work around it."""
+    """An active time limit, bounded by the enclosing one."""
 
-    deadline: float  # by `time.monotonic`
+    deadline: float  # on the `time.monotonic` clock
     outer: TimeLimit | None
 
     def left(self) -> float:
-        """Return the seconds that are left, below 0 where the time is over."""
-        own = self.deadline - time.monotonic()
-        return own if self.outer is None else min(own, self.outer.left())
+        """Return the remaining seconds, which are negative after the deadline."""
+        remaining = self.deadline - time.monotonic()
+        return remaining if self.outer is None else min(remaining, self.outer.left())
 
     def shorten(self, seconds: float) -> None:
-        """Leave so many seconds at most from now on; a signal handler may call this."""
+        """Move the deadline to at most ``seconds`` from now; safe to call from a signal handler."""
         self.deadline = min(self.deadline, time.monotonic() + seconds)
 
 
@@ -40,7 +40,7 @@ _limit: ContextVar[TimeLimit | None] = ContextVar("limit", default=None)
 
 @contextmanager
 def time_limit(seconds: float) -> Iterator[TimeLimit]:
-    """Limit the block to so many seconds, or to what is left of the limit around it."""
+    """Limit the block to ``seconds``, or to the remainder of the enclosing limit if that is shorter."""
     limit = TimeLimit(time.monotonic() + seconds, _limit.get())
     token = _limit.set(limit)
     try:
@@ -50,22 +50,22 @@ def time_limit(seconds: float) -> Iterator[TimeLimit]:
 
 
 def seconds_left() -> float:
-    """Return the seconds that are left for the work in hand; infinity without a limit."""
+    """Return the seconds remaining under the current time limit, or infinity if there is no limit."""
     limit = _limit.get()
     return math.inf if limit is None else limit.left()
 
 
 def refuse_late(needed: float = 0.0) -> None:
-    """Raise `OutOfTimeError` where the time is over, or ``needed`` seconds are more than what is left."""
+    """Raise `OutOfTimeError` if the deadline has passed or fewer than ``needed`` seconds remain."""
     left = seconds_left()
     if left < 0.0:
-        raise OutOfTimeError("it takes longer than there is time for")
+        raise OutOfTimeError("it exceeded the time limit")
     if needed > left:
-        raise OutOfTimeError(f"it would take about {duration(needed)}, and {duration(left)} are left")
+        raise OutOfTimeError(f"it would take about {duration(needed)}, but only {duration(left)} remain")
 
 
 def duration(seconds: float) -> str:
-    """Return so many seconds in the unit that suits them."""
+    """Format a duration in a suitable unit, from seconds to years."""
     for unit, length in (("years", 3.2e7), ("days", 86_400.0), ("hours", 3600.0), ("minutes", 60.0)):
         if seconds >= 2 * length:
             return f"{seconds / length:.3g} {unit}"
@@ -73,7 +73,7 @@ def duration(seconds: float) -> str:
 
 
 class Pace:
-    """Steps alike that share the limit in force: they are given up as soon as they are seen not to fit."""
+    """Shares the current time limit among similar steps, and aborts early if they will not all fit."""
 
     def __init__(self, steps: int) -> None:
         self._steps = steps
@@ -82,10 +82,10 @@ class Pace:
 
     @contextmanager
     def step(self) -> Iterator[None]:
-        """Limit the block, which is one of the steps.
+        """Run the block as one step, under its share of the time limit.
 
         Raises:
-            OutOfTimeError: this one took too long, or all of them would.
+            OutOfTimeError: this step took too long, or the remaining steps are projected to.
         """
         with time_limit(MAX_STEP_OVERRUN * seconds_left() / (self._steps - self._done)):
             yield

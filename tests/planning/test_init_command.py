@@ -39,7 +39,7 @@ def files() -> list[str]:
     return sorted(path.name for path in Path().iterdir())
 
 
-def test_settings_follow_from_the_training_time(capsys: pytest.CaptureFixture[str]) -> None:
+def test_settings_are_derived_from_the_training_period(capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*PRICED, "--worth", "maps=2,web=8", "--timezone", "Asia/Tokyo"]) == 0
     assert capsys.readouterr().out.endswith(" deploy --checkpoint runs/NAME --learn\n")
     config = build_config("demand.yaml")
@@ -66,7 +66,7 @@ def test_lateness_costs_twice_the_highest_price() -> None:
         (["--timezone", "Europe/Berlin"], "Europe/Berlin", "2024-03-01T06:00:00"),
     ],
 )
-def test_the_trace_is_on_the_clock_of_its_zone(option: list[str], zone: str, first: str) -> None:
+def test_trace_timestamps_are_in_the_configured_time_zone(option: list[str], zone: str, first: str) -> None:
     write_tables([10, 30, 20, 40] * 25, "-05:00")
     assert main([*PRICED, *option]) == 0
     assert build_config("demand.yaml").environment.dynamics.replay.timezone == zone
@@ -84,7 +84,9 @@ def test_the_trace_is_on_the_clock_of_its_zone(option: list[str], zone: str, fir
         (300, 9000, 288, 1152, 40),
     ],
 )
-def test_episodes(seconds: int, steps: int, patience: int, length: int, episodes: int) -> None:
+def test_episode_length_and_count_are_derived_from_the_demand(
+    seconds: int, steps: int, patience: int, length: int, episodes: int
+) -> None:
     schedule = schedule_for(Demand(["0"] * steps, np.ones((steps, 1, 1)), ["a"], ["gpus"], seconds), patience)
     assert (schedule.episode_length, schedule.num_episodes) == (length, episodes)
 
@@ -96,7 +98,7 @@ def test_episodes(seconds: int, steps: int, patience: int, length: int, episodes
         ([str(DATA / "gpu_teams" / "demand.csv"), "--patience", "12h"], 2019, 0.1827),
     ],
 )
-def test_the_shipped_tables_fit(file: list[str], year: int, mean: float) -> None:
+def test_init_works_on_the_bundled_tables(file: list[str], year: int, mean: float) -> None:
     emissions = DATA / "ev_acn" / f"emissions_{year}.csv.gz"
     assert main(["init", *file, "--price", str(emissions), "--output", "my.yaml"]) == 0
     assert set(build_config("my.yaml").environment.weights) == {mean}
@@ -105,7 +107,7 @@ def test_the_shipped_tables_fit(file: list[str], year: int, mean: float) -> None
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        (["--price", "price.csv"], "only work that may wait can move"),
+        (["--price", "price.csv"], "only work that can wait can move"),
         (
             ["--price", "price.csv", "--patience", "1h"],
             "longer than one step (the demand has one every hour)",
@@ -115,7 +117,7 @@ def test_the_shipped_tables_fit(file: list[str], year: int, mean: float) -> None
         (["--price", "absent.csv", "--patience", "4h"], "absent.csv: must be a readable file"),
     ],
 )
-def test_bad_options_leave_nothing(
+def test_bad_options_are_rejected_without_writing_files(
     options: list[str], message: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["init", "demand.csv", *options]) == 2
@@ -138,7 +140,7 @@ def test_all_files_are_written_or_none(monkeypatch: pytest.MonkeyPatch) -> None:
     assert files() == ["demand.csv", "price.csv"]
 
 
-def test_an_existing_price_trace_is_kept() -> None:
+def test_existing_price_trace_is_not_overwritten() -> None:
     Path("demand.price.csv.gz").write_text("mine")
     assert main(PRICED) == 2
     assert Path("demand.price.csv.gz").read_text() == "mine"

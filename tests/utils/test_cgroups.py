@@ -1,4 +1,4 @@
-"""The limits of control groups bound the cores and the memory that runs are planned with."""
+"""Cgroup limits cap the cores and memory that are reported as available."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ CASES = {
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_the_smallest_limit_above_the_process_counts(
+def test_smallest_limit_in_the_cgroup_hierarchy_applies(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, case: str
 ) -> None:
     membership, files, cores, gibibytes = CASES[case]

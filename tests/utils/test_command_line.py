@@ -25,7 +25,7 @@ def parse_overrides(tokens: list[str]) -> dict[str, Any]:
     return parse_arguments(PARSER, tokens)[1]
 
 
-def test_both_forms_and_all_kinds_of_values() -> None:
+def test_overrides_parse_in_both_syntaxes_and_for_all_types() -> None:
     tokens = (
         "--environment.num_agents 20 --training.batch_size=16 --model.learning_rate 1e-3 "
         "--training.time_limit null --training.early_stopping true --environment.seed=0 "
@@ -51,11 +51,11 @@ def test_both_forms_and_all_kinds_of_values() -> None:
 @example("a: [b")
 @example("null")
 @example("@scratch")
-def test_text_is_taken_to_the_last_character(text: str) -> None:
+def test_string_values_are_kept_verbatim(text: str) -> None:
     quoted = text[0] == text[-1] and text[0] in "'\""
     if not quoted:
         assert parse_overrides([f"--training.output_dir={text}"]) == {"training.output_dir": text}
-    # What messages print to be copied is the same text, also where the setting may be null.
+    # Values that messages print for copying parse back to the same text, even for nullable settings.
     assert parse_overrides([f"--training.name={inline_yaml(text)}"]) == {"training.name": text}
 
 
@@ -87,11 +87,11 @@ def test_text_is_taken_to_the_last_character(text: str) -> None:
         ("environment.dynamics.options.of_mine", "0.5", 0.5),
     ],
 )
-def test_the_setting_says_what_a_text_stands_for(name: str, text: str, value: Any) -> None:
+def test_values_are_parsed_according_to_the_setting_type(name: str, text: str, value: Any) -> None:
     assert parse_overrides([f"--{name}", text]) == {name: value}
 
 
-def test_hours_of_a_tariff_are_numbers_also_where_they_are_names() -> None:
+def test_tariff_hours_in_a_dotted_path_become_integer_keys() -> None:
     config = build_config("smart_grid", {"environment.dynamics.sessions.tariff.16": 0.5})
     assert config.value_at("environment.dynamics.sessions.tariff") == {16: 0.5}
 
@@ -102,7 +102,7 @@ def test_sizes_may_be_named_by_numbers(tmp_path: Any) -> None:
     assert build_config(path, size="200").environment.num_agents == 200
 
 
-def test_negative_numbers_are_values() -> None:
+def test_negative_numbers_are_not_mistaken_for_options() -> None:
     assert parse_overrides(["--training.time_limit", "-1.5"]) == {"training.time_limit": -1.5}
 
 
@@ -117,16 +117,16 @@ def test_negative_numbers_are_values() -> None:
         (["--training.num_workers=1", "--workers", "2"], r"--training\.num_workers: is given twice"),
         (["--num_workers", "4"], r"--num_workers: is not a setting\. Did you mean 'training\.num_workers'\?"),
         (["--quite"], r"--quite: is not a setting\. Did you mean '--quiet'\?"),
-        (["--model"], r"--model: must be one of its settings, as --model\.NAME VALUE"),
+        (["--model"], r"--model: is a section, not a setting\. Use --model\.NAME VALUE"),
         (["--model.hidden_sizes", "[1, 2"], r"--model\.hidden_sizes, line 1, column 6: not valid YAML"),
     ],
 )
-def test_bad_tokens_are_refused(tokens: list[str], message: str) -> None:
+def test_bad_tokens_are_rejected(tokens: list[str], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         parse_overrides(tokens)
 
 
-def test_entries_of_a_mapping_change_one_and_a_mapping_replaces_all() -> None:
+def test_overriding_an_entry_merges_and_overriding_a_mapping_replaces() -> None:
     one = build_config(None, {"environment.resource_limits.cpu": 5})
     assert one.environment.resource_limits == {"cpu": 5.0, "memory": 500.0, "bandwidth": 10000.0}
     other = build_config(
@@ -137,18 +137,18 @@ def test_entries_of_a_mapping_change_one_and_a_mapping_replaces_all() -> None:
     assert replaced.environment.resource_limits == {"gpu": 8.0}
 
 
-def test_sections_that_are_not_there_are_made() -> None:
+def test_overrides_create_missing_sections() -> None:
     data = apply_overrides({"environment": None}, {"environment.dynamics.replay.demand": "a.csv"})
     assert data == {"environment": {"dynamics": {"replay": {"demand": "a.csv"}}}}
 
 
-def test_what_it_is_applied_to_stays_as_it_was() -> None:
+def test_apply_overrides_does_not_mutate_its_input() -> None:
     data: dict[str, Any] = {"environment": {"resource_limits": {"cpu": 1}}}
     apply_overrides(data, {"environment.resource_limits.cpu": 2})
     assert data == {"environment": {"resource_limits": {"cpu": 1}}}
 
 
-def test_path_through_a_value_is_refused() -> None:
+def test_override_below_a_scalar_is_rejected() -> None:
     with pytest.raises(
         ConfigurationError, match=r"--environment\.num_agents: environment must be a mapping, got 3"
     ):
@@ -166,7 +166,7 @@ def test_resolver_and_mechanism_are_two_names_of_one_setting(base: dict[str, Any
     assert config.coordination.conflict_resolver is None
 
 
-def test_problems_name_the_command_line_or_the_line(tmp_path: Any) -> None:
+def test_errors_name_the_command_line_or_the_file_line(tmp_path: Any) -> None:
     path = tmp_path / "config.yaml"
     path.write_text("training:\n  seed: -1\n")
     with pytest.raises(ConfigurationError, match=r"\(2 problems\)") as caught:
@@ -188,27 +188,27 @@ def test_problems_name_the_command_line_or_the_line(tmp_path: Any) -> None:
         ("model.hidden_sizes.0", r"model\.hidden_sizes: must be a list.* got \{'0': 1\}"),
     ],
 )
-def test_settings_that_are_not_there_are_refused(path: str, message: str) -> None:
+def test_unknown_settings_are_rejected(path: str, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         build_config(None, {path: 1})
 
 
-def test_override_mends_what_the_file_has_wrong(tmp_path: Any) -> None:
+def test_override_replaces_an_invalid_value_in_the_file(tmp_path: Any) -> None:
     path = tmp_path / "config.yaml"
     path.write_text("training:\n  seed: -1\n")
     assert build_config(path, {"training.seed": 3}).training.seed == 3
 
 
-def test_settings_are_told_from_the_command_s_own_arguments() -> None:
+def test_overrides_are_separated_from_command_arguments() -> None:
     tokens = ["--training.time_limit", "-1.5", "run", "--training.seed=2", "--quiet", "--workers", "3"]
-    known, overrides = parse_arguments(PARSER, tokens)
-    assert (known.path, known.quiet) == ("run", True)
+    args, overrides = parse_arguments(PARSER, tokens)
+    assert (args.path, args.quiet) == ("run", True)
     assert overrides == {"training.time_limit": -1.5, "training.seed": 2, "training.num_workers": 3}
 
 
-def test_retired_settings_without_effect_are_said_and_left_out(caplog: pytest.LogCaptureFixture) -> None:
+def test_retired_settings_without_effect_are_dropped_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     say_once.cache_clear()
     tokens = ["--training.learner_threads", "2", "--training.value_clip=null", "--training.slow", "1"]
     assert parse_overrides(tokens) == {"training.slow": 1}
     assert caplog.messages == ["--training.learner_threads: 2 has no effect any more"]
-    assert parse_overrides(["--training.value_clip", "0.2"]) == {"training.value_clip": 0.2}  # to be refused
+    assert parse_overrides(["--training.value_clip", "0.2"]) == {"training.value_clip": 0.2}  # rejected later

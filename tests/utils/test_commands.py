@@ -17,7 +17,7 @@ from camac_dra.utils.errors import ConfigurationError, OutputError
 from camac_dra.utils.schema import Config
 
 
-def test_valid_file_gives_zero(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_valid_file_exits_with_0(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = str(root / "rllib_configs" / "test.yaml")
     settings = ["--environment.num_agents", "20", "--training.batch_size=16"]
     assert main(["validate-config", path, *settings]) == 0
@@ -41,7 +41,7 @@ def test_valid_file_gives_zero(root: Path, capsys: pytest.CaptureFixture[str]) -
         ("{}", ["stray"], "must be --section.setting VALUE, got 'stray'"),
     ],
 )
-def test_bad_input_gives_two_and_one_message(
+def test_bad_input_exits_with_2_and_one_message(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], text: str, arguments: list[str], message: str
 ) -> None:
     path = tmp_path / "config.yaml"
@@ -66,41 +66,41 @@ def test_schema_is_written_to_the_screen_or_a_file(
     assert schema["additionalProperties"] is False
 
 
-def test_page_of_settings_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_settings_page_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["settings"]) == 0
     assert (
         "| `num_agents` | `10` | a whole number of at least 1 | number of agents |" in capsys.readouterr().out
     )
 
 
-def test_default_configuration_is_a_configuration(tmp_path: Path) -> None:
+def test_default_config_output_loads_as_the_defaults(tmp_path: Path) -> None:
     path = tmp_path / "mine.yaml"
     assert main(["default-config", "--output", str(path)]) == 0
     assert "  num_agents: 10\n" in path.read_text()
     assert build_config(path) == Config()
 
 
-def test_output_that_cannot_be_written_gives_two(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unwritable_output_file_exits_with_2(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "file").touch()
     assert main(["schema", "--output", str(tmp_path / "file" / "schema.json")]) == 2
     assert "cannot be written" in capsys.readouterr().err
     assert list(tmp_path.iterdir()) == [tmp_path / "file"]
 
 
-def test_stray_arguments_are_refused(capsys: pytest.CaptureFixture[str]) -> None:
+def test_stray_arguments_are_rejected(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["schema", "--outptu=x"]) == 2
     assert "--outptu: is not a setting. Did you mean '--output'?" in capsys.readouterr().err
     assert main(["settings", "--training.seed=3"]) == 2
     assert "settings: takes no settings, got training.seed" in capsys.readouterr().err
 
 
-def test_usage_errors_give_two(capsys: pytest.CaptureFixture[str]) -> None:
+def test_usage_error_exits_with_2(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit, match="2"):
         main([])
     assert "COMMAND" in capsys.readouterr().err
 
 
-def test_reader_who_stops_reading_is_no_error(root: Path) -> None:
+def test_closed_pipe_is_not_an_error(root: Path) -> None:
     command = f"{sys.executable} -m camac_dra.utils schema | head -1; exit ${{PIPESTATUS[0]}}"
     result = subprocess.run(["bash", "-c", command], cwd=root, capture_output=True, text=True, timeout=60)
     assert (result.returncode, result.stderr) == (0, "")
@@ -110,14 +110,16 @@ FULL = "error: standard output cannot be written, the disk is full\n"
 
 
 @pytest.mark.parametrize(
-    ("output", "code", "said"), [(">&-", 0, ""), (">&- 2>&-", 0, ""), ("> /dev/full", 2, FULL)]
+    ("output", "code", "stderr_text"), [(">&-", 0, ""), (">&- 2>&-", 0, ""), ("> /dev/full", 2, FULL)]
 )
-def test_output_that_cannot_be_written_is_no_defect(root: Path, output: str, code: int, said: str) -> None:
+def test_closed_or_full_stdout_causes_no_traceback(
+    root: Path, output: str, code: int, stderr_text: str
+) -> None:
     if output.endswith("full") and not Path("/dev/full").exists():
         pytest.skip("needs Linux")
     command = f"{sys.executable} -m camac_dra.utils schema {output}"
     result = subprocess.run(["bash", "-c", command], cwd=root, capture_output=True, text=True, timeout=60)
-    assert (result.returncode, result.stderr) == (code, said)
+    assert (result.returncode, result.stderr) == (code, stderr_text)
 
 
 @pytest.mark.parametrize(
@@ -128,7 +130,7 @@ def test_output_that_cannot_be_written_is_no_defect(root: Path, output: str, cod
         (KeyboardInterrupt(), 130, "interrupted\n"),
     ],
 )
-def test_exit_codes(
+def test_exceptions_map_to_exit_codes(
     capsys: pytest.CaptureFixture[str], error: BaseException, code: int, message: str
 ) -> None:
     def command() -> int:
@@ -138,8 +140,8 @@ def test_exit_codes(
     assert capsys.readouterr().err == message
 
 
-def test_an_error_is_the_last_line_of_a_log_of_both_outputs(root: Path, monkeypatch) -> None:
-    """Ray, for one, prints news of lost nodes without flushing."""
+def test_error_comes_last_in_a_combined_log(root: Path, monkeypatch) -> None:
+    """Ray, for example, reports lost nodes without flushing."""
     program = """
 from camac_dra.utils.command_line import ConfigurationError, run_command
 def command():
@@ -154,7 +156,7 @@ run_command(command)
     assert log == b"earlier\nerror: a: is wrong\n"
 
 
-def test_defects_keep_their_traceback() -> None:
+def test_unexpected_exceptions_propagate() -> None:
     def command() -> int:
         raise ZeroDivisionError("a defect")
 
@@ -170,7 +172,7 @@ def test_defects_keep_their_traceback() -> None:
         ("utf-8", "─━- a – b… José 北 ".encode() + b"\xff\n"),
     ],
 )
-def test_signs_that_a_terminal_lacks_are_written_in_plainer_ones(
+def test_unencodable_characters_are_replaced(
     monkeypatch: pytest.MonkeyPatch, encoding: str, written: bytes
 ) -> None:
     for name in ("stdout", "stderr"):
@@ -187,7 +189,7 @@ def test_signs_that_a_terminal_lacks_are_written_in_plainer_ones(
     assert sys.stderr.buffer.getvalue().startswith(b"error: ")  # type: ignore[attr-defined]
 
 
-def test_home_is_where_files_are_looked_for_and_written(
+def test_tilde_expands_in_input_and_output_paths(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))

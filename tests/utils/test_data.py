@@ -1,4 +1,4 @@
-"""Data files in the specification's layouts, plots and reports of them, and what is said of bad ones."""
+"""Data files in the specification's layouts, their plots and reports, and errors for bad files."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ RESOURCES = pd.DataFrame(
 )
 
 
-def test_every_layout_comes_back_as_it_was_written(tmp_path: Path) -> None:
+def test_every_file_format_round_trips(tmp_path: Path) -> None:
     loader = DataLoader(str(tmp_path / "data"))
     loader.save_csv(RESOURCES, "resources.csv")
     pd.testing.assert_frame_equal(loader.load_csv("resources.csv"), RESOURCES)
@@ -57,9 +57,9 @@ def test_every_layout_comes_back_as_it_was_written(tmp_path: Path) -> None:
     ("name", "content", "match"),
     [
         ("a.json", b"{'a': 1}", "must be a readable .json file, got: Expecting property name .* line 1"),
-        ("a.json", b'{"a": NaN}', "got: NaN, which JSON does not have: write null"),
+        ("a.json", b'{"a": NaN}', "got: NaN, which is not valid JSON. Use null instead"),
         ("a.json", b"\xff", "must be a readable .json file, got: 'utf-8' codec"),
-        ("a.json", b"[1]", "must hold values by name, got list"),
+        ("a.json", b"[1]", "must contain a JSON object, got list"),
         ("a.json", b'{"a": ' + b"9" * 5000 + b"}", "must be a readable .json file"),
         ("a.json", b"[" * 100_000, "must be a readable .json file"),
         ("a.csv", b"", "must be a readable .csv file, got: No columns"),
@@ -68,7 +68,7 @@ def test_every_layout_comes_back_as_it_was_written(tmp_path: Path) -> None:
         ("a.json", None, "a.json: must be a readable .json file, got: No such file"),
     ],
 )
-def test_bad_files_are_refused_with_a_reason(
+def test_bad_files_are_rejected_with_a_reason(
     tmp_path: Path, name: str, content: bytes | None, match: str
 ) -> None:
     if content is not None:
@@ -79,7 +79,7 @@ def test_bad_files_are_refused_with_a_reason(
         load[name.partition(".")[2]](name)
 
 
-def test_a_dataset_that_is_missing_is_named(tmp_path: Path) -> None:
+def test_missing_dataset_error_suggests_a_name(tmp_path: Path) -> None:
     FileHandler.save({"/actions/agent_0": np.zeros(2)}, tmp_path / "a.hdf5")
     for name in ("/actions/agent_1", "/actions"):
         with pytest.raises(
@@ -88,7 +88,7 @@ def test_a_dataset_that_is_missing_is_named(tmp_path: Path) -> None:
             DataLoader(tmp_path).load_hdf5("a.hdf5", name)
 
 
-def test_what_does_not_fit_a_format_is_refused(tmp_path: Path) -> None:
+def test_data_or_suffix_that_does_not_match_the_format_is_rejected(tmp_path: Path) -> None:
     for data, name in (({"a": {1}}, "a.json"), ({"a": 1}, "a.csv"), ([1], "a.hdf5")):
         with pytest.raises(OutputError, match=f"{name}: data must fit"):
             FileHandler.save(data, tmp_path / name)
@@ -99,7 +99,7 @@ def test_what_does_not_fit_a_format_is_refused(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
-def test_plots_become_images(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plots_are_saved_as_images(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Visualizer.plot_training_curves(METRICS, "plots/curves.png")
     Visualizer.plot_agent_trajectories({"agent_0": [[0, 1], [1, 2]], "agent_1": [1, 2, 3]})
@@ -110,20 +110,20 @@ def test_plots_become_images(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert "<svg" in (tmp_path / "use.svg").read_text()
 
 
-def written(path: Path) -> list[str]:
+def svg_texts(path: Path) -> list[str]:
     """Return the words in an SVG."""
     return [word.strip() for word in re.findall(r"<text[^>]*>([^<]*)</text>", path.read_text())]
 
 
 @pytest.mark.parametrize("agents", [3, 100, 1000])
-def test_trajectories_of_many_agents_show_who_is_highest(tmp_path: Path, agents: int) -> None:
-    states = np.zeros((agents, 20, 3))  # nobody moves in dimension 1
+def test_trajectory_plot_labels_only_the_top_agents_if_there_are_many(tmp_path: Path, agents: int) -> None:
+    states = np.zeros((agents, 20, 3))  # dimension 1 is constant
     states[:, :, [0, 2]] = np.random.default_rng(0).random((agents, 20, 2))
     states[1, :, 0] += 1.0
     states[2, :, 2] += 1.0
     named = {f"agent_{number}": rows for number, rows in enumerate(states)}
     Visualizer.plot_agent_trajectories(named, tmp_path / "a.svg")
-    words = written(tmp_path / "a.svg")
+    words = svg_texts(tmp_path / "a.svg")
     assert [word for word in words if word.startswith("dimension")] == ["dimension 0", "dimension 2"]
     names = [word for word in words if word.startswith("agent")]
     assert names == (["agent_0", "agent_1", "agent_2"] if agents == 3 else ["agent_1", "agent_2"])
@@ -132,16 +132,16 @@ def test_trajectories_of_many_agents_show_who_is_highest(tmp_path: Path, agents:
 def test_many_curves_of_one_kind_share_a_panel(tmp_path: Path) -> None:
     metrics = {"loss": [1.0, 0.5], **{f"reward/agent_{i}": [float(i), 2.0 * i] for i in range(70)}}
     Visualizer.plot_training_curves(metrics, tmp_path / "a.svg")
-    assert {"loss", "reward/agent_*", "reward/agent_69", "median"} <= set(written(tmp_path / "a.svg"))
+    assert {"loss", "reward/agent_*", "reward/agent_69", "median"} <= set(svg_texts(tmp_path / "a.svg"))
 
 
 def test_networks_show_weights(tmp_path: Path) -> None:
-    topology = Topology(["a", "b", "c", "d"], [("a", "b", 2.5), ("b", "c", 0.25)])  # nobody hears d
+    topology = Topology(["a", "b", "c", "d"], [("a", "b", 2.5), ("b", "c", 0.25)])  # d is isolated
     Visualizer.create_network_graph(topology, tmp_path / "few.svg")
-    assert {"a", "b", "c", "d", "2.5", "0.25", "weight"} <= set(written(tmp_path / "few.svg"))
+    assert {"a", "b", "c", "d", "2.5", "0.25", "weight"} <= set(svg_texts(tmp_path / "few.svg"))
     many = Topology.generate("fully_connected", [f"agent_{number}" for number in range(1000)])
     Visualizer.create_network_graph(many, tmp_path / "many.svg")
-    assert written(tmp_path / "many.svg") == ["10,000 of 499,500 edges"]
+    assert svg_texts(tmp_path / "many.svg") == ["10,000 of 499,500 edges"]
 
 
 def test_longer_edges_are_drawn_longer() -> None:
@@ -150,7 +150,7 @@ def test_longer_edges_are_drawn_longer() -> None:
         topology.add_edge(f"agent_{2 * number}", f"agent_{2 * number + 1}", weight)
     axes = Figure().add_subplot()
     draw_network(axes, topology)
-    (lines,) = (one for one in axes.collections if isinstance(one, LineCollection))
+    (lines,) = (collection for collection in axes.collections if isinstance(collection, LineCollection))
     drawn = [np.linalg.norm(start - end) for start, end in lines.get_segments()]  # in ascending weight
     assert drawn[-3:] == sorted(drawn)[-3:]
     assert 1.4 < drawn[-1] / min(drawn) < 2.1
@@ -175,7 +175,7 @@ def test_pictures_are_dark_on_white_in_any_style(tmp_path: Path) -> None:
         (lambda v: v.plot_resource_utilization({"cpu": ["high"]}), "cpu must be numbers in equal rows"),
     ],
 )
-def test_what_cannot_be_drawn_is_refused(
+def test_invalid_plot_inputs_are_rejected(
     draw: Any, match: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -184,7 +184,7 @@ def test_what_cannot_be_drawn_is_refused(
     assert not list(tmp_path.iterdir())
 
 
-def test_summaries_are_of_all_numbers_that_there_are() -> None:
+def test_summary_covers_all_numeric_metrics() -> None:
     summary = MetricsExporter().generate_summary_statistics({**METRICS, "status": "complete"})
     assert summary["training/episode_rewards/mean"] == 150.0
     assert (summary["training/episode_losses/max"], summary["training/episode_losses/count"]) == (0.5, 3.0)
@@ -228,7 +228,7 @@ def test_metrics_are_exported_as_arrays(tmp_path: Path) -> None:
     assert rewards.tolist() == METRICS["training"]["episode_rewards"]
 
 
-def test_reports_escape_what_comes_from_files(tmp_path: Path) -> None:
+def test_reports_escape_metric_names(tmp_path: Path) -> None:
     name = "<script>alert(1)</script>"
     MetricsExporter().export_html_report({name: [1.0, 2.0], f"{name}&": 1.0}, tmp_path / "report.html")
     text = (tmp_path / "report.html").read_text()

@@ -1,4 +1,4 @@
-"""``doctor`` finds what would fail, and says how to mend it."""
+"""``doctor`` detects problems and suggests remedies."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from camac_dra.utils.config.config_loader import build_config
 
 
 @pytest.mark.slow
-def test_a_machine_is_judged_for_a_configuration(tmp_path: Path) -> None:
-    """This one can run the tests; Ray starts on it."""
+def test_doctor_checks_the_machine_against_the_configuration(tmp_path: Path) -> None:
+    """A machine that runs the tests can start Ray."""
     (tmp_path / "file").touch()
     config = build_config({"training": {"output_dir": str(tmp_path / "file"), "torch_threads": 10**3}})
     checks = {check.name: check for check in run_doctor(config)}
@@ -36,13 +36,13 @@ def test_ray_that_does_not_start_is_a_failure(monkeypatch: pytest.MonkeyPatch) -
     assert doctor.check_ray().found == "did not start within 0.2 s"
 
 
-def test_packages_that_do_not_fit_are_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_incompatible_packages_are_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     needed = ["ray[rllib]==2.0.0", "torch>=2", "no-such-package>=1", "pytest; extra == 'test'"]
     monkeypatch.setattr(importlib.metadata, "requires", lambda name: needed)
     check = doctor.check_packages()
     assert check.status is Severity.FAILURE
-    ours = importlib.metadata.version("ray")
-    assert check.found == f"ray {ours}, must be ==2.0.0; no-such-package missing, must be >=1"
+    installed = importlib.metadata.version("ray")
+    assert check.found == f"ray {installed}, must be ==2.0.0; no-such-package missing, must be >=1"
 
 
 @pytest.mark.parametrize(
@@ -66,18 +66,18 @@ def test_more_threads_than_cores_are_a_warning(
     assert bool(check.remedy) == (status is not Severity.OK)
 
 
-def test_little_memory_is_a_warning(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_low_memory_is_a_warning(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(doctor, "memory_bytes", lambda: 2**30)
-    assert doctor.check_memory().found == "1.0 GiB, 4.0 GiB are comfortable"
+    assert doctor.check_memory().found == "1.0 GiB, 4.0 GiB recommended"
     monkeypatch.setattr(doctor, "SHARED_MEMORY_DIR", tmp_path)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=64 * 2**20))
     check = doctor.check_shared_memory()
     assert check.status is Severity.WARNING
-    assert check.found == f"0.1 GiB free in {tmp_path}, 0.5 GiB are comfortable"
+    assert check.found == f"0.1 GiB free in {tmp_path}, 0.5 GiB recommended"
     assert "--shm-size=2g" in check.remedy
 
 
-def test_gpus_that_the_learner_asks_for_must_be_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_gpu_is_a_failure_only_if_one_is_requested(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "gpu_names", lambda: ["Card"])
     assert doctor.check_gpu(0.5) == Check("gpu", Severity.OK, "Card")
     monkeypatch.setattr(doctor, "gpu_names", list)
@@ -85,34 +85,36 @@ def test_gpus_that_the_learner_asks_for_must_be_there(monkeypatch: pytest.Monkey
     check = doctor.check_gpu(1.0)
     assert (check.status, check.found) == (
         Severity.FAILURE,
-        "torch sees none; training.num_gpus asks for 1",
+        "torch finds no GPU; training.num_gpus requires 1",
     )
 
 
-def test_output_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_output_check_creates_nothing_and_warns_about_low_disk_space(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = tmp_path / "a" / "b"
     assert doctor.check_output(folder).status is Severity.OK
-    assert not (tmp_path / "a").exists(), "looking changes nothing"
+    assert not (tmp_path / "a").exists(), "the check creates no folders"
     monkeypatch.setattr(shutil, "disk_usage", lambda path: SimpleNamespace(free=2**20))
     assert doctor.check_output(folder).status is Severity.WARNING
 
 
-def test_report_puts_remedies_under_what_they_mend() -> None:
-    checks = [Check("one", Severity.OK, "fine"), Check("second", Severity.FAILURE, "broken", "mend it")]
+def test_report_prints_each_remedy_below_its_check() -> None:
+    checks = [Check("one", Severity.OK, "fine"), Check("second", Severity.FAILURE, "broken", "fix it")]
     assert format_checks(checks).splitlines() == [
         "ok       one     fine",
         "failure  second  broken",
-        "                 -> mend it",
+        "                 -> fix it",
         "1 to fix, 0 to consider, of 2 checks",
     ]
 
 
 @pytest.mark.parametrize(("version", "status"), [("2.60.1", Severity.WARNING), ("2.61.0", Severity.OK)])
-def test_a_running_ray_without_a_mode_is_judged_by_its_own_version(version, status, tmp_path, monkeypatch):
+def test_default_auth_mode_depends_on_the_running_ray_version(version, status, tmp_path, monkeypatch):
     (tmp_path / f"ray-{version}.dist-info").mkdir()
     (tmp_path / f"ray-{version}.dist-info" / "METADATA").write_text(f"Name: ray\nVersion: {version}\n")
     program = str(tmp_path / "ray" / "core" / "raylet")
     raylet = SimpleNamespace(pid=7, name=lambda: "raylet", environ=dict, exe=lambda: program)
-    importlib.import_module("ray")  # brings psutil along
+    importlib.import_module("ray")  # makes Ray's bundled psutil importable
     monkeypatch.setattr("psutil.process_iter", lambda: [raylet])
     assert doctor.check_running_rays().status is status

@@ -1,4 +1,4 @@
-"""What is refused, and how it is said."""
+"""Argument checks and their error messages."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ NAN = float("nan")
 @pytest.mark.parametrize(
     ("check", "message"),
     [
-        (lambda e: check_text("name", "", e), "name must be text that is not empty, got ''"),
-        (lambda e: check_text("name", 3, e), "name must be text that is not empty, got 3"),
+        (lambda e: check_text("name", "", e), "name must be a non-empty string, got ''"),
+        (lambda e: check_text("name", 3, e), "name must be a non-empty string, got 3"),
         (lambda e: check_whole("n", 0, 1, e), "n must be a whole number of at least 1, got 0"),
         (lambda e: check_whole("n", True, 1, e), "n must be a whole number of at least 1, got True"),
         (lambda e: check_whole("n", None, 1, e), "n must be a whole number of at least 1, got None"),
@@ -49,12 +49,12 @@ NAN = float("nan")
         ),
     ],
 )
-def test_what_is_wrong_is_named_with_rule_and_value(check: Any, message: str) -> None:
+def test_invalid_value_error_names_the_rule_and_value(check: Any, message: str) -> None:
     with pytest.raises(ProtocolError, match=message):
         check(ProtocolError)
 
 
-def test_what_is_right_is_returned() -> None:
+def test_valid_values_are_returned() -> None:
     assert check_text("name", "x", ProtocolError) == "x"
     assert check_whole("n", 1, 1, ProtocolError) == 1
     assert check_whole("n", None, 1, ProtocolError, optional="for all") is None

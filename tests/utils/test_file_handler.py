@@ -1,4 +1,4 @@
-"""Files and folders are there in full or not at all."""
+"""Files and folders are written atomically."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_text_is_written_and_replaced(tmp_path: Path) -> None:
     assert contents(tmp_path) == {"deep/er/file.txt": "second"}
 
 
-def test_permissions_are_those_of_the_old_file_or_the_usual_ones(tmp_path: Path) -> None:
+def test_existing_file_keeps_its_permissions_and_new_file_follows_umask(tmp_path: Path) -> None:
     path = tmp_path / "file"
     atomic_write_text(path, "one")
     mask = os.umask(0)
@@ -52,9 +52,9 @@ def test_permissions_are_those_of_the_old_file_or_the_usual_ones(tmp_path: Path)
     assert stat.S_IMODE(path.stat().st_mode) == 0o600
 
 
-@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs pipes with names")
+@pytest.mark.skipif(not hasattr(os, "mkfifo"), reason="needs named pipes")
 def test_a_pipe_or_device_is_written_to_and_not_replaced(tmp_path: Path) -> None:
-    """Or ``--json /dev/null`` of an administrator leaves a machine without it."""
+    """Otherwise ``--json /dev/null``, run as root, would replace the null device."""
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     reader = os.open(pipe, os.O_RDONLY | os.O_NONBLOCK)
@@ -79,10 +79,10 @@ def test_links_are_followed(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("code", "message"),
     [
-        (errno.ENOSPC, r"file: cannot be written, the disk is full: free space or write elsewhere"),
+        (errno.ENOSPC, r"file: cannot be written, the disk is full\. Free up space or write elsewhere"),
         (errno.EDQUOT, r"file: cannot be written, the disk is full"),
-        (errno.EACCES, r"file: cannot be written, permission is missing: choose another place"),
-        (errno.EROFS, r"file: cannot be written, permission is missing"),
+        (errno.EACCES, r"file: cannot be written, permission was denied\. Choose another location"),
+        (errno.EROFS, r"file: cannot be written, permission was denied"),
         (errno.EIO, r"file: cannot be written: Input/output error"),
     ],
 )
@@ -97,7 +97,7 @@ def test_failure_leaves_the_old_file_and_nothing_else(
     assert contents(tmp_path) == {"file": "old"}
 
 
-def test_old_file_is_not_touched_before_the_renaming(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_rename_leaves_the_old_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "file"
     path.write_text("old")
     monkeypatch.setattr(Path, "replace", failing(errno.EIO))
@@ -106,7 +106,7 @@ def test_old_file_is_not_touched_before_the_renaming(tmp_path: Path, monkeypatch
     assert contents(tmp_path) == {"file": "old"}
 
 
-def test_place_that_is_no_folder_is_named(tmp_path: Path) -> None:
+def test_invalid_destination_is_named_in_the_error(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(OutputError, match="file/below: cannot be written: "):
         atomic_write_text(tmp_path / "file" / "below", "text")
@@ -115,7 +115,7 @@ def test_place_that_is_no_folder_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX limits")
-def test_disk_that_fills_up_in_the_middle_leaves_the_old_file(tmp_path: Path, root: Path) -> None:
+def test_disk_filling_up_mid_write_leaves_the_old_file(tmp_path: Path, root: Path) -> None:
     path = tmp_path / "file"
     path.write_text("old")
     program = (
@@ -146,7 +146,7 @@ def test_folder_appears_when_it_is_complete(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("error", [RuntimeError("no"), KeyboardInterrupt()])
-def test_error_inside_leaves_nothing_and_is_passed_on(tmp_path: Path, error: BaseException) -> None:
+def test_error_in_the_block_propagates_and_leaves_no_files(tmp_path: Path, error: BaseException) -> None:
     with pytest.raises(type(error), match=r"no|^$"):
         with atomic_directory(tmp_path / "one") as folder:
             (folder / "half").write_text("half")
@@ -154,14 +154,14 @@ def test_error_inside_leaves_nothing_and_is_passed_on(tmp_path: Path, error: Bas
     assert list(tmp_path.iterdir()) == []
 
 
-def test_full_disk_inside_is_an_output_error(tmp_path: Path) -> None:
+def test_full_disk_in_the_block_is_an_output_error(tmp_path: Path) -> None:
     with pytest.raises(OutputError, match="one: cannot be written, the disk is full"):
         with atomic_directory(tmp_path / "one"):
             failing(errno.ENOSPC)()
     assert list(tmp_path.iterdir()) == []
 
 
-def test_full_disk_at_the_end_is_an_output_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_during_fsync_is_an_output_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(OutputError, match="one: cannot be written, the disk is full"):
         with atomic_directory(tmp_path / "one") as folder:
             (folder / "file").write_text("text")
@@ -185,9 +185,7 @@ def test_existing_folder_is_replaced_only_when_asked(tmp_path: Path) -> None:
     assert contents(tmp_path) == {"best/two": "two", "file": ""}
 
 
-def test_renaming_that_fails_brings_the_old_folder_back(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_rename_restores_the_old_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path = tmp_path / "best"
     with atomic_directory(path) as folder:
         (folder / "one").write_text("one")
@@ -206,7 +204,7 @@ def test_renaming_that_fails_brings_the_old_folder_back(
 
 
 @pytest.mark.parametrize("finished", [False, True])
-def test_crash_between_the_renamings_is_mended(tmp_path: Path, finished: bool) -> None:
+def test_crash_between_the_renames_is_recovered(tmp_path: Path, finished: bool) -> None:
     old = tmp_path / ".best.replaced"
     old.mkdir()
     (old / "one").write_text("one")

@@ -1,4 +1,4 @@
-"""`DataLoader.load_csv` reads files as people save them, and plain ones as pandas does."""
+"""`DataLoader.load_csv` reads spreadsheet exports, and matches pandas on plain CSV files."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def load(folder: Path, content: bytes, name: str = "table.csv") -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("name", SAVED)
-def test_files_are_read_as_people_save_them(tmp_path: Path, name: str) -> None:
+def test_spreadsheet_exports_are_read(tmp_path: Path, name: str) -> None:
     pd.testing.assert_frame_equal(load(tmp_path, SAVED[name], name), FRAME)
 
 
@@ -59,11 +59,11 @@ def test_a_single_column_may_have_decimal_commas(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", PLAIN)
-def test_plain_files_are_read_as_by_pandas(tmp_path: Path, text: str) -> None:
+def test_plain_files_match_pandas(tmp_path: Path, text: str) -> None:
     pd.testing.assert_frame_equal(load(tmp_path, text.encode()), pd.read_csv(tmp_path / "table.csv"))
 
 
-def test_saved_frames_are_read_as_by_pandas(tmp_path: Path) -> None:
+def test_random_saved_frames_match_pandas(tmp_path: Path) -> None:
     rng = random.Random(0)
     cells = ["", "x", "1", "2.5", "1,5", "a;1", "2;3;4", "a|b", "a\t1", "x\ny", '"', "True", "2024-03-01"]
     for _ in range(100):
@@ -82,12 +82,12 @@ def test_saved_frames_are_read_as_by_pandas(tmp_path: Path) -> None:
         ("a;b\nx;1;2\n", "line 2: must have at most 2 cells"),
     ],
 )
-def test_no_cell_is_lost_or_guessed(tmp_path: Path, text: str, message: str) -> None:
+def test_ambiguous_or_extra_cells_are_rejected(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(TraceError, match=rf"table\.csv, {message}"):
         load(tmp_path, text.encode())
 
 
-def test_addresses_are_not_numbers_with_thousands(tmp_path) -> None:
+def test_ip_addresses_are_not_parsed_as_numbers(tmp_path) -> None:
     (tmp_path / "hosts.csv").write_text("host;cost\n192.168.100.200;2,5\n10.200.100.101;3\n")
     frame = DataLoader(tmp_path).load_csv("hosts.csv")
     assert frame["host"].tolist() == ["192.168.100.200", "10.200.100.101"]

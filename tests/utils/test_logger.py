@@ -22,12 +22,12 @@ def _files_are_closed() -> Iterator[None]:
         handler.close()
 
 
-def test_messages_have_level_and_name_and_come_once(
+def test_messages_include_level_and_name_and_are_not_duplicated(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "logs" / "debug.log"
     root = logging.getLogger()
-    handler = logging.StreamHandler()  # what a program that uses us may have set up
+    handler = logging.StreamHandler()  # as a host application might configure
     root.addHandler(handler)
     try:
         logger = Logger(NAME, level="DEBUG")
@@ -58,7 +58,7 @@ def test_messages_below_the_level_are_left_out(tmp_path: Path) -> None:
     assert "loud" in (tmp_path / "log").read_text()
 
 
-def test_bad_level_and_bad_place_are_refused(tmp_path: Path) -> None:
+def test_bad_level_and_unwritable_log_file_are_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"level: must be DEBUG, .*, got: .*'DEBGU'"):
         Logger(NAME, level="DEBGU")
     (tmp_path / "file").touch()

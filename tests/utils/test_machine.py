@@ -1,4 +1,4 @@
-"""The record of what made a run."""
+"""The provenance record of a run."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from camac_dra.utils.machine import commit_of, made_by, provenance
 
 def git(folder: Path, *arguments: str) -> str:
     identity = {
-        f"GIT_{who}_{what}": "x@example.org" for who in ("AUTHOR", "COMMITTER") for what in ("NAME", "EMAIL")
+        f"GIT_{role}_{field}": "x@example.org"
+        for role in ("AUTHOR", "COMMITTER")
+        for field in ("NAME", "EMAIL")
     }
     result = subprocess.run(
         ["git", "-c", "commit.gpgsign=false", *arguments],
@@ -30,7 +32,7 @@ def git(folder: Path, *arguments: str) -> str:
     return result.stdout.strip()
 
 
-def test_record_has_everything_and_json_can_hold_it() -> None:
+def test_provenance_is_complete_and_json_serializable() -> None:
     record = provenance()
     assert json.loads(json.dumps(record)) == record
     assert {"ray", "torch", "numpy"} <= record["packages"].keys()
@@ -39,7 +41,7 @@ def test_record_has_everything_and_json_can_hold_it() -> None:
     assert record["time"].endswith("+00:00")
 
 
-def test_files_say_which_commit_made_them(root: Path) -> None:
+def test_version_stamp_includes_the_commit(root: Path) -> None:
     head = git(root, "rev-parse", "HEAD")
     assert re.fullmatch(rf"camac-dra [\d.]+ \({head[:7]}(-dirty)?\)", made_by())
 
@@ -64,7 +66,9 @@ def test_installed_packages_know_the_commit_they_were_built_from(root: Path, tmp
     assert ran.stdout == "camac-dra 0.1.0 (0123456)\n", ran.stderr
 
 
-def test_commit_and_dirt_are_seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_of_detects_the_commit_and_uncommitted_changes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     code = tmp_path / "package" / "code.py"
     code.parent.mkdir()
     code.write_text("x = 1\n")
@@ -72,7 +76,7 @@ def test_commit_and_dirt_are_seen(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     assert commit_of(code) is None, "no repository"
     git(tmp_path, "init", "-q")
     git(tmp_path, "commit", "-qm", "none", "--allow-empty")
-    assert commit_of(code) is None, "somebody else's repository"
+    assert commit_of(code) is None, "untracked in an unrelated repository"
     git(tmp_path, "add", ".")
     git(tmp_path, "commit", "-qm", "one")
     git(tmp_path, "tag", "-am", "a release", "v1")

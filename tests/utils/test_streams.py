@@ -1,4 +1,4 @@
-"""Output that cannot be written never ends a command, and exit code 0 means that the command finished."""
+"""Failed output never stops a command, and exit code 0 means that the command finished."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ WRITERS: dict[str, Callable[[TextIO], object]] = {
 
 @pytest.fixture
 def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[], None]]]:
-    """Yield a stream of the kind in the parameter, and a function that makes its reader leave."""
+    """Yield a pipe, terminal or full-disk stream, and a function that closes its reader."""
     if request.param == "full disk":
         reader = os.open(os.devnull, os.O_RDONLY)
         writer = os.open("/dev/full", os.O_WRONLY)
@@ -41,14 +41,14 @@ def broken(request: pytest.FixtureRequest) -> Iterator[tuple[TextIO, Callable[[]
 @pytest.mark.parametrize("writer", WRITERS)
 @pytest.mark.parametrize("name", ["stdout", "stderr"])
 @pytest.mark.parametrize("broken", ["pipe", "terminal", "full disk"], indirect=True)
-def test_the_work_finishes_and_only_lost_results_are_an_error(
+def test_command_finishes_on_a_broken_stream_and_fails_only_if_results_are_lost(
     broken: tuple[TextIO, Callable[[], None]], name: str, writer: str, request: pytest.FixtureRequest
 ) -> None:
-    stream, leave = broken
+    stream, close_reader = broken
     finished = []
 
     def command() -> int:
-        leave()
+        close_reader()
         for _ in range(2):
             WRITERS[writer](getattr(sys, name))
         finished.append(True)
@@ -63,9 +63,9 @@ def test_the_work_finishes_and_only_lost_results_are_an_error(
 
 
 @pytest.mark.parametrize("broken", ["pipe", "full disk"], indirect=True)
-def test_an_interrupted_command_keeps_its_code(broken: tuple[TextIO, Callable[[], None]]) -> None:
-    stream, leave = broken
-    leave()
+def test_interrupted_command_keeps_its_exit_code(broken: tuple[TextIO, Callable[[], None]]) -> None:
+    stream, close_reader = broken
+    close_reader()
 
     def command() -> int:
         print("Stopped with a checkpoint")
@@ -77,22 +77,22 @@ def test_an_interrupted_command_keeps_its_code(broken: tuple[TextIO, Callable[[]
 
 @pytest.mark.parametrize("broken", ["full disk"], indirect=True)
 def test_help_on_a_full_disk_is_an_error(broken: tuple[TextIO, Callable[[], None]]) -> None:
-    stream, leave = broken
-    leave()
+    stream, close_reader = broken
+    close_reader()
     with redirect_stdout(stream):
         assert main(["--help"]) == 2
 
 
 @pytest.mark.parametrize("broken", ["pipe"], indirect=True)
-def test_a_display_outside_a_command_drops_its_lines(broken: tuple[TextIO, Callable[[], None]]) -> None:
-    stream, leave = broken
-    leave()
+def test_display_drops_lines_on_a_broken_pipe(broken: tuple[TextIO, Callable[[], None]]) -> None:
+    stream, close_reader = broken
+    close_reader()
     Display(stream).say("progress")
     with pytest.raises(BrokenPipeError, match="Broken pipe"):
         stream.flush()
 
 
-def test_a_broken_pipe_of_the_users_code_is_an_error() -> None:
+def test_broken_pipe_in_user_code_propagates() -> None:
     def command() -> int:
         raise BrokenPipeError("the simulator is gone")
 
@@ -101,6 +101,6 @@ def test_a_broken_pipe_of_the_users_code_is_an_error() -> None:
 
 
 @pytest.mark.parametrize("status", [None, 0])
-def test_an_exit_of_the_users_code_is_no_success(capsys: pytest.CaptureFixture[str], status: int) -> None:
+def test_sys_exit_in_user_code_is_a_failure(capsys: pytest.CaptureFixture[str], status: int) -> None:
     assert run_command(lambda: sys.exit(status)) == 1
     assert Path(__file__).name in capsys.readouterr().err

@@ -1,4 +1,4 @@
-"""Work ends in time, and what cannot be done in time is not begun."""
+"""Time limits nest, and work that cannot finish in time is aborted early."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from camac_dra.utils.time_limit import Pace, refuse_late, seconds_left, time_lim
 
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Return a clock that goes when the test says so."""
+    """Return a manually advanced clock."""
     now = [0.0]
     monkeypatch.setattr(module.time, "monotonic", lambda: now[0])
     return now
 
 
-def test_the_innermost_limit_never_exceeds_those_around_it(clock: list[float]) -> None:
+def test_inner_limit_never_exceeds_the_outer_limit(clock: list[float]) -> None:
     assert seconds_left() == math.inf
     with time_limit(10.0) as outer:
         with time_limit(20.0):
@@ -29,20 +29,21 @@ def test_the_innermost_limit_never_exceeds_those_around_it(clock: list[float]) -
             assert seconds_left() == 3.0
         clock[0] = 4.0
         assert seconds_left() == -1.0
-        with pytest.raises(OutOfTimeError, match="longer than there is time for"):
+        with pytest.raises(OutOfTimeError, match="exceeded the time limit"):
             refuse_late()
     refuse_late(1e9)
 
 
-def test_what_needs_too_much_is_refused_before_it_begins() -> None:
-    with time_limit(60.0), pytest.raises(OutOfTimeError, match="would take about 2 hours, and 60 s are left"):
+def test_work_that_cannot_finish_in_time_is_rejected_up_front() -> None:
+    with (
+        time_limit(60.0),
+        pytest.raises(OutOfTimeError, match="would take about 2 hours, but only 60 s remain"),
+    ):
         refuse_late(7200.0)
 
 
-@pytest.mark.parametrize(("seconds", "most_steps"), [(0.9, 100), (1.3, 11), (30.0, 1)])
-def test_steps_that_will_not_get_done_are_given_up_early(
-    clock: list[float], seconds: float, most_steps: int
-) -> None:
+@pytest.mark.parametrize(("seconds", "max_steps"), [(0.9, 100), (1.3, 11), (30.0, 1)])
+def test_slow_steps_are_aborted_early(clock: list[float], seconds: float, max_steps: int) -> None:
     pace = Pace(100)
     done = 0
     with time_limit(100.0):
@@ -52,6 +53,6 @@ def test_steps_that_will_not_get_done_are_given_up_early(
                 with pace.step():
                     clock[0] += seconds
         except OutOfTimeError:
-            assert done <= most_steps
+            assert done <= max_steps
         else:
-            assert done == most_steps == 100
+            assert done == max_steps == 100
