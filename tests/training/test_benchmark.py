@@ -296,8 +296,8 @@ def test_killed_benchmark_resumes_without_repeating_finished_runs(
     words = ["benchmark", "--scenarios", "test", "--seeds", "1", "--output", str(folder)]
     for name, value in {**TINY, "training.num_episodes": 150}.items():
         words += [f"--{name}", str(value)]
-    surroundings = {**os.environ, "PYTHONPATH": str(root)}
-    first = subprocess.Popen([sys.executable, "-m", "camac_dra.run", *words], env=surroundings)
+    variables = {**os.environ, "PYTHONPATH": str(root)}
+    first = subprocess.Popen([sys.executable, "-m", "camac_dra.run", *words], env=variables)
     while not (run / "checkpoints" / "iteration_000003").exists():
         assert first.poll() is None
         time.sleep(0.05)

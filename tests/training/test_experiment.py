@@ -235,7 +235,7 @@ def share_of_own(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -
 
 
 @pytest.mark.parametrize(
-    ("reward_fn", "what"),
+    ("reward_fn", "pattern"),
     [(per_unit, "per_unit.* raised ZeroDivisionError"), (share_of_own, "must return a finite number")],
 )
 @pytest.mark.filterwarnings("ignore:invalid value encountered:RuntimeWarning")
@@ -311,7 +311,7 @@ def test_folder_creation_errors_are_reported(small: Any, monkeypatch: pytest.Mon
         raise OSError(code, os.strerror(code))
 
     monkeypatch.setattr(Path, "mkdir", fail)
-    with pytest.raises(OutputError, match=f"cannot be created: {os.strerror(code)}; choose another place"):
+    with pytest.raises(OutputError, match=f"cannot be created: {os.strerror(code)}; choose another location"):
         Experiment.start(small())
 
 

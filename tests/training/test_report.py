@@ -71,7 +71,9 @@ def test_run_writes_a_self_contained_page(tmp_path: Path, root: Path) -> None:
     assert all(ElementTree.fromstring(picture).tag.endswith("svg") for picture in pictures)
 
 
-@pytest.mark.parametrize(("mine", "rule"), [("fair_share", "greedy_agreed"), ("greedy_agreed", "fair_share")])
+@pytest.mark.parametrize(
+    ("evaluated", "rule"), [("fair_share", "greedy_agreed"), ("greedy_agreed", "fair_share")]
+)
 def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) -> None:
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS[evaluated]()

@@ -69,7 +69,7 @@ def test_total_and_daily_savings_match_expected_values(config: Config) -> None:
     assert list(comparison.rows) == ["trained"]
 
 
-@pytest.mark.parametrize(("dearest", "warned"), [(20.0, False), (21.0, True)])
+@pytest.mark.parametrize(("highest", "warned"), [(20.0, False), (21.0, True)])
 def test_price_above_the_late_penalty_causes_a_warning(tmp_path: Path, highest: float, warned: bool) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 24 + [highest, 1.0] * 24, np.full((96, 1), 4.0), 48)
     text = table_text(compared(config, 0.0, 4.0))
