@@ -17,7 +17,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells import headings, numbers, timestamps
-from camac_dra.tables.cells.texts import share, sample_texts
+from camac_dra.tables.cells.texts import sample_texts, share
 from camac_dra.tables.io.files import Cells
 
 _MAJORITY = 0.8  # share of the cells that determines a column's type
@@ -143,7 +143,9 @@ def look_at(cells: Cells, decimal: str | None = None, *, day_first: bool | None 
     """Parse all columns. The ``decimal`` separator and ``day_first`` are inferred if they are None."""
     named = _without_headings([_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_without(column, _NO_VALUE) for column in named]
-    numeric = [one for one in columns if numbers.numeric_share(sample_texts(one.texts, one.codes)) > _MAJORITY]
+    numeric = [
+        one for one in columns if numbers.numeric_share(sample_texts(one.texts, one.codes)) > _MAJORITY
+    ]
     usual = decimal or numbers.decimal_sign([one.texts for one in numeric], cells.separator)
     for column, as_names in zip(columns, named, strict=True):
         if not column.distinct:

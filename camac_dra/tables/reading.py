@@ -21,14 +21,14 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from camac_dra.tables.cells.headings import is_sum, split_headings, says
+from camac_dra.tables.cells.headings import is_sum, says, split_headings
 from camac_dra.tables.cells.texts import few
-from camac_dra.tables.columns import Column, Kind, joined, are_different_metrics
+from camac_dra.tables.columns import Column, Kind, are_different_metrics, joined
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.agent_columns import names_agents
 from camac_dra.tables.inference.evidence import combined
 from camac_dra.tables.inference.roles import Roles, infer_roles
-from camac_dra.tables.inference.steps import MIN_STEPS, LASTING, Form, Grid
+from camac_dra.tables.inference.steps import LASTING, MIN_STEPS, Form, Grid
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.inference.units import is_energy, units_of
 from camac_dra.tables.inference.wide_layout import with_times_in_rows
@@ -364,7 +364,9 @@ def _truncation_notes(grid: Grid, rows: Rows, count: int) -> list[str]:
     prefix = (
         f"{cut.sum():,} of {len(cut):,} rows {'lasts' if cut.sum() == 1 else 'last'} beyond the last start"
     )
-    return [f"{prefix}, where the steps end: {lost / (values @ rows.durations):.1%} of the demand is cut off."]
+    return [
+        f"{prefix}, where the steps end: {lost / (values @ rows.durations):.1%} of the demand is cut off."
+    ]
 
 
 def _row_count_notes(grid: Grid, number: np.ndarray) -> list[str]:

@@ -80,7 +80,7 @@ def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: l
 
 
 def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
-    """Whether rows that come as evenly as readings have a duration that is not just their interval."""
+    """Return whether rows that come as evenly as readings have a duration that is not just their interval."""
     if rows.durations is None or not np.isfinite(rows.durations).any():
         return False
     gaps = gaps_within(rows.times, rows.series())
@@ -149,7 +149,7 @@ def _to_sizes(rows: Rows, roles: Roles, seconds: np.ndarray, notes: list[str]) -
 
 
 def _are_spread(grid: Grid, rows: Rows) -> bool:
-    """Whether amounts are used up from each row's start to its end, which is not just one step."""
+    """Return whether amounts are used up from each row's start to its end, which is not just one step."""
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     known = steps[np.isfinite(steps)]
     if rows.counted or (rows.sessions and not (len(known) and np.median(known) > 0.0)):

@@ -14,7 +14,7 @@ import numpy as np
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.roles import Roles
-from camac_dra.tables.inference.steps import MIN_STEPS, LASTING, STEP_LENGTHS, Form, Grid, spoken
+from camac_dra.tables.inference.steps import LASTING, MIN_STEPS, STEP_LENGTHS, Form, Grid, spoken
 from camac_dra.tables.inference.units import Measure
 from camac_dra.tables.rows.selection import Rows
 from camac_dra.utils.errors import TraceError
@@ -150,7 +150,9 @@ def with_step(demand: Demand, seconds: float, notes: list[str]) -> Demand:
     parts = round(seconds / demand.step_seconds)
     steps, rest = divmod(len(demand.times), parts)
     if steps < MIN_STEPS:
-        raise TraceError(f"--step: must leave at least {MIN_STEPS} steps, got {steps} of {_in_words(seconds)}")
+        raise TraceError(
+            f"--step: must leave at least {MIN_STEPS} steps, got {steps} of {_in_words(seconds)}"
+        )
     if unknown := [unit.name for unit in demand.units if unit.measure is Measure.UNKNOWN]:
         raise TraceError(
             f"--step: cannot merge steps of {unknown[0]!r}, whose unit is unknown. "

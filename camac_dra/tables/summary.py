@@ -27,7 +27,11 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
         lines.append(("", "", _OTHER_COLUMN if roles.agent else _FEWER_COLUMNS))
     if len(demand.resources) > 1:
         lines.append(
-            ("what", roles.resource.name if roles.resource else "each column", few(demand.resources, most=_LISTED))
+            (
+                "what",
+                roles.resource.name if roles.resource else "each column",
+                few(demand.resources, most=_LISTED),
+            )
         )
     means = demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
     mean = few(map(_rounded, means), "; ")  # commas separate thousands

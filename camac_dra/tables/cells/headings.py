@@ -106,13 +106,13 @@ def quantities(name: str) -> frozenset[str]:
 
 
 def is_count(name: str) -> bool:
-    """Whether a heading begins like "Number of flights" or n_jobs."""
+    """Return whether a heading begins like "Number of flights" or n_jobs."""
     tokens = words(name)
     return len(tokens) > 1 and _has_topic(tokens[0], "number of") and not is_about(name, "who")
 
 
 def is_code(name: str) -> bool:
-    """Whether a heading names an identifier or a coordinate, such as "Order no." or id_store."""
+    """Return whether a heading names an identifier or a coordinate, such as "Order no." or id_store."""
     tokens = words(name)
     if says(name, "quantity") or says(name, "spare"):
         numbered = (
@@ -133,7 +133,7 @@ def unit_of_time(name: str, default: float = 1.0) -> float:
 
 
 def is_submission(name: str) -> bool:
-    """Whether a heading names the time at which a job was submitted."""
+    """Return whether a heading names the time at which a job was submitted."""
     return any(word.startswith("submi") for word in words(name))
 
 

@@ -14,7 +14,7 @@ import pandas as pd
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.texts import floats, parts, share, sample_texts
+from camac_dra.tables.cells.texts import floats, parts, sample_texts, share
 from camac_dra.utils.tabular.decimals import DIGITS, OTHER, sign_shown_by, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"

@@ -136,7 +136,7 @@ def timestamp_share(texts: pa.Array) -> float:
 
 
 def is_timestamp_text(text: str) -> bool:
-    """Whether a text is a date, perhaps with a time of day."""
+    """Return whether a text is a date, perhaps with a time of day."""
     return bool(re.search(_MOMENT, text) or re.search(_YEAR_LAST, text))
 
 

@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, says, words
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample, are_ranges, pairs, determines
+from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample, are_ranges, determines, pairs
 from camac_dra.tables.options import RoleOverrides
 
 # Scores. A column is a candidate if its score is above 0.
@@ -100,7 +100,9 @@ class AgentColumns:
         self._overrides = overrides
         self._names = [column for column in sample.columns if column.kind is Kind.NAME][:MAX_COMPARED]
         self._names += [
-            one for one in sample.columns[:MAX_COMPARED] if _may_be_code(one) and one.name not in overrides.amounts
+            one
+            for one in sample.columns[:MAX_COMPARED]
+            if _may_be_code(one) and one.name not in overrides.amounts
         ]
         self._scores = {column: _agent_score(column) for column in self._names}
         candidates = [one for one in self._names if 1 < one.distinct <= 0.5 * len(sample.times)]
@@ -110,7 +112,9 @@ class AgentColumns:
     def agent(self) -> tuple[Column | None, Column | None]:
         """Return the best agent column, and the runner-up if it is a close call."""
         candidates = [
-            one for one in self._names if one.name != self._overrides.resource and not self.lists_resources(one)
+            one
+            for one in self._names
+            if one.name != self._overrides.resource and not self.lists_resources(one)
         ]
         return _best({one: self._scores[one] + self._relation_score(one) for one in candidates})
 
@@ -119,7 +123,7 @@ class AgentColumns:
         return _best({one: self._resource_score(one, agent) for one in self._names if one is not agent})
 
     def lists_resources(self, column: Column) -> bool:
-        """Whether a column plainly lists units or resources, such as kWh and m3, or CPU and memory."""
+        """Return whether a column plainly lists units or resources, such as kWh and m3, or CPU and memory."""
         if column.kind is not Kind.NAME or not 1 < column.distinct <= _MAX_RESOURCES or names_agents(column):
             return False
         names = column.names()
@@ -268,7 +272,7 @@ def _may_be_code(column: Column) -> bool:
 
 
 def _looks_like_counts(column: Column) -> bool:
-    """Whether numbers get rarer as they grow, as counts do and identifiers do not."""
+    """Return whether numbers get rarer as they grow, as counts do and identifiers do not."""
     rows = pd.Series(_rows_per_value(column))
     if column.distinct < _MAX_RANGE_LABELS or column.says("code") or rows.nunique() == 1:
         return False
@@ -280,7 +284,7 @@ def _rows_per_value(column: Column) -> np.ndarray:
 
 
 def names_agents(column: Column) -> bool:
-    """Whether a heading is about agents or places, such as "User" or "Region name"."""
+    """Return whether a heading is about agents or places, such as "User" or "Region name"."""
     return (is_about(column.name, "who") or is_about(column.name, "place")) and not is_about(
         column.name, "what"
     )

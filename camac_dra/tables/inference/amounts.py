@@ -27,7 +27,15 @@ from itertools import permutations, product
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import are_metrics, is_grant_for, is_count, split_headings, quantities, says, words
+from camac_dra.tables.cells.headings import (
+    are_metrics,
+    is_count,
+    is_grant_for,
+    quantities,
+    says,
+    split_headings,
+    words,
+)
 from camac_dra.tables.columns import Column
 from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample
 from camac_dra.tables.inference.ranks import (
@@ -342,12 +350,12 @@ def _without(column: Column, topic: str) -> tuple[str, ...]:
 
 
 def _are_all(column: Column, *topics: str) -> bool:
-    """Whether a heading only has words of these topics."""
+    """Return whether a heading only has words of these topics."""
     return all(word == "of" or any(says(word, topic) for topic in topics) for word in words(column.name))
 
 
 def _are_statistics(one: Column, other: Column) -> bool:
-    """Whether headings name the same quantity, and only differ in a word such as average or sum."""
+    """Return whether headings name the same quantity, and only differ in a word such as average or sum."""
     numbers = [re.findall(r"\d+", column.name) for column in (one, other)]
     named = words(one.name) != words(other.name) and one.says("quantity") and numbers[0] == numbers[1]
     return named and _without(one, "statistic") == _without(other, "statistic")
@@ -361,7 +369,7 @@ def _is_utilization(column: Column) -> bool:
 
 
 def _are_correlated(one: Column, other: Column) -> bool:
-    """Whether two columns are strongly correlated."""
+    """Return whether two columns are strongly correlated."""
     return bool(pd.Series(one.rows()).corr(pd.Series(other.rows())) > _MIN_COST_CORRELATION)
 
 

@@ -90,7 +90,7 @@ def limits_in(column: Column, roles: Roles) -> np.ndarray:
 
 
 def are_held(roles: Roles) -> bool:
-    """Whether the amounts of a row are held for as long as it lasts, rather than used up."""
+    """Return whether the amounts of a row are held for as long as it lasts, rather than used up."""
     return roles.how == "held" or (not roles.how and all(map(_is_held, roles.amounts)))
 
 
@@ -111,7 +111,7 @@ def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
 
 
 def _names_time_limit(column: Column) -> bool:
-    """Whether a heading is like Timelimit, requested_time or walltime."""
+    """Return whether a heading is like Timelimit, requested_time or walltime."""
     if column.kind not in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH) or column.says("held"):
         return False
     name = column.name.casefold()
@@ -131,7 +131,7 @@ def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]
 
 
 def _is_time_of_day(column: Column) -> bool:
-    """Whether cells such as 09:30 are times of day rather than durations, which are mostly short."""
+    """Return whether cells such as 09:30 are times of day rather than durations, which are mostly short."""
     if column.kind is not Kind.CLOCK or column.says("run"):
         return False
     return bool(np.nanmedian(column.values) > DAY / 5 and np.nanmax(column.values) <= DAY)

@@ -60,13 +60,13 @@ def determines(one: Column, other: Column) -> bool:
 
 
 def rises(values: np.ndarray) -> bool:
-    """Whether values (J,) never fall, and mostly rise."""
+    """Return whether values (J,) never fall, and mostly rise."""
     steps = np.diff(values[np.isfinite(values)][:SAMPLE_ROWS])
     return len(steps) > _FEW_ROWS and bool((steps >= 0).all()) and (steps > 0).mean() > 0.5
 
 
 def durations_vary(durations: np.ndarray | None) -> bool:
-    """Whether durations (J,) differ, as those of jobs do and those of metering periods do not."""
+    """Return whether durations (J,) differ, as those of jobs do and those of metering periods do not."""
     if durations is None or not np.isfinite(durations).any():
         return False
     low, high = np.quantile(durations[np.isfinite(durations)], [0.2, 0.8])
@@ -156,7 +156,12 @@ class Sample:
     @cached_property
     def are_periods(self) -> bool:
         """Whether each row begins where the one before ends, or on the next day, as bills do."""
-        if self.durations is None or not self.dates or len(self.times) <= _FEW_ROWS or (self.times % DAY).any():
+        if (
+            self.durations is None
+            or not self.dates
+            or len(self.times) <= _FEW_ROWS
+            or (self.times % DAY).any()
+        ):
             return False
         apart = np.diff(self.times) - self.durations[:-1]
         return bool(((self.durations[:-1] > DAY) & (apart >= 0) & (apart <= DAY)).mean() > _REGULAR)
@@ -210,14 +215,14 @@ class Sample:
         return [np.asarray(part) for part in parts if part.nunique() > 2]
 
     def is_calendar(self, column: Column) -> bool:
-        """Whether a column only depends on the date or the time of day, like a season or a holiday."""
+        """Return whether a column only depends on the date or the time of day, like a season or a holiday."""
         if not self.dates or column.distinct < 2:
             return False
         parts = [part for part in self._calendar if column.distinct <= part.max() - part.min() + 1]
         return self.is_daily(column) or any(is_determined_by(column.codes, part) for part in parts)
 
     def is_part_of_date(self, column: Column) -> bool:
-        """Whether numbers are the year, month, day or hour of their rows, in whatever language."""
+        """Whether numbers are the year, month, day or hour of their rows, regardless of the heading."""
         if not (
             self.dates and column.whole and column.distinct <= min(_MAX_DATE_PART_VALUES, len(self.times) / 2)
         ):
@@ -227,7 +232,7 @@ class Sample:
         return any((column.rows() == part).mean() > _NEARLY_ALL for part in parts)
 
     def is_daily(self, column: Column) -> bool:
-        """Whether a column is the same all day long, although rows have a time of day."""
+        """Return whether a column is the same all day long, although rows have a time of day."""
         return self.dates and bool((self.times % DAY).any()) and is_determined_by(column.codes, self._days)
 
     @cached_property

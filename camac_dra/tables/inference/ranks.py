@@ -14,7 +14,14 @@ import numpy as np
 from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, is_count, unit_of_time, words
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column, Kind
-from camac_dra.tables.inference.evidence import MAX_COMPARED, MAX_AMOUNT, Sample, is_determined_by, rises, determines
+from camac_dra.tables.inference.evidence import (
+    MAX_AMOUNT,
+    MAX_COMPARED,
+    Sample,
+    determines,
+    is_determined_by,
+    rises,
+)
 from camac_dra.tables.inference.time_columns import number_as_date
 
 DOUBT_PENALTY = 1.25  # penalty for values that do not look like demand
@@ -165,7 +172,8 @@ def _are_durations(values: np.ndarray, durations: np.ndarray | None) -> bool:
     own = values[known]
     durations = durations[known]
     return len(np.unique(own)) > _FEW_VALUES and any(
-        (np.abs(own * unit - durations) <= 1.0 + 0.01 * durations).mean() > 0.9 for unit in (1.0, 60.0, HOUR, DAY)
+        (np.abs(own * unit - durations) <= 1.0 + 0.01 * durations).mean() > 0.9
+        for unit in (1.0, 60.0, HOUR, DAY)
     )
 
 

@@ -26,11 +26,11 @@ from camac_dra.tables.inference.amounts import Amounts
 from camac_dra.tables.inference.evidence import (
     Sample,
     combined,
+    durations_vary,
     gaps_within,
     hardly_repeat,
     pairs,
     rises,
-    durations_vary,
 )
 from camac_dra.tables.inference.ranks import (
     CAPACITY,
@@ -105,7 +105,12 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     names = _choose_amounts(roles, amounts, overrides, sample)
     if overrides.amounts and not (names or roles.how or roles.ends):
         roles.how = "sum"  # --amount rows counts requests; held:rows holds them
-    if roles.resource and overrides.resource is None and not names and not candidates.lists_resources(roles.resource):
+    if (
+        roles.resource
+        and overrides.resource is None
+        and not names
+        and not candidates.lists_resources(roles.resource)
+    ):
         _drop_resource(roles)  # the kind of an event is not a resource
     gauges = bool(names) and all(says(name, "gauge") and not says(name, "held") for name in names)
     unsure = abs(confidence - 0.5) < _UNSURE_MARGIN or (
@@ -117,12 +122,16 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
     return _apply_to_table(roles, table, overrides, names, amounts)
 
 
-def _apply_to_table(roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts) -> Roles:
+def _apply_to_table(
+    roles: Roles, table: Table, overrides: RoleOverrides, names: Sequence[str], amounts: Amounts
+) -> Roles:
     """Replace the sample's columns in ``roles`` with the full ones, and record why the others are unused."""
     rest = [one for one in table.columns if one.kind is not Kind.NOTHING and one.name not in roles.when.names]
     roles.agent = roles.agent and table.column(roles.agent.name)
     roles.resource = roles.resource and table.column(roles.resource.name)
-    roles.amounts = [table.column(name) for name in names] or [_implicit_amounts(table, rest, overrides, amounts)]
+    roles.amounts = [table.column(name) for name in names] or [
+        _implicit_amounts(table, rest, overrides, amounts)
+    ]
     roles.counts_rows = not names and roles.amounts[0].distinct == 1
     roles.readings &= bool(names)
     roles.unused = {one.name: _unused_reason(one) for one in rest} | {
@@ -159,7 +168,9 @@ def _time_of(table: Table, overrides: RoleOverrides) -> TimeCandidate:
     """Find the time of the rows. Row numbers are not accepted in place of dates that cannot be parsed."""
     taken = {overrides.agent, overrides.resource, *overrides.amounts, *overrides.others}
     when = find_time(
-        [column for column in table.columns if column.name not in taken], overrides.time, plain=bool(overrides.unit)
+        [column for column in table.columns if column.name not in taken],
+        overrides.time,
+        plain=bool(overrides.unit),
     )
     unparsed = next(filter(_has_unparsed_times, table.columns), None)
     if when is not None and (when.dates or overrides.time or unparsed is None):
@@ -192,18 +203,25 @@ def _has_unparsed_times(column: Column) -> bool:
     """Return whether a column is named like a time and has digits, but is in no known notation."""
     named = any(is_about(column.name, topic) for topic in ("time", "week", "month"))
     return (
-        column.kind is Kind.NAME and named and column.distinct >= MIN_STEPS and share(column.texts, r"\d") > 0.9
+        column.kind is Kind.NAME
+        and named
+        and column.distinct >= MIN_STEPS
+        and share(column.texts, r"\d") > 0.9
     )
 
 
 def _choose_agent_and_resource(roles: Roles, candidates: AgentColumns, overrides: RoleOverrides) -> None:
     """Set the columns of agents and resources, and note close calls."""
     by_name = {column.name: column for column in candidates.sample.columns}
-    roles.agent, other = candidates.agent() if overrides.agent is None else (by_name.get(overrides.agent), None)
+    roles.agent, other = (
+        candidates.agent() if overrides.agent is None else (by_name.get(overrides.agent), None)
+    )
     if roles.agent and other:
         roles.close["agent"] = roles.agent.name, other.name
     roles.resource, other = (
-        candidates.resource(roles.agent) if overrides.resource is None else (by_name.get(overrides.resource), None)
+        candidates.resource(roles.agent)
+        if overrides.resource is None
+        else (by_name.get(overrides.resource), None)
     )
     if roles.resource and other:
         roles.close["resource"] = roles.resource.name, other.name
@@ -223,7 +241,8 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     series = combined(
         np.zeros(len(sample.times), int), *(one.codes for one in (roles.agent, roles.resource) if one)
     )
-    if durations_vary(sample.durations):  # a later time that is not called an end may say when a reading was fetched
+    # A later time that is not labelled as an end may be the time at which a reading was fetched.
+    if durations_vary(sample.durations):
         when = roles.when
         ends = roles.ends or not when.end or when.says("start") or any(says(one, "end") for one in when.end)
         return float(
@@ -273,12 +292,19 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
         _drop_resource(roles)  # columns such as CPUs and memory are the resources
     if overrides.amounts:
         return [
-            name for name in overrides.amounts if name != ROWS or any(one.name == ROWS for one in sample.columns)
+            name
+            for name in overrides.amounts
+            if name != ROWS or any(one.name == ROWS for one in sample.columns)
         ]
     best, other = amounts.one() if roles.resource else amounts.several()
     names = [one.name for one in best]
     others = [one.name for one in other]
-    if durations_vary(sample.durations) and len(best) == 1 and best[0].says("held") and best[0].says("statistic"):
+    if (
+        durations_vary(sample.durations)
+        and len(best) == 1
+        and best[0].says("held")
+        and best[0].says("statistic")
+    ):
         roles.close["amount"] = ROWS, names[0]  # measured afterwards, so not what a job asked for
         return []
     if sample.are_periods and amounts.top <= MONEY.points:  # bills, whose columns may overlap
@@ -286,7 +312,11 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
     elif not roles.readings and amounts.top <= MONEY.points and any(one.distinct > 1 for one in best):
         # Events have many numbers that only describe them, and what is booked for a time also has a price.
         beside = len(sample.columns) - len(best) - (roles.agent is not None) - (roles.resource is not None)
-        if durations_vary(sample.durations) if amounts.top == MONEY.points else beside > 2 + len(best) or len(best) > 3:
+        if (
+            durations_vary(sample.durations)
+            if amounts.top == MONEY.points
+            else beside > 2 + len(best) or len(best) > 3
+        ):
             roles.close["amount"] = ROWS, ",".join(names)
             return []
         others = others if amounts.top == MONEY.points else [ROWS]
@@ -295,7 +325,9 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
     return names
 
 
-def _implicit_amounts(table: Table, columns: Sequence[Column], overrides: RoleOverrides, amounts: Amounts) -> Column:
+def _implicit_amounts(
+    table: Table, columns: Sequence[Column], overrides: RoleOverrides, amounts: Amounts
+) -> Column:
     """Return amounts for a table that has no amount column: 1 per row, or 1 while a switch is on.
 
     Raises:

@@ -129,7 +129,7 @@ def shares_among(amounts: np.ndarray) -> list[tuple[int, int, int]]:
 
 
 def is_multiple(one: np.ndarray, other: np.ndarray) -> bool:
-    """Whether amounts (J,) are the same as others, perhaps in another unit."""
+    """Return whether amounts (J,) are the same as others, perhaps in another unit."""
     both = np.isfinite(one) & np.isfinite(other)
     one = one[both]
     other = other[both]

@@ -115,14 +115,15 @@ def find_time(
         for candidate in eligible
         if points[candidate] > points[best] - _CLOSE_MARGIN and _differs(candidate, best)
     ]
-    rivals = [
-        candidate for candidate in rivals if not (candidate in later[best] and best.says("start"))
-    ]  # submit, then start
+    # A later stage of the same row, such as the start after the submission, is not a rival.
+    rivals = [candidate for candidate in rivals if not (candidate in later[best] and best.says("start"))]
     best.rival = ",".join(rivals[0].names) if rivals and not selection else ""
     return _with_end(best, later[best], selection)
 
 
-def _candidates(columns: Sequence[Column], selection: Sequence[str], *, plain: bool) -> Iterator[TimeCandidate]:
+def _candidates(
+    columns: Sequence[Column], selection: Sequence[str], *, plain: bool
+) -> Iterator[TimeCandidate]:
     """Yield every way to read a time; dates come with their time of day, if a column has one."""
     whole = [
         *filter(
@@ -146,7 +147,12 @@ def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandi
     if column.kind is Kind.TIME:
         durations = None if column.until is None else column.rows(column.until - column.values)
         return TimeCandidate(
-            [column.name], column.rows(), 3.0, local=column.local, durations=durations, utc_offset=column.utc_offset
+            [column.name],
+            column.rows(),
+            3.0,
+            local=column.local,
+            durations=durations,
+            utc_offset=column.utc_offset,
         )
     if column.kind is Kind.CLOCK and column.filled == 1 and column.distinct > 1:
         midnights = np.diff(column.rows()) < 0
@@ -155,7 +161,9 @@ def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandi
             one_day = TimeCandidate([column.name], column.rows(), 0.5, dates=False, note="times of one day")
             return one_day if selected or even else None
         times = column.rows() + DAY * np.append(0, midnights.cumsum())
-        return TimeCandidate([column.name], times, 0.5, dates=False, note="times of day, one day after the other")
+        return TimeCandidate(
+            [column.name], times, 0.5, dates=False, note="times of day, one day after the other"
+        )
     if column.kind is not Kind.NUMBER or column.distinct < 2:
         return None
     named = is_calendar(column.name) or any(
@@ -313,7 +321,7 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
 
 
 def _is_even(days: np.ndarray, clock: np.ndarray) -> bool:
-    """Whether days (J,) with a clock (J,) are evenly spaced times, each with about as many rows."""
+    """Return whether days (J,) with a clock (J,) are evenly spaced times, each with about as many rows."""
     instants = pd.factorize(days + clock)[0]
     rows = np.bincount(instants + 1)[1:]
     finer = len(rows) > 1.5 * pairs(pd.factorize(days)[0])
@@ -327,7 +335,7 @@ def _gaps(end: TimeCandidate, start: TimeCandidate) -> np.ndarray:
 
 
 def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
-    """Whether a time is only the first day of the month of a finer one."""
+    """Return whether a time is only the first day of the month of a finer one."""
     both = np.isfinite(one.times + other.times)
     coarse = one.times[both][:_SAMPLE]
     fine = other.times[both][:_SAMPLE]
@@ -370,7 +378,9 @@ def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
     return one.dates and other.dates and bool((one.times + DAY <= other.times).mean() > _MIN_FILLED)
 
 
-def _with_end(start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]) -> TimeCandidate:
+def _with_end(
+    start: TimeCandidate, later: Sequence[TimeCandidate], selection: Sequence[str]
+) -> TimeCandidate:
     """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
     ends = [one for one in later if one.names[-1] in selection] or [
         one for one in later if not one.says("aside") and (one.says("end") or not start.says("purchase"))
@@ -382,7 +392,9 @@ def _with_end(start: TimeCandidate, later: Sequence[TimeCandidate], selection: S
     ran = next((one for one in starts if _is_later(end, one)), start)
     end = reduce(_merge_ends, (one for one in ends if one is not ran), end)
     durations = np.where(np.isnan(ran.times), 0.0, _gaps(end, ran))  # a job that never started holds nothing
-    durations = np.where(np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(durations < 0, np.nan, durations))
+    durations = np.where(
+        np.isnan(end.times) & np.isfinite(ran.times), np.inf, np.where(durations < 0, np.nan, durations)
+    )
     return replace(start, durations=durations, end=end.names, began=ran.names)
 
 

@@ -90,12 +90,12 @@ def units_of(resources: Sequence[str], roles: Roles, form: Form, *, metered: boo
 
 
 def adds_up(heading: str) -> bool:
-    """Whether a heading names an amount that is used up, or money."""
+    """Return whether a heading names an amount that is used up, or money."""
     return _by_heading(heading, heading).adds_up
 
 
 def is_energy(column: Column) -> bool:
-    """Whether a column's heading or cells name a unit of energy, such as kWh."""
+    """Return whether a column's heading or cells name a unit of energy, such as kWh."""
     heading = _with_cell_unit(column)
     return rate(heading) is None and _by_quantity(heading, heading).level == POWER
 

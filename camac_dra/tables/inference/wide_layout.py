@@ -16,7 +16,14 @@ import pyarrow as pa
 
 from camac_dra.tables.cells.headings import is_about
 from camac_dra.tables.cells.texts import floats, parts
-from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of, parse_durations, parse_timestamps, normalize_notation
+from camac_dra.tables.cells.timestamps import (
+    DAY,
+    HOUR,
+    month_of,
+    normalize_notation,
+    parse_durations,
+    parse_timestamps,
+)
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.steps import MIN_STEPS
 from camac_dra.tables.inference.time_columns import number_as_date
@@ -94,9 +101,8 @@ def _times_of(headings: pa.Array, *, numbered: bool, dated: bool) -> tuple[Kind,
     consecutive = len(counted) >= _MIN_TIME_COLUMNS and counted.max() - counted.min() == len(counted) - 1
     if consecutive and not dated and _YEARS[0] <= counted.min() <= counted.max() <= _YEARS[1]:
         return Kind.NUMBER, hours
-    if (
-        not numbered and consecutive and len(counted) in _STEPS_PER_DAY and counted.min() <= 1
-    ):  # half hours, or minutes
+    # Numbered half hours or minutes.
+    if not numbered and consecutive and len(counted) in _STEPS_PER_DAY and counted.min() <= 1:
         return Kind.CLOCK, (hours - counted.min()) * DAY / len(counted)
     months = np.array([month_of(name) or np.nan for name in headings.to_pylist()])
     if len({*months[np.isfinite(months)]}) == 12 and not dated:

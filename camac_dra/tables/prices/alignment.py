@@ -203,7 +203,8 @@ def _dated_cycle(series: PriceSeries) -> float | None:
     last = series.starts[-1] - first
     span = series.ends.max() - first
     durations = series.ends - series.starts
-    uneven = np.ptp(durations) > HOUR and first % DAY == 0.0  # a tariff, whose last price holds until midnight
+    # Uneven prices are a tariff, whose last price holds until midnight.
+    uneven = np.ptp(durations) > HOUR and first % DAY == 0.0
     for cycle in (DAY, WEEK):
         slack = HOUR * (cycle == WEEK)  # clocks may change
         closed = last == cycle and len(durations) > 2

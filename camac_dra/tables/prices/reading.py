@@ -155,7 +155,9 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
         rows = np.flatnonzero(np.isfinite(when.times))
         durations = None if when.durations is None else when.durations[rows]
         offset = None if when.local else when.utc_offset
-        return _Times([*when.names, *when.end], rows, when.times[rows], durations, dated=True, utc_offset=offset)
+        return _Times(
+            [*when.names, *when.end], rows, when.times[rows], durations, dated=True, utc_offset=offset
+        )
     if (cycle := find_cycle(table, columns)) is not None:
         table.notes += cycle.notes
         return _Times(cycle.names, cycle.rows, cycle.starts, cycle.durations, cycle=cycle.length)
@@ -218,7 +220,7 @@ def _assign(
 
 
 def _mentions(heading: str, resource: str) -> bool:
-    """Whether a heading has the name of a resource, in the singular or plural."""
+    """Return whether a heading has the name of a resource, in the singular or plural."""
     name = re.escape(resource.casefold().removesuffix("s"))
     return re.search(rf"(?<![^\W_]){name}s?(?![^\W_])", heading.casefold()) is not None
 

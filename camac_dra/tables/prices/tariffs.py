@@ -13,7 +13,7 @@ import numpy as np
 import pyarrow as pa
 
 from camac_dra.tables.cells.headings import words
-from camac_dra.tables.cells.timestamps import DAY, HOUR, parse_durations, normalize_notation
+from camac_dra.tables.cells.timestamps import DAY, HOUR, normalize_notation, parse_durations
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.table import Table
 from camac_dra.utils.errors import TraceError
@@ -115,7 +115,9 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
             f"{table.name}: {day_column.name!r} must name every day of the week, got no {', '.join(absent)}"
         )
     names = list(dict.fromkeys(names))
-    return Cycle(names, WEEK, rows, day * DAY + starts[rows], None if durations is None else durations[rows], notes)
+    return Cycle(
+        names, WEEK, rows, day * DAY + starts[rows], None if durations is None else durations[rows], notes
+    )
 
 
 def _check_rows(table: Table, unread: np.ndarray, form: str, column: Column) -> None:

@@ -40,8 +40,8 @@ def job_log(rows: Rows, cells: Sequence[tuple[np.ndarray, np.ndarray]], unit: fl
     limits = durations
     if rows.limits is not None:  # a job without a limit gets the longest one
         limits = np.where(rows.limits > 0.0, rows.limits, np.nanmax(rows.limits, initial=0.0))
-    agent = np.stack([np.broadcast_to(agent, durations.shape) for agent, _ in cells], axis=1)  # (J, A)
-    resource = np.stack([np.broadcast_to(resource, durations.shape) for _, resource in cells], axis=1)  # (J, A)
+    agent = np.stack([np.broadcast_to(index, durations.shape) for index, _ in cells], axis=1)  # (J, A)
+    resource = np.stack([np.broadcast_to(index, durations.shape) for _, index in cells], axis=1)  # (J, A)
     held = (rows.amounts > 0.0) & (durations[:, None] > 0.0) & (agent >= 0) & (resource >= 0)
     row = np.nonzero(held)[0]
     return JobLog(

@@ -15,7 +15,7 @@ from camac_dra.tables.cells.texts import few
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind, are_different_metrics
 from camac_dra.tables.inference.durations import infer_durations, limits_in, time_limit
-from camac_dra.tables.inference.evidence import SAMPLE_ROWS, MAX_AMOUNT, hardly_repeat, repeats
+from camac_dra.tables.inference.evidence import MAX_AMOUNT, SAMPLE_ROWS, hardly_repeat, repeats
 from camac_dra.tables.inference.roles import Roles
 from camac_dra.tables.inference.steps import MIN_STEPS
 from camac_dra.tables.inference.time_columns import TimeCandidate
@@ -94,17 +94,21 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
             )
             usable &= column.codes >= 0
     amounts = _amounts(roles, table)
-    agent, resource = (one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.agent, roles.resource))
+    agent, resource = (
+        one.codes if one else np.zeros(len(usable), np.int32) for one in (roles.agent, roles.resource)
+    )
     empty = usable & np.all([one.codes < 0 for one in roles.amounts], axis=0)
     nothing = "no amount in" if len(roles.amounts) == 1 else "no amount in any column, including"
-    table.leave_out(empty, nothing, roles.amounts[0], maxima=1.0)  # many tables leave 0 blank
+    table.leave_out(empty, nothing, roles.amounts[0], most=1.0)  # many tables leave 0 blank
     usable &= np.isfinite(amounts).any(axis=1)
     far = np.zeros(len(usable), bool)
     far[usable] = _time_outliers(when.times[usable])
     table.leave_out(far, "a time far from all others in", times)
     usable &= ~far
     table.leave_out(summed := usable & _summary_rows(when, usable), "the time span of a total in", times)
-    rows = Rows(when.times, agent, resource, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions)
+    rows = Rows(
+        when.times, agent, resource, amounts, *infer_durations(roles, table.columns), sessions=roles.sessions
+    )
     if rows.durations is not None and (limit := time_limit(roles, table.columns, rows.durations, rows.end)):
         rows.limits = limits_in(limit, roles)
         rows.limit_column = limit.name
