@@ -1,4 +1,4 @@
-"""Known demand in random layouts is read back, and no input makes the reader fail in an unforeseen way."""
+"""Known demand survives random layouts, and no input raises an unexpected exception."""
 
 from __future__ import annotations
 
@@ -25,8 +25,8 @@ DATES = (
 AGENTS = ("Müller", "web-7d9f", "rack 4", "O'Neill & Co", "北京", "r&d")
 
 
-def a_layout(rng: np.random.Generator, amounts: np.ndarray, agents: list[str]) -> tuple[str, str]:
-    """Return demand (T, N) as some table, and what was chosen."""
+def random_layout(rng: np.random.Generator, amounts: np.ndarray, agents: list[str]) -> tuple[str, str]:
+    """Return demand (T, N) as a table in a random layout, and a description of that layout."""
     times = pd.date_range("2024-01-25", periods=len(amounts), freq=rng.choice(["h", "30min", "D"]))
     date = str(rng.choice(DATES))
     wide = bool(rng.random() < 0.5)
@@ -49,7 +49,7 @@ def test_known_demand_is_read_back(tmp_path: Path, seed: int) -> None:
     rng = np.random.default_rng(seed)
     agents = sorted(rng.choice(AGENTS, rng.integers(2, 5), replace=False).tolist(), key=str.casefold)
     amounts = np.round(rng.gamma(2.0, 3.0, (rng.integers(60, 200), len(agents))), 2) + 0.01
-    text, chosen = a_layout(rng, amounts, agents)
+    text, chosen = random_layout(rng, amounts, agents)
     (tmp_path / "table.csv").write_text(text, encoding=str(rng.choice(["utf-8", "utf-8-sig", "utf-16"])))
     demand = read_demand(tmp_path / "table.csv")
     assert demand.agents == agents, chosen
@@ -57,8 +57,8 @@ def test_known_demand_is_read_back(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(60))
-def test_damaged_tables_are_read_or_refused(tmp_path: Path, seed: int) -> None:
-    """Cut, mix and overwrite bytes of good tables: all that may happen is a `TraceError`."""
+def test_damaged_tables_are_read_or_raise_trace_error(tmp_path: Path, seed: int) -> None:
+    """Truncate, splice and overwrite valid tables; the only allowed exception is `TraceError`."""
     rng = np.random.default_rng(seed)
     names = sorted(SAMPLES.glob("*.csv"))
     one, other = (names[place].read_bytes() for place in rng.integers(len(names), size=2))
@@ -78,8 +78,8 @@ def test_damaged_tables_are_read_or_refused(tmp_path: Path, seed: int) -> None:
         assert demand.amounts.min() >= 0.0
 
 
-def a_random_table(rng: np.random.Generator) -> pd.DataFrame:
-    """Return columns of any kind under headings that may mean anything, with empty cells here and there."""
+def random_table(rng: np.random.Generator) -> pd.DataFrame:
+    """Return columns of random types under random vocabulary headings, with scattered empty cells."""
     rows = int(rng.choice([2, 25, 60, 300]))
     seconds = np.sort(rng.integers(0, 10 ** rng.integers(2, 9), rows)) if rng.random() < 0.5 else None
     seconds = (
@@ -107,8 +107,10 @@ def a_random_table(rng: np.random.Generator) -> pd.DataFrame:
 
 
 @pytest.mark.parametrize("seed", [*range(100), 251, 307])
-def test_any_table_is_read_or_refused_and_close_calls_can_be_settled(tmp_path: Path, seed: int) -> None:
-    a_random_table(np.random.default_rng(seed)).to_csv(path := tmp_path / "table.csv", index=False)
+def test_random_tables_are_read_or_rejected_and_close_calls_can_be_resolved(
+    tmp_path: Path, seed: int
+) -> None:
+    random_table(np.random.default_rng(seed)).to_csv(path := tmp_path / "table.csv", index=False)
     try:
         demand = read_demand(path)
     except TraceError as error:
@@ -120,7 +122,7 @@ def test_any_table_is_read_or_refused_and_close_calls_can_be_settled(tmp_path: P
         assert read_demand(path, Columns(**{role: best})).close.get(role, ("",))[0] != best
 
 
-def test_columns_are_named_by_number_too(tmp_path: Path) -> None:
+def test_options_accept_column_numbers(tmp_path: Path) -> None:
     rows = [f"2024-01-01 {hour:02d}:00,{hour % 5},{7 - hour % 3}" for hour in range(24)]
     (tmp_path / "table.csv").write_text("\n".join([",a,b", *rows]))
     demand = read_demand(tmp_path / "table.csv", Columns(time="1", amount="3"))
@@ -145,15 +147,13 @@ def test_columns_are_named_by_number_too(tmp_path: Path) -> None:
     ],
     ids=["columns", "agents", "agents with a row each", "one word"],
 )
-def test_what_is_too_large_is_refused_by_name(tmp_path: Path, text: str, message: str) -> None:
+def test_oversized_tables_are_rejected_with_the_limit(tmp_path: Path, text: str, message: str) -> None:
     (tmp_path / "table.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         read_demand(tmp_path / "table.csv")
 
 
-def test_a_small_file_that_unpacks_to_a_huge_one_is_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_gzip_bomb_is_rejected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
     (tmp_path / "table.csv.gz").write_bytes(gzip.compress(b"2024-01-01,1\n" * 2**18))
     with pytest.raises(TraceError, match=r"at most 1,048,576 bytes when it is unpacked"):

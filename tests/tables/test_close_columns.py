@@ -9,20 +9,20 @@ import pandas as pd
 import pytest
 
 from camac_dra.utils.errors import TraceError
-from tests.tables.made_up import counts
-from tests.tables.test_roles import HOURS, demand_of, moments
+from tests.tables.synthetic import counts
+from tests.tables.test_roles import HOURS, demand_of, event_times
 
 DAYS = pd.date_range("2024-01-01", periods=200)
 
 
 def jobs() -> pd.DataFrame:
-    submitted = moments(400)
+    submitted = event_times(400)
     ended = submitted + pd.to_timedelta(3_600 + 9 * counts(), unit="s")
     return pd.DataFrame({"submit": submitted, "user": [*"abcd"] * 100, "end": ended})
 
 
 def orders(**later: int) -> pd.DataFrame:
-    placed = moments(400, 100).normalize()
+    placed = event_times(400, 100).normalize()
     table = pd.DataFrame({"placed": placed, "store": np.array([*"abc"])[counts() % 3]})
     for name, most in later.items():
         table[name] = placed + pd.to_timedelta(counts(most=most, seed=most), unit="D")
@@ -41,7 +41,7 @@ def test_the_summary_names_the_end_or_the_duration(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).notes[0].endswith("; rows last for runtime")
 
 
-def test_two_columns_that_fill_each_others_gaps_are_one_end(tmp_path: Path) -> None:
+def test_complementary_end_columns_are_merged(tmp_path: Path) -> None:
     table = jobs().assign(cpus=counts(most=9))
     failed = counts(seed=3) % 5 == 0
     split = table.assign(completed=table["end"].where(~failed), failed=table["end"].where(failed))
@@ -50,12 +50,12 @@ def test_two_columns_that_fill_each_others_gaps_are_one_end(tmp_path: Path) -> N
     np.testing.assert_allclose(demand.amounts, demand_of(tmp_path, table).amounts)
 
 
-def test_the_average_memory_of_jobs_is_only_offered(tmp_path: Path) -> None:
+def test_average_job_memory_is_only_offered_as_an_alternative(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, jobs().assign(avg_mem=counts(seed=4)))
     assert (demand.resources, demand.close) == (["units"], {"amount": ("held:rows", "avg_mem")})
 
 
-def test_a_required_date_is_no_end(tmp_path: Path) -> None:
+def test_required_date_is_not_an_end_time(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(required_date=9)).amounts.sum() == 400
 
 
@@ -65,24 +65,24 @@ def test_orders_are_events_unless_an_end_is_named(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table, time="order_date,paid_on").amounts.sum() > 800
 
 
-def test_counting_rows_is_offered_where_no_heading_says_end(tmp_path: Path) -> None:
+def test_counting_rows_is_offered_if_the_end_heading_is_unknown(tmp_path: Path) -> None:
     assert demand_of(tmp_path, orders(seen=9)).close == {"amount": ("held:rows", "rows")}
     assert not demand_of(tmp_path, orders(closed=9)).close
 
 
 @pytest.mark.parametrize("name", ["customer_id", "payment_id"])
-def test_an_identifier_is_no_money(tmp_path: Path, name: str) -> None:
+def test_identifier_is_not_taken_for_money(tmp_path: Path, name: str) -> None:
     demand = demand_of(tmp_path, orders().assign(**{name: counts(seed=5)}))
     assert (demand.amounts.sum(), demand.close.get("amount")) == (400, None)
 
 
-def test_one_statistic_of_a_measure_is_taken_without_its_capacity(tmp_path: Path) -> None:
+def test_only_one_statistic_of_a_metric_is_used_and_its_capacity_is_ignored(tmp_path: Path) -> None:
     table = sites("beds_used_avg", "beds_used_sum", "beds_used_coverage", "beds_avg")
     table["beds_avg"] += table["beds_used_avg"]
     assert demand_of(tmp_path, table).resources == ["beds_used_avg"]
 
 
-def test_of_many_measures_the_plainest_is_taken_and_all_are_offered_by_number(tmp_path: Path) -> None:
+def test_simplest_of_many_metrics_is_used_and_the_alternative_lists_column_numbers(tmp_path: Path) -> None:
     kinds = ("beds", "icu_beds", "rooms", "icu_rooms", "seats", "machines")
     names = [*(f"adult_and_paediatric_{kind}_occupied" for kind in kinds), "beds_used"]
     table = sites(*names)
@@ -91,7 +91,7 @@ def test_of_many_measures_the_plainest_is_taken_and_all_are_offered_by_number(tm
     assert demand_of(tmp_path, table, amount=demand.close["amount"][1]).resources == names
 
 
-def test_many_products_stay_resources_and_one_is_offered(tmp_path: Path) -> None:
+def test_many_product_columns_are_all_used_with_one_as_the_alternative(tmp_path: Path) -> None:
     names = ["tea", "milk", "bread", "rice", "eggs", "soap", "salt"]
     demand = demand_of(tmp_path, sites(*names))
     assert (demand.resources, demand.close["amount"][1]) == (names, "tea")
@@ -103,7 +103,7 @@ def test_a_total_is_found_although_some_rows_do_not_add_up(tmp_path: Path) -> No
     assert demand_of(tmp_path, table).resources == ["water"]
 
 
-def test_an_amount_per_head_is_no_resource(tmp_path: Path) -> None:
+def test_per_capita_amount_is_not_a_resource(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, sites("water", "water per capita"))
     assert demand.resources == ["water"]
 
@@ -115,13 +115,13 @@ def test_an_agent_outside_all_subtotals_is_kept(tmp_path: Path) -> None:
     assert demand_of(tmp_path, table).agents == names
 
 
-def test_a_hospital_asks_rather_than_a_group_of_conditions(tmp_path: Path) -> None:
+def test_hospital_is_preferred_to_condition_group_as_the_agent(tmp_path: Path) -> None:
     table = jobs().drop(columns="user").assign(condition_group=np.array([*"abcdefg"])[counts(seed=6) % 7])
     table["hospital_id"] = [f"H{number}" for number in counts(most=90, seed=7)]
     assert demand_of(tmp_path, table).agents[0] == "H1"
 
 
-def test_consumption_goes_before_unknown_columns_in_other_languages(tmp_path: Path) -> None:
+def test_foreign_consumption_heading_outranks_unknown_columns(tmp_path: Path) -> None:
     table = pd.DataFrame({"aeg": HOURS, "Tarbimine": counts(), "Tootmine": counts(seed=1)})
     assert demand_of(tmp_path, table).agents == ["Tarbimine"]
 
@@ -136,12 +136,12 @@ def test_times_of_one_day_may_be_out_of_order(tmp_path: Path) -> None:
     )
 
 
-def test_the_stamps_of_an_export_are_not_the_time(tmp_path: Path) -> None:
+def test_export_timestamps_are_not_used_as_the_time(tmp_path: Path) -> None:
     table = orders().assign(created_at=pd.date_range("2024-02-29 12:00", periods=400, freq="7us"))
     assert demand_of(tmp_path, table).notes[0].split()[1] == "placed"
 
 
-def test_a_time_of_day_that_is_often_just_before_another_is_not_its_end(tmp_path: Path) -> None:
+def test_arrival_near_the_scheduled_time_is_not_an_end_time(tmp_path: Path) -> None:
     table = orders()
     planned = DAYS[0] + pd.to_timedelta(8 + counts(most=9, seed=2), unit="h")
     arrived = planned + pd.to_timedelta(counts(most=30, seed=3) - 20, unit="min")
@@ -151,24 +151,24 @@ def test_a_time_of_day_that_is_often_just_before_another_is_not_its_end(tmp_path
 
 @pytest.mark.parametrize(("name", "other"), [("department", "group"), ("clinician", "session_type")])
 def test_departments_and_clinicians_are_agents(tmp_path: Path, name: str, other: str) -> None:
-    table = pd.DataFrame({"time": moments(400), other: np.array([*"uv"])[counts(seed=2) % 2]})
+    table = pd.DataFrame({"time": event_times(400), other: np.array([*"uv"])[counts(seed=2) % 2]})
     table[name] = np.array([*"abcdef"])[counts() % 6]
     assert demand_of(tmp_path, table).agents == [*"abcdef"]
 
 
-def test_the_first_of_an_orders_month_is_not_its_time(tmp_path: Path) -> None:
-    table = pd.DataFrame({"order_date": moments(400, 700).normalize(), "quantity": counts()})
+def test_order_date_is_preferred_to_the_start_of_its_month(tmp_path: Path) -> None:
+    table = pd.DataFrame({"order_date": event_times(400, 700).normalize(), "quantity": counts()})
     table["order_month_start"] = table["order_date"].dt.to_period("M").dt.start_time
     assert len(demand_of(tmp_path, table).times) > 24 * 2
 
 
-def test_the_mean_of_the_other_columns_is_no_agent(tmp_path: Path) -> None:
+def test_mean_column_is_not_an_agent(tmp_path: Path) -> None:
     pods = pd.DataFrame({f"Pod {n}": counts(seed=n) / 1_000 for n in range(3)})
     table = pods.assign(time=HOURS, avg=pods.mean(axis=1))
     assert demand_of(tmp_path, table).agents == ["Pod 0", "Pod 1", "Pod 2"]
 
 
-def test_a_special_ward_is_a_ward(tmp_path: Path) -> None:
+def test_special_ward_is_kept_as_an_agent(tmp_path: Path) -> None:
     wards = ["General Ward", "Special Ward", "Rehabilitation Ward"]
     table = pd.DataFrame({"day": DAYS} | {ward: counts(200, 9, seed) for seed, ward in enumerate(wards)})
     assert sorted(demand_of(tmp_path, table).agents) == sorted(wards)

@@ -1,4 +1,4 @@
-"""What the cells show of columns, whatever these are called."""
+"""Roles inferred from the values of columns, regardless of their headings."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
 
 
 @pytest.mark.parametrize("long", [False, True], ids=["in columns", "in rows"])
-def test_sums_of_sums_are_none_of_their_parts(tmp_path: Path, long: bool) -> None:
+def test_nested_totals_are_left_out(tmp_path: Path, long: bool) -> None:
     parts = pd.DataFrame(np.random.default_rng(0).integers(0, 99, (400, 5)), columns=[*"abcde"])
     table = parts.assign(x=parts["a"] + parts["b"], y=parts["c"] + parts["d"])
     table["z"] = table["x"] + table["y"] + table["e"]
@@ -30,16 +30,16 @@ def test_sums_of_sums_are_none_of_their_parts(tmp_path: Path, long: bool) -> Non
     assert (demand.agents, demand.amounts.sum()) == ([*"abcde"], parts.to_numpy().sum())
 
 
-def test_what_is_the_same_for_all_at_one_time_is_no_demand(tmp_path: Path) -> None:
+def test_column_shared_by_all_agents_is_not_demand(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"ds": HOURS.repeat(3), "id": ["a", "b", "c"] * 400, "y": rng.random(1200)})
     table["x1"], table["x2"] = rng.random(400).repeat(3) * 40, rng.integers(900, 999, 400).repeat(3)
     demand = demand_of(tmp_path, table)
     assert demand.amounts.sum() == pytest.approx(table["y"].sum())
-    assert "x1 (the same for all at one time)" in "\n".join(demand.notes)
+    assert "x1 (the same for all agents at each time)" in "\n".join(demand.notes)
 
 
-def test_a_sensor_that_reports_changes_holds_until_the_next(tmp_path: Path) -> None:
+def test_sensor_state_holds_until_the_next_change(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     rows = []
     for sensor in ("door", "gate"):
@@ -53,7 +53,7 @@ def test_a_sensor_that_reports_changes_holds_until_the_next(tmp_path: Path) -> N
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(held, rel=0.02)
 
 
-def test_of_columns_that_fit_alike_the_order_does_not_decide(tmp_path: Path) -> None:
+def test_column_order_does_not_decide_a_close_call(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"time": HOURS.repeat(4), "team": ["a", "a", "b", "b"] * 400})
     table["jobs"] = ["large", "small"] * 800
@@ -65,7 +65,7 @@ def test_of_columns_that_fit_alike_the_order_does_not_decide(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("names", [("on", "off"), ("occupied", "vacant")], ids=" ".join)
-def test_what_is_on_counts_until_it_is_off(tmp_path: Path, names: tuple[str, str]) -> None:
+def test_switch_counts_as_one_while_it_is_on(tmp_path: Path, names: tuple[str, str]) -> None:
     times = HOURS[0] + pd.to_timedelta(np.arange(400) * 3600 + np.arange(400) % 2 * 900, unit="s")
     table = pd.DataFrame({"changed": times.repeat(2), "room": ["a", "b"] * 400})
     table["state"] = [names[row // 2 % 2] for row in range(800)]
@@ -74,7 +74,7 @@ def test_what_is_on_counts_until_it_is_off(tmp_path: Path, names: tuple[str, str
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(2 * 200 * 4500, rel=0.01)
 
 
-def test_a_day_with_the_times_of_begin_and_end_is_held_between(tmp_path: Path) -> None:
+def test_date_with_start_and_end_times_gives_a_duration(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"day": HOURS[::24].strftime("%Y-%m-%d").repeat(6), "room": [*"abcabc"] * 17})
     begins = rng.integers(8, 16, 102)
@@ -85,7 +85,7 @@ def test_a_day_with_the_times_of_begin_and_end_is_held_between(tmp_path: Path) -
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(lasts.total_seconds())
 
 
-def test_how_long_a_row_lasts_is_no_amount_and_parts_of_an_agent_are_no_resources(tmp_path: Path) -> None:
+def test_duration_is_not_an_amount_and_subteams_are_not_resources(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     begins = HOURS[0] + pd.to_timedelta(np.arange(600) * 1700, unit="s")
     minutes = rng.integers(9, 200, 600)
@@ -99,7 +99,7 @@ def test_how_long_a_row_lasts_is_no_amount_and_parts_of_an_agent_are_no_resource
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(held)
 
 
-def test_costs_that_follow_what_they_are_of_have_a_total_too(tmp_path: Path) -> None:
+def test_total_of_proportional_cost_columns_is_detected(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     table = pd.DataFrame({"date": HOURS.repeat(2), "team": ["a", "b"] * 400, "cores": rng.random(800)})
     table["gpus"] = rng.integers(0, 3, 800)
@@ -108,7 +108,7 @@ def test_costs_that_follow_what_they_are_of_have_a_total_too(tmp_path: Path) -> 
     assert demand_of(tmp_path, table).resources == ["cores", "gpus", "total cost"]
 
 
-def test_requests_that_are_on_or_off_some_list_all_count(tmp_path: Path) -> None:
+def test_on_off_attribute_of_requests_is_not_a_switch(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     times = HOURS[0] + pd.to_timedelta(np.sort(rng.integers(0, 10**6, 900)), unit="s")
     table = pd.DataFrame({"time": times, "team": rng.choice([*"ab"], 900)})
@@ -116,7 +116,7 @@ def test_requests_that_are_on_or_off_some_list_all_count(tmp_path: Path) -> None
     assert demand.amounts.sum() == 900
 
 
-def test_few_requests_at_one_time_may_be_alike_by_chance(tmp_path: Path) -> None:
+def test_identical_simultaneous_requests_are_not_deduplicated(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     times = HOURS[0] + pd.to_timedelta(np.sort(rng.integers(0, 10**6, 6000)), unit="s")
     table = pd.DataFrame({"time": times, "team": rng.choice([*"abc"], 6000), "cpus": rng.random(6000)})
@@ -125,7 +125,7 @@ def test_few_requests_at_one_time_may_be_alike_by_chance(tmp_path: Path) -> None
     assert demand_of(tmp_path, table).amounts[:, :, 1].sum() == 6050
 
 
-def test_ports_and_protocols_of_traffic_are_no_amounts(tmp_path: Path) -> None:
+def test_ports_and_protocols_are_not_amounts(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     begins = 1_709_500_000 + np.sort(rng.integers(0, 86_400, 2000))
     table = pd.DataFrame({"srcaddr": rng.choice(["10.0.0.5", "10.0.0.9"], 2000)})

@@ -80,13 +80,13 @@ def test_ids_that_all_have_a_dot_are_jobs(tmp_path: Path) -> None:
     np.testing.assert_array_equal(demand.amounts, expected.amounts)
 
 
-def test_steps_that_cannot_be_told_from_jobs_are_refused(tmp_path: Path) -> None:
+def test_steps_indistinguishable_from_jobs_are_rejected(tmp_path: Path) -> None:
     rows = sacct_rows(IDS["array cut before the dot"], STEPS)
     with pytest.raises(TraceError, match=r"JobID must be wide.*--allocations"):
         read_sacct(tmp_path, rows, ("JobID", "Account", "Start", "End", "AllocCPUS"))
 
 
-def test_steps_without_any_job_are_refused(tmp_path: Path) -> None:
+def test_steps_without_any_job_are_rejected(tmp_path: Path) -> None:
     with pytest.raises(TraceError, match="only job steps"):
         read_sacct(tmp_path, [row for row in sacct_rows(IDS["short"], STEPS) if not row["User"]])
 
@@ -120,7 +120,7 @@ def test_a_preempted_job_counts_once(tmp_path: Path, *, summary: bool) -> None:
     np.testing.assert_array_equal(read_swf(tmp_path, lines).amounts, expected.amounts)
 
 
-def test_allocated_processors_stand_in_for_an_unknown_request(tmp_path: Path) -> None:
+def test_allocated_processors_replace_an_unknown_request(tmp_path: Path) -> None:
     expected = read_swf(tmp_path, [swf_line(n) for n in range(60)])
     demand = read_swf(tmp_path, [swf_line(n, known=n % 9 > 0) for n in range(60)])
     assert demand.resources == ["requested_processors"]
@@ -136,7 +136,7 @@ def test_an_old_log_has_dates_and_keeps_its_time_limits(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("header", ["; Version: 2.2", "; UnixStartTime: 820454400"])
 @pytest.mark.parametrize("time", [None, "seconds:submit_time"])
-def test_the_times_of_a_workload_are_seconds(tmp_path, header, time) -> None:
+def test_swf_times_are_in_seconds(tmp_path, header, time) -> None:
     (tmp_path / "log.swf").write_text("\n".join([header, *map(swf_line, range(60))]))
     demand = read_demand(tmp_path / "log.swf", Columns(time=time))
     assert demand.step_seconds == 3600
@@ -148,11 +148,11 @@ def sizes_in(folder: Path, lines: Sequence[str]) -> list[float]:
     return read_demand(folder / "log").jobs.size.tolist()
 
 
-def test_a_workload_needs_no_comments(tmp_path) -> None:
+def test_swf_log_without_a_header_is_recognized(tmp_path) -> None:
     assert sizes_in(tmp_path, [swf_line(n) for n in range(60)]) == [2, 3, 4] * 20
 
 
-def test_steps_without_job_ids_are_left_out_or_refused(tmp_path) -> None:
+def test_steps_without_job_ids_are_left_out_or_rejected(tmp_path) -> None:
     def log(field, of_step):
         names = [(n, name) for n in range(60) for name in (f"u{n % 3}", of_step)]
         rows = [f"{name}|t{n % 2}|{1_740_000_000 + 3_700 * n}|02:00:00|4" for n, name in names]
@@ -172,7 +172,7 @@ def test_the_tasks_of_a_parallel_job_add_nothing_in_grid_engine(tmp_path) -> Non
     assert sizes_in(tmp_path, lines) == [4] * 60
 
 
-def test_an_array_counts_by_its_subjobs_in_pbs(tmp_path) -> None:
+def test_pbs_array_counts_only_its_subjobs(tmp_path) -> None:
     lines = []
     for n in range(30):
         start = 1_740_000_000 + 3_700 * n

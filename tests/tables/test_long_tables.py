@@ -31,7 +31,7 @@ def test_a_long_table_takes_little_memory_for_each_row(tmp_path: Path) -> None:
 @pytest.mark.parametrize("above", ["", "Usage report\n\n"])
 @pytest.mark.parametrize("between", ["", "\n", "a stray line\n"])
 @pytest.mark.parametrize("end", ["", "\n", "\n\n"])
-def test_rows_know_their_lines(tmp_path: Path, above: str, between: str, end: str) -> None:
+def test_rows_map_to_their_line_numbers(tmp_path: Path, above: str, between: str, end: str) -> None:
     rows = [f"2025-01-{day:02},a,{day}" for day in range(1, 29)]
     text = f"{above}time,team,gpus\n" + "\n".join(rows[:9]) + f"\n{between}" + "\n".join(rows[9:]) + end
     (tmp_path / "demand.csv").write_text(text)

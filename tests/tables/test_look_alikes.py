@@ -1,4 +1,4 @@
-"""Tables that resemble another kind, and would be misread without a word."""
+"""Tables that resemble another kind of table, and could be silently misread."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.inference.sums import sums_among
 from camac_dra.tables.io import files
 from camac_dra.utils.errors import TraceError
-from tests.tables.made_up import counts, moments_after
+from tests.tables.synthetic import counts, event_times_after
 
 HOURS = pd.date_range("2024-04-10", periods=400, freq="h")
 
 
-def moments(rows: int = 400, days: int = 20) -> pd.DatetimeIndex:
-    return moments_after(HOURS[0], rows, days)
+def event_times(rows: int = 400, days: int = 20) -> pd.DatetimeIndex:
+    return event_times_after(HOURS[0], rows, days)
 
 
 def demand_of(folder: Path, table: Mapping[str, object], **columns: str) -> Demand:
@@ -28,18 +28,18 @@ def demand_of(folder: Path, table: Mapping[str, object], **columns: str) -> Dema
     return read_demand(folder / "table.csv", Columns(**columns))
 
 
-def said(demand: Demand) -> str:
+def notes_of(demand: Demand) -> str:
     return "\n".join(demand.notes)
 
 
-def test_a_share_of_a_fixed_rating_is_no_demand_and_without_the_rating_a_close_call(tmp_path: Path) -> None:
+def test_utilization_is_ignored_with_a_rating_and_a_close_call_without(tmp_path: Path) -> None:
     power = counts() / 30
     table = {"time": HOURS, "power": power, "utilization": (power / 35.5).round(4)}
     assert demand_of(tmp_path, table | {"rated": 35.5}).agents == ["power"]
     assert demand_of(tmp_path, table).close == {"amount": ("utilization", "power")}
 
 
-def test_the_letter_of_a_code_is_no_word(tmp_path: Path) -> None:
+def test_letters_in_product_codes_are_not_vocabulary_words(tmp_path: Path) -> None:
     names = ["A10BC", "N02XY", "N07Z", "R11"]
     demand = demand_of(tmp_path, {"time": HOURS} | {one: counts(seed=n) for n, one in enumerate(names)})
     assert (demand.agents, demand.close) == (names, {})
@@ -54,7 +54,7 @@ def test_adjusted_copies_are_a_close_call_and_months_are_shown_as_dates(tmp_path
     assert "2019-03 to 2023-02, 48 steps" in demand.notes[0]
 
 
-def test_occupied_units_go_before_another_count(tmp_path: Path) -> None:
+def test_occupied_units_outrank_another_count(tmp_path: Path) -> None:
     table = {"datum": HOURS.repeat(2), "klinik": [*"ab"] * 400, "anzahl_melder": counts(800, 30)}
     demand = demand_of(tmp_path, table | {"plaetze_belegt": counts(800, seed=1)})
     assert demand.resources == ["plaetze_belegt"]
@@ -62,19 +62,19 @@ def test_occupied_units_go_before_another_count(tmp_path: Path) -> None:
 
 
 def test_readings_are_averaged_although_they_were_fetched_later(tmp_path: Path) -> None:
-    read = moments(3000, days=10)
+    read = event_times(3000, days=10)
     table = {"time": read, "garage": np.array([*"ab"])[counts(3000) % 2], "occupied": 100 + counts(3000)}
     demand = demand_of(tmp_path, table | {"fetched": read + pd.to_timedelta(counts(3000, seed=3), unit="s")})
-    assert "the mean of each" in said(demand)
+    assert "the mean of each" in notes_of(demand)
     assert demand.amounts.mean() == pytest.approx(550, rel=0.05)
 
 
 def test_a_gauge_that_is_added_up_is_a_close_call(tmp_path: Path) -> None:
-    table = {"time": moments(), "record": [f"r{n}" for n in range(400)], "occupied": counts()}
+    table = {"time": event_times(), "record": [f"r{n}" for n in range(400)], "occupied": counts()}
     assert demand_of(tmp_path, table).close == {"amount": ("sum:occupied", "mean:occupied")}
 
 
-def test_an_agent_that_rarely_asks_is_not_the_sum_of_others_like_it(tmp_path: Path) -> None:
+def test_sparse_agent_is_not_mistaken_for_a_total(tmp_path: Path) -> None:
     rare = np.zeros((3, 400))
     rare[0, [10, 20]] = 20
     rare[1, [30, 40]] = 30
@@ -84,14 +84,14 @@ def test_an_agent_that_rarely_asks_is_not_the_sum_of_others_like_it(tmp_path: Pa
 
 
 @pytest.mark.parametrize("swapped", [40, 200])
-def test_dates_in_both_orders_are_refused_with_one_of_each(tmp_path: Path, swapped: int) -> None:
+def test_mixed_date_orders_are_rejected_with_an_example_of_each(tmp_path: Path, swapped: int) -> None:
     days = pd.date_range("2022-01-01", periods=400)
     dates = [*days[:swapped].strftime("%d/%m/%Y"), *days[swapped:].strftime("%m/%d/%Y")]
     with pytest.raises(TraceError, match=r"one order, got the day first in '13/01/2022' \(line 14\) and the"):
         demand_of(tmp_path, {"date": dates, "calls": counts()})
 
 
-def test_the_skipped_hour_is_filled_where_hours_are_named_after_their_end(tmp_path: Path) -> None:
+def test_skipped_hour_is_filled_in_hour_ending_tables(tmp_path: Path) -> None:
     ends = pd.date_range("2021-03-10 01:00", periods=200, freq="h").drop(pd.Timestamp("2021-03-14 03:00"))
     demand = demand_of(tmp_path, {"hour ending": ends, "load": 2 * counts(199)})
     place = demand.times.index("2021-03-14T03:00:00")
@@ -99,37 +99,39 @@ def test_the_skipped_hour_is_filled_where_hours_are_named_after_their_end(tmp_pa
     assert load[place] == (load[place - 1] + load[place + 1]) / 2
 
 
-def test_jobs_that_outlast_the_table_are_noted_and_means_are_told_apart(tmp_path: Path) -> None:
+def test_summary_reports_truncated_jobs_and_separates_the_means(tmp_path: Path) -> None:
     hours = np.append(np.full(399, 2), 402)  # 401 of 1,200 hours come after the last step
     table = {"submit": HOURS, "user": "a", "cpus": 2000, "gpus": 4, "duration": 3600 * hours}
-    notes = said(demand_of(tmp_path, table, amount="cpus,gpus"))
+    notes = notes_of(demand_of(tmp_path, table, amount="cpus,gpus"))
     assert "1 of 400 rows lasts beyond the last start, where the steps end: 33.4% of the demand" in notes
     assert "3,995; 7.99 on average" in notes
 
 
 def test_the_jobs_of_an_array_all_count(tmp_path: Path) -> None:
     cpus = counts(most=64).repeat(3)
-    assert demand_of(tmp_path, {"submit": moments().repeat(3), "cpus": cpus}).amounts.sum() == cpus.sum()
+    assert demand_of(tmp_path, {"submit": event_times().repeat(3), "cpus": cpus}).amounts.sum() == cpus.sum()
 
 
-def test_small_numbers_are_not_the_time_because_they_come_before_the_submission(tmp_path: Path) -> None:
+def test_small_numeric_column_does_not_replace_the_submit_time(tmp_path: Path) -> None:
     table = {"user": np.array([*"abc"])[counts() % 3], "gpus": counts(most=5, seed=1)}
     table |= {"submit_time": counts(most=20_000, seed=2), "duration": counts(seed=3)}
     demand = demand_of(tmp_path, {**table, "interval": 4 + counts(most=22, seed=4)})
     assert demand.notes[0].startswith("when      submit_time")
-    assert "duration (" not in said(demand)
-    note = "'submit_time' names no unit of time: seconds are assumed. For hours, say --time hours:submit_time"
+    assert "duration (" not in notes_of(demand)
+    note = (
+        "'submit_time' names no unit of time: seconds are assumed. For hours, pass --time hours:submit_time"
+    )
     assert note in demand.notes
 
 
-def test_the_number_of_a_receipt_is_no_counter(tmp_path: Path) -> None:
+def test_receipt_number_is_not_a_counter(tmp_path: Path) -> None:
     items = counts(1500, 3)  # of each receipt
-    table = {"time": moments(1500, days=60).repeat(items), "kuitti": np.arange(1, 1501).repeat(items)}
+    table = {"time": event_times(1500, days=60).repeat(items), "kuitti": np.arange(1, 1501).repeat(items)}
     demand = demand_of(tmp_path, {**table, "item": np.array([*"abcdef"])[counts(items.sum(), seed=1) % 6]})
     assert demand.amounts.sum() == items.sum()
 
 
-def test_energy_is_spread_up_to_an_end_that_is_named(tmp_path: Path) -> None:
+def test_energy_is_spread_until_the_selected_end_column(tmp_path: Path) -> None:
     ends = pd.Series(HOURS[::8] + pd.Timedelta(hours=16))
     ends[10] = pd.NaT
     table = {"plugin": HOURS[::8], "plugout": ends, "kWh": 10}
@@ -139,13 +141,15 @@ def test_energy_is_spread_up_to_an_end_that_is_named(tmp_path: Path) -> None:
     assert "Rows without a usable end in 'plugout' count at their start: 1." in demand.notes
 
 
-def test_a_column_of_the_time_option_is_never_ignored_in_silence(tmp_path: Path) -> None:
+def test_unused_time_option_column_is_reported(tmp_path: Path) -> None:
     table = {"time": HOURS, "end": "open", "kWh": counts()}
-    assert "--time: 'end' gives no time of day" in said(demand_of(tmp_path, table, time="time,end"))
+    assert "--time: 'end' is not used: it is neither a time of day" in notes_of(
+        demand_of(tmp_path, table, time="time,end")
+    )
 
 
 @pytest.mark.parametrize(("cell", "mebibytes"), [("4G", 4096), ("4Gn", 8192), ("500Mc", 4000), ("0n", 0)])
-def test_slurms_memory_is_binary_and_may_be_for_each_node_or_core(
+def test_slurm_memory_is_binary_and_may_be_per_node_or_core(
     tmp_path: Path, cell: str, mebibytes: int
 ) -> None:
     memory = [cell, *(f"{n}M" for n in counts(399))]
@@ -165,7 +169,7 @@ def test_meter_values_of_ocpp_count_up_for_each_charge_point(tmp_path: Path) -> 
 def test_transactions_of_ocpp_use_the_difference_of_their_meter_readings(tmp_path: Path) -> None:
     point = counts() % 4
     used = 20 * counts(seed=1)
-    start = moments()
+    start = event_times()
     stop = 100_000 * (1 + point) + pd.Series(used).groupby(point).cumsum()
     table = {"transactionId": np.arange(400), "chargePointId": [f"CP{n}" for n in point], "connectorId": 1}
     table |= {"startTimestamp": start, "stopTimestamp": start + pd.to_timedelta(counts(most=50), unit="min")}
@@ -174,7 +178,7 @@ def test_transactions_of_ocpp_use_the_difference_of_their_meter_readings(tmp_pat
     assert demand.amounts.sum() == used.sum()
 
 
-def test_init_keeps_what_was_said_in_its_commands_and_names_the_ways_to_count(
+def test_init_repeats_options_in_suggested_commands_and_lists_the_aggregations(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     demand_of(tmp_path, {"time": HOURS, "power": counts(), "utilization": counts() / 1000})
@@ -192,22 +196,22 @@ def test_empty_cells_are_counted_and_estimated_unless_they_mean_zero(tmp_path: P
     demand = demand_of(tmp_path, {"time": HOURS, "north": broken, "south": counts(seed=1), "west": rare})
     assert demand.amounts[:, 0, 0] == pytest.approx(flow)
     assert demand.amounts[:, 2, 0] == pytest.approx(np.nan_to_num(rare))
-    assert "50 of 1,200 cells have no amount: taken as missing readings" in said(demand)
-    assert "200 of 1,200 cells have no amount: taken as no demand" in said(demand)
+    assert "50 of 1,200 cells have no amount: taken as missing readings" in notes_of(demand)
+    assert "200 of 1,200 cells have no amount: taken as no demand" in notes_of(demand)
 
 
 def test_scattered_rows_without_an_end_are_cancelled_and_can_be_counted(tmp_path: Path) -> None:
-    ends = (moments() + pd.to_timedelta(60 + counts(most=60), unit="min")).where(np.arange(400) % 2 == 0)
-    table = {"start": moments(), "end": ends, "zone": np.array(["a", "b"])[counts(seed=3) % 2]}
+    ends = (event_times() + pd.to_timedelta(60 + counts(most=60), unit="min")).where(np.arange(400) % 2 == 0)
+    table = {"start": event_times(), "end": ends, "zone": np.array(["a", "b"])[counts(seed=3) % 2]}
     demand = demand_of(tmp_path, table)
     assert demand.amounts.sum() == pytest.approx(
-        (ends - moments()).total_seconds().dropna().to_numpy().sum() / 3600
+        (ends - event_times()).total_seconds().dropna().to_numpy().sum() / 3600
     )
-    assert "200 of 400 rows have no end, most of them long overdue" in said(demand)
+    assert "200 of 400 rows have no end, most of them long overdue" in notes_of(demand)
     assert demand_of(tmp_path, table, amount="rows").amounts.sum() == 400
 
 
-def test_a_total_and_an_overlapping_category_are_no_resources(tmp_path: Path) -> None:
+def test_total_and_overlapping_category_are_not_resources(tmp_path: Path) -> None:
     parts = {name: counts(800, seed=n) for n, name in enumerate(["homes", "shops", "mills"])}
     total = sum(parts.values())
     wide = {"time": HOURS.repeat(2), "site": ["a", "b"] * 400, **parts, "Total": total}
@@ -215,10 +219,10 @@ def test_a_total_and_an_overlapping_category_are_no_resources(tmp_path: Path) ->
     long = frame.melt(["time", "site"], var_name="type", value_name="kWh")
     demand = demand_of(tmp_path, {str(name): cells for name, cells in long.items()}, agent="site")
     assert demand.resources == ["homes", "mills", "shops"]
-    assert "'regulated' seems to overlap the parts of 'Total'" in said(demand)
+    assert "'regulated' seems to overlap the parts of 'Total'" in notes_of(demand)
 
 
-def test_a_coordinate_is_no_amount_and_units_below_a_capacity_may_be_free(tmp_path: Path) -> None:
+def test_coordinate_is_ignored_and_units_next_to_a_capacity_may_be_free(tmp_path: Path) -> None:
     table = {"time": HOURS.repeat(2), "garage": ["a", "b"] * 400, "geometry.y": [47.61, 47.65] * 400}
     spaces = table | {"fs": counts(800)}
     limited = spaces | {"capacity": [900, 950] * 400}
@@ -228,21 +232,21 @@ def test_a_coordinate_is_no_amount_and_units_below_a_capacity_may_be_free(tmp_pa
         demand_of(tmp_path, spaces, amount="free:fs")
 
 
-def test_numbered_weeks_are_times_unless_rows_have_their_own(tmp_path: Path) -> None:
+def test_week_headings_are_times_unless_there_is_a_time_column(tmp_path: Path) -> None:
     weeks = {f"W{n}": counts(30, seed=n) for n in range(52)}
     table = {"product": [f"P{n}" for n in range(30)], **weeks, "MIN": np.min([*weeks.values()], axis=0)}
     assert demand_of(tmp_path, table).amounts.shape == (52, 30, 1)
     assert demand_of(tmp_path, {"step": range(30), **weeks}).amounts.shape == (30, 52, 1)
 
 
-def test_a_log_with_a_pause_may_have_the_year_first(tmp_path: Path) -> None:
-    times = moments(days=90)
+def test_year_first_dates_are_recognized_despite_a_gap(tmp_path: Path) -> None:
+    times = event_times(days=90)
     times = times[(times.month != 6) | (times.day > 20)]
     table = {"created": times.strftime("%y/%m/%d %H:%M:%S"), "kWh": counts(len(times))}
     assert demand_of(tmp_path, table).times[0].startswith("2024-04-10")
 
 
-def test_reporters_are_no_demand_and_a_broader_count_is_a_close_call(tmp_path: Path) -> None:
+def test_reporter_count_is_ignored_and_a_broader_count_is_a_close_call(tmp_path: Path) -> None:
     table = {"date": HOURS.repeat(2), "province": ["a", "b"] * 400, "nr_reporting": counts(800, 9, seed=1)}
     beds = {"total_in": counts(800) + counts(800, seed=2), "total_in_icu": counts(800)}
     assert demand_of(tmp_path, table | beds).close == {"amount": ("total_in_icu", "total_in")}
@@ -255,7 +259,7 @@ def test_a_tiny_count_among_agents_is_a_close_call(tmp_path: Path) -> None:
     assert demand.close["amount"][1].endswith("#lines")
 
 
-def test_accounting_of_pbs_is_read_from_the_jobs_that_ended(tmp_path: Path) -> None:
+def test_pbs_accounting_uses_only_finished_jobs(tmp_path: Path) -> None:
     path = tmp_path / "20240410"
     queued = "04/10/2024 00:00:00;Q;1.head;queue=batch\n"
     path.write_text(queued)
@@ -264,7 +268,7 @@ def test_accounting_of_pbs_is_read_from_the_jobs_that_ended(tmp_path: Path) -> N
     jobs = [
         f"04/10/2024 00:00:00;E;{n}.head;user=u{n % 3} qtime={time} start={time + 5} end={time + 3605} "
         "total_execution_slots=4\n"
-        for n, time in enumerate(moments().as_unit("s").astype("int64"))
+        for n, time in enumerate(event_times().as_unit("s").astype("int64"))
     ]
     path.write_text(queued + "".join(jobs))
     demand = read_demand(path)
@@ -272,7 +276,7 @@ def test_accounting_of_pbs_is_read_from_the_jobs_that_ended(tmp_path: Path) -> N
     assert demand.amounts.sum() == pytest.approx(1600)
 
 
-def test_a_file_that_is_too_large_is_refused_with_the_limit(
+def test_a_file_that_is_too_large_is_rejected_with_the_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(files, "MOST_BYTES", 1000)
@@ -280,33 +284,33 @@ def test_a_file_that_is_too_large_is_refused_with_the_limit(
         demand_of(tmp_path, {"time": HOURS, "kWh": counts()})
 
 
-def test_a_pod_needs_nothing_before_it_starts_and_after_it_ends(tmp_path: Path) -> None:
+def test_pod_has_no_demand_before_it_starts_or_after_it_ends(tmp_path: Path) -> None:
     table = {"time": HOURS} | {f"pod {n}": 5.5 + counts(seed=n) for n in range(3)}
     table["pod 1"][:10] = table["pod 1"][200] = table["pod 1"][-10:] = np.nan
     needs = demand_of(tmp_path, table).amounts[:, 1, 0]
     assert np.flatnonzero(needs == 0).tolist() == [*range(10), *range(390, 400)]
 
 
-def test_the_nodes_and_the_state_of_a_job_are_no_agents(tmp_path: Path) -> None:
+def test_job_nodes_and_state_are_not_agents(tmp_path: Path) -> None:
     first = counts(most=8)
-    table = {"submit": moments(), "end": moments() + pd.to_timedelta(counts(seed=1), unit="min")}
+    table = {"submit": event_times(), "end": event_times() + pd.to_timedelta(counts(seed=1), unit="min")}
     table |= {"cpus": counts(most=9, seed=2), "allocated": [f"{n}-{n + 3}" for n in first]}
     table["final state"] = np.where(counts(seed=3) % 2, "COMPLETED", "FAILED")
     assert demand_of(tmp_path, table).agents == ["cpus"]
 
 
 def test_a_job_holds_its_units_for_as_long_as_it_ran(tmp_path: Path) -> None:
-    running = moments() + pd.to_timedelta(counts(most=50), unit="h")
+    running = event_times() + pd.to_timedelta(counts(most=50), unit="h")
     done = running + pd.to_timedelta(counts(most=200, seed=1), unit="min")
-    demand = demand_of(tmp_path, {"Submit": moments(), "Running": running, "Done": done, "gpus": 1})
+    demand = demand_of(tmp_path, {"Submit": event_times(), "Running": running, "Done": done, "gpus": 1})
     assert demand.amounts.sum() == pytest.approx(counts(most=200, seed=1).sum() / 60, rel=0.01)
     assert not demand.close
 
 
 def test_a_stay_begins_at_the_date_that_mostly_comes_first(tmp_path: Path) -> None:
-    came = moments(days=200).normalize()
+    came = event_times(days=200).normalize()
     left = came + pd.to_timedelta(np.where(np.arange(400) % 10, counts(most=30), -9), unit="D")
-    assert said(demand_of(tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1] == "D.O.A"
+    assert notes_of(demand_of(tmp_path, {"D.O.D": left, "D.O.A": came})).split()[1] == "D.O.A"
 
 
 def test_dates_and_other_units_are_recognized_in_any_language(tmp_path: Path) -> None:
@@ -315,7 +319,10 @@ def test_dates_and_other_units_are_recognized_in_any_language(tmp_path: Path) ->
     table = {"Ura": hours, "Leto": hours.year, "Mesec": hours.month, "Energija": energy}
     demand = demand_of(tmp_path, table | {"Moc": 4 * energy})
     assert (demand.agents, demand.close) == (["Energija"], {})
-    assert "Leto (about the date), Mesec (about the date), Moc (says the same again)" in said(demand)
+    assert (
+        "Leto (depends on the date), Mesec (depends on the date), Moc (repeats another column)"
+        in notes_of(demand)
+    )
 
 
 def test_columns_without_headings_are_resources_if_their_units_differ(tmp_path: Path) -> None:
@@ -334,7 +341,7 @@ def test_columns_without_headings_are_resources_if_their_units_differ(tmp_path: 
     ],
     ids=["its cost", "the same in Wh", "a ratio"],
 )
-def test_energy_is_the_only_demand_beside(tmp_path: Path, other: dict[str, np.ndarray]) -> None:
+def test_columns_derived_from_energy_are_ignored(tmp_path: Path, other: dict[str, np.ndarray]) -> None:
     table = {"time": HOURS, "station": "A", "consumed kWh": (counts() / 30).round()}
     demand = demand_of(tmp_path, table | other)
     assert demand.resources in (["consumed kWh"], ["consumption"])
@@ -349,7 +356,7 @@ def test_energy_is_the_only_demand_beside(tmp_path: Path, other: dict[str, np.nd
     ],
     ids=["beds", "kinds of beds", "a mean stay"],
 )
-def test_a_census_is_taken_as_it_is_beside(tmp_path: Path, other: dict[str, np.ndarray]) -> None:
+def test_bed_census_is_unaffected_by_related_columns(tmp_path: Path, other: dict[str, np.ndarray]) -> None:
     days = pd.date_range("2024-01-01", periods=400)
     demand = demand_of(tmp_path, {"date": days, "occupied beds": counts()} | other)
     assert demand.amounts.ravel().tolist() == counts().tolist()
@@ -357,11 +364,11 @@ def test_a_census_is_taken_as_it_is_beside(tmp_path: Path, other: dict[str, np.n
 
 def test_sales_at_slowly_changing_prices_are_added_up(tmp_path: Path) -> None:
     prices = (35 + 5 * np.sin(np.arange(400) / 30)).round(1)
-    demand = demand_of(tmp_path, {"time": moments(), "money": prices})
+    demand = demand_of(tmp_path, {"time": event_times(), "money": prices})
     assert demand.amounts.sum() == pytest.approx(prices.sum())
 
 
-def test_bills_that_follow_each_other_are_no_jobs(tmp_path: Path) -> None:
+def test_consecutive_bills_are_not_jobs(tmp_path: Path) -> None:
     ends = HOURS[0] + pd.to_timedelta(np.cumsum(20 + counts(61, 30)), unit="D")
     bands = {f"P{n}": counts(60, seed=n) for n in range(1, 5)}
     demand = demand_of(tmp_path, {"start": ends[:-1], "end": ends[1:]} | bands)
@@ -369,24 +376,24 @@ def test_bills_that_follow_each_other_are_no_jobs(tmp_path: Path) -> None:
     assert demand.close == {"amount": ("P1,P2,P3,P4", "P1")}
 
 
-def test_a_small_quantity_is_no_part_of_the_revenue() -> None:
+def test_small_quantity_is_not_counted_as_part_of_a_sum() -> None:
     cost = 900 * counts(seed=1)
     profit = 700 * counts(seed=2)
     assert sums_among(np.array([counts(most=9), cost, profit, cost + profit], float)) == {3: [1, 2]}
 
 
 @pytest.mark.parametrize("column", ["duration category", "category"])
-def test_grades_and_durations_are_no_resources(tmp_path: Path, column: str) -> None:
+def test_grades_and_duration_classes_are_not_resources(tmp_path: Path, column: str) -> None:
     names = ["Low", "High"] if column == "category" else ["under 3 hours", "longer"]
-    table = {"time": moments(), "user": [f"u{n % 7}" for n in counts()], "kWh": counts(seed=1) / 7}
+    table = {"time": event_times(), "user": [f"u{n % 7}" for n in counts()], "kWh": counts(seed=1) / 7}
     assert demand_of(tmp_path, table | {column: np.array(names)[counts(seed=2) % 2]}).resources == ["kWh"]
 
 
-def test_a_rough_total_among_agents_is_pointed_out(tmp_path: Path) -> None:
+def test_approximate_total_among_agents_gives_a_warning(tmp_path: Path) -> None:
     table = {name: counts(seed=n) for n, name in enumerate("abcde")}
-    assert "as large as" not in said(demand_of(tmp_path, {"time": HOURS} | table))
+    assert "as large as" not in notes_of(demand_of(tmp_path, {"time": HOURS} | table))
     table["00+"] = sum(table.values()) * np.linspace(1.02, 1.12, 400)
-    assert "'00+' is about as large as all others" in said(demand_of(tmp_path, {"time": HOURS} | table))
+    assert "'00+' is about as large as all others" in notes_of(demand_of(tmp_path, {"time": HOURS} | table))
 
 
 @pytest.mark.parametrize(
@@ -396,12 +403,12 @@ def test_the_unit_of_plain_numbers_can_be_named(tmp_path: Path, arrival: np.ndar
     table = {"arrival": arrival, "tokens": counts(seed=1)}
     demand = demand_of(tmp_path, table, time="hours:arrival")
     assert (demand.step_seconds, demand.amounts.sum()) == (3600, counts(seed=1).sum())
-    assert "assumed" not in said(demand)
+    assert "assumed" not in notes_of(demand)
 
 
-def test_the_unit_is_asked_for_where_it_is_assumed_and_refused_for_dates(tmp_path: Path) -> None:
+def test_time_unit_is_suggested_for_numbers_and_rejected_for_dates(tmp_path: Path) -> None:
     table = {"arrival time": np.sort(counts(most=40_000)) / 100, "tokens": counts(seed=1)}
-    assert "--time 'hours:arrival time'" in said(demand_of(tmp_path, table))
+    assert "--time 'hours:arrival time'" in notes_of(demand_of(tmp_path, table))
     with pytest.raises(TraceError, match="'days:' needs plain numbers, got dates or times of day in 'at'"):
         demand_of(tmp_path, {"at": HOURS, "tokens": counts()}, time="days:at")
 
@@ -409,10 +416,10 @@ def test_the_unit_is_asked_for_where_it_is_assumed_and_refused_for_dates(tmp_pat
 def test_readings_in_bursts_come_with_a_note_about_the_gaps(tmp_path: Path) -> None:
     seconds = np.cumsum(50 + counts(most=20)) + 86_400 * (np.arange(400) // 100)
     demand = demand_of(tmp_path, {"time": HOURS[0] + pd.to_timedelta(seconds, "s"), "load": counts(seed=1)})
-    assert "steps have no row" in said(demand)
+    assert "steps have no row" in notes_of(demand)
 
 
-def test_a_container_that_is_gone_needs_nothing(tmp_path: Path) -> None:
+def test_stopped_container_has_no_demand(tmp_path: Path) -> None:
     times = HOURS[0] + pd.to_timedelta(np.cumsum(5 + counts(most=5)), "s")
     table = {"time": times, "container": np.where(times.minute < 30, "old", "new"), "load": 2.5 + counts()}
     demand = demand_of(tmp_path, table)
@@ -421,12 +428,12 @@ def test_a_container_that_is_gone_needs_nothing(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["num_occupied_beds", "num_rooms_sold"])
-def test_a_count_in_use_is_no_capacity_beside_an_occupancy_rate(tmp_path: Path, name: str) -> None:
+def test_count_in_use_next_to_an_occupancy_rate_is_not_a_capacity(tmp_path: Path, name: str) -> None:
     table = {"date": pd.date_range("2024-01-01", periods=400), "occupancy rate": counts(seed=1) / 900}
     assert demand_of(tmp_path, table | {name: counts()}).amounts.ravel().tolist() == counts().tolist()
 
 
 def test_rooms_with_a_hyphen_are_agents(tmp_path: Path) -> None:
     rooms = np.array(["1-101", "1-102", "2-101"])
-    table = {"time": moments(), "Lokal": rooms[counts() % 3], "kWh": counts(seed=1) / 7}
+    table = {"time": event_times(), "Lokal": rooms[counts() % 3], "kWh": counts(seed=1) / 7}
     assert demand_of(tmp_path, table).agents == rooms.tolist()

@@ -20,7 +20,7 @@ PEAK = [1.0] * 7 + [3.0] * 15 + [1.0] * 2  # from 07:00 to 22:00
 
 
 @pytest.fixture(autouse=True)
-def _in_a_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def _chdir_to_tmp_path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
 
 
@@ -57,7 +57,7 @@ def values(prices: Prices) -> list[float]:
     return prices.values[:, 0].tolist()
 
 
-def said(prices: Prices) -> str:
+def notes_of(prices: Prices) -> str:
     return "\n".join(prices.notes)
 
 
@@ -82,10 +82,10 @@ def said(prices: Prices) -> str:
         dated(PEAK[12:] + PEAK[:12], "2019-01-01 12:00"),
     ],
 )
-def test_a_day_repeats(lines: list[str]) -> None:
+def test_single_day_of_prices_repeats(lines: list[str]) -> None:
     prices = aligned(lines)
     assert values(prices) == PEAK * 4
-    assert "one day of prices, which repeats" in said(prices)
+    assert "one day of prices, which repeats" in notes_of(prices)
 
 
 def weekly(day: int, hour: int) -> float:
@@ -111,7 +111,7 @@ WEEK = [(day, hour) for day in range(7) for hour in range(24)]
         dated((weekly(day, hour) for day, hour in WEEK), "2018-01-01"),  # a Monday
     ],
 )
-def test_a_week_repeats_on_its_weekdays(lines: list[str]) -> None:
+def test_single_week_of_prices_repeats_aligned_by_weekday(lines: list[str]) -> None:
     assert values(aligned(lines)) == PEAK + [2.0] * 48 + PEAK
 
 
@@ -122,7 +122,7 @@ def test_finer_prices_are_averaged_and_coarser_ones_hold() -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_each_step_has_the_mean_of_its_minutes(seed: int) -> None:
+def test_step_price_is_the_time_weighted_mean(seed: int) -> None:
     rng = np.random.default_rng(seed)
     own, step = rng.choice([5, 15, 45, 60, 180], 2).tolist()  # minutes
     lead = int(rng.integers(600))
@@ -136,23 +136,23 @@ def test_each_step_has_the_mean_of_its_minutes(seed: int) -> None:
     assert found == pytest.approx(minutes.reshape(40, step).mean(axis=1), abs=1e-6)
 
 
-def test_the_same_dates_of_another_year_stand_in() -> None:
+def test_prices_from_another_year_are_used_if_none_overlap() -> None:
     prices = aligned(dated(range(120), "2021-02-28"))
     assert values(prices) == list(range(24, 120))
-    assert "those of the same dates in 2021 are used" in said(prices)
+    assert "those of the same dates in 2021 are used" in notes_of(prices)
 
 
 def test_short_gaps_and_edges_are_filled() -> None:
     lines = dated(range(2, 96), "2024-03-01 02:00")
     prices = aligned(lines[:10] + lines[13:])
     assert values(prices) == [2, 2, *range(2, 96)]
-    assert "5 of 96, at most 3 in a row, from 2024-03-01 11:00" in said(prices)
+    assert "5 of 96, at most 3 in a row, from 2024-03-01 11:00" in notes_of(prices)
 
 
 @pytest.mark.parametrize(
     ("gap", "steps", "filled"), [(24, 480, True), (25, 480, False), (10, 100, True), (11, 100, False)]
 )
-def test_a_day_in_a_row_and_a_tenth_in_all_are_the_limits(gap: int, steps: int, filled: bool) -> None:
+def test_gaps_are_filled_up_to_one_day_and_ten_percent(gap: int, steps: int, filled: bool) -> None:
     lines = dated(range(steps))
     del lines[30 : 30 + gap]
     if filled:
@@ -166,7 +166,7 @@ def test_a_day_in_a_row_and_a_tenth_in_all_are_the_limits(gap: int, steps: int, 
 def test_negative_prices_count_as_zero(negative: str) -> None:
     prices = aligned(dated([negative, 0, 1, 2, 3, 4] * 16))
     assert values(prices) == [0, 0, 1, 2, 3, 4] * 16
-    assert "savings are understated: 16 of 96" in said(prices)
+    assert "savings are understated: 16 of 96" in notes_of(prices)
 
 
 @pytest.mark.parametrize(
@@ -187,8 +187,8 @@ def test_a_local_tariff_follows_daylight_saving(lines: list[str]) -> None:
 def test_a_missing_zone_is_noted() -> None:
     prices = aligned(dated(range(96), zone="-05:00"))
     assert values(prices) == list(range(96))
-    assert "demand have no zone: UTC-05:00 is assumed" in said(prices)
-    assert "--timezone" in said(prices)
+    assert "demand have no zone: UTC-05:00 is assumed" in notes_of(prices)
+    assert "--timezone" in notes_of(prices)
 
 
 @pytest.mark.parametrize(
@@ -201,7 +201,9 @@ def test_a_missing_zone_is_noted() -> None:
         (["hour,north,south", "0,1,2", "12,3,4"], {"column": "3"}, {"cpus": 2, "gpus": 2}),
     ],
 )
-def test_the_price_is_chosen(lines: list[str], options: dict[str, str], expected: dict[str, int]) -> None:
+def test_price_column_is_chosen_for_each_resource(
+    lines: list[str], options: dict[str, str], expected: dict[str, int]
+) -> None:
     prices = aligned(lines, demand(resources=["cpus", "gpus"]), **options)
     assert dict(zip(prices.resources, prices.values[0], strict=True)) == expected
 
@@ -214,7 +216,7 @@ def test_the_price_is_chosen(lines: list[str], options: dict[str, str], expected
             "2024-03-01 00:00 to 2024-03-04 23:00, .* 2024-06-01 00:00 to 2024-06-04 23:00",
         ),
         (dated([0, -1] * 48), "only zero or negative"),
-        (["hour,north,south", "0,1,2", "12,3,4"], "'north' or 'south': say which with --price_column"),
+        (["hour,north,south", "0,1,2", "12,3,4"], "'north' or 'south': choose one with --price_column"),
         (["hour,season,price", "0,dry,1", "0,wet,2", "12,dry,3", "12,wet,4"], "1 in line 2 and 2 in line 3"),
         (["day,price", *(f"{day},1" for day in DAYS[:5])], "got no Saturday, Sunday"),
         (["hour,price", *(f"{hour},1" for hour in range(12))], "50% of the demand's time has none"),
@@ -225,12 +227,12 @@ def test_the_price_is_chosen(lines: list[str], options: dict[str, str], expected
         (["hour,price", "0,low", "12,high"], "a column of numbers with the price"),
     ],
 )
-def test_bad_tables_are_refused(lines: list[str], message: str) -> None:
+def test_bad_tables_are_rejected(lines: list[str], message: str) -> None:
     with pytest.raises(TraceError, match=message):
         aligned(lines)
 
 
-def test_demand_without_dates() -> None:
+def test_undated_demand_needs_numbered_prices_or_a_step_length() -> None:
     numbered = Demand([str(step) for step in range(48)], np.ones((48, 1, 1)), ["a"], ["gpus"], None)
     tariff = ["time,price", "07:00,3", "22:00,1"]
     assert values(aligned(["step,price", *(f"{n},{n % 5}" for n in range(60))], numbered))[:6] == [

@@ -1,4 +1,4 @@
-"""From tables as people have them to a trace that plays, and its configuration."""
+"""End-to-end tests from a table to its demand, trace and configuration."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def demand_of(folder: Path, text: str, **columns: str) -> Demand:
 
 
 def long_table(separator: str = ",", comma: str = ".") -> str:
-    """Return what two teams ask for: maps 1.5 CPUs and, every second hour, a GPU; search 3 CPUs."""
+    """Return the demand of two teams: maps needs 1.5 CPUs, plus a GPU every other hour; search 3 CPUs."""
     rows = [["When", "Team", "Resource", "Amount"]]
     for number, hour in enumerate(HOURS):
         rows += [[hour, "maps", "cpu", f"1{comma}5"], [hour, "search", "cpu", "3"]]
@@ -35,7 +35,7 @@ def long_table(separator: str = ",", comma: str = ".") -> str:
 
 
 @pytest.mark.parametrize(("separator", "comma"), [(",", "."), (";", ","), ("\t", ".")])
-def test_a_long_table(tmp_path: Path, separator: str, comma: str) -> None:
+def test_long_table_is_read_with_any_separator(tmp_path: Path, separator: str, comma: str) -> None:
     demand = demand_of(tmp_path, "Exported by somebody\n\n" + long_table(separator, comma))
     assert (demand.agents, demand.resources, demand.step_seconds) == (
         ["maps", "search"],
@@ -50,7 +50,7 @@ def test_a_long_table(tmp_path: Path, separator: str, comma: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["Ressource", "Was"])
-def test_what_is_asked_for_is_found_whatever_its_column_is_called(tmp_path: Path, name: str) -> None:
+def test_resource_column_is_found_under_any_heading(tmp_path: Path, name: str) -> None:
     rows = [f"Zeitpunkt;Team;{name};Menge"]
     rows += [f"{hour};{who};{what};1,5" for hour in HOURS for who in ("a", "b") for what in ("CPU", "GPU")]
     demand = demand_of(tmp_path, "\n".join(rows))
@@ -58,7 +58,7 @@ def test_what_is_asked_for_is_found_whatever_its_column_is_called(tmp_path: Path
     assert (demand.amounts == 1.5).all()
 
 
-def test_a_wide_table_in_which_every_number_has_a_decimal_comma(tmp_path: Path) -> None:
+def test_wide_table_with_decimal_commas_is_read(tmp_path: Path) -> None:
     rows = ["Zeit;maps;search;ads"] + [f"{hour};3,0;4,5;0,5" for hour in HOURS]
     demand = demand_of(tmp_path, "\n".join(rows))
     assert (demand.agents, demand.amounts[0, :, 0].tolist()) == (["maps", "search", "ads"], [3.0, 4.5, 0.5])
@@ -78,7 +78,9 @@ def test_a_wide_table_in_which_every_number_has_a_decimal_comma(tmp_path: Path) 
         ("elapsed_days", "0.1041667"),
     ],
 )
-def test_a_log_of_jobs_names_jobs_that_are_no_demand(tmp_path: Path, name: str, lasted: str) -> None:
+def test_job_ids_are_ignored_and_runtimes_are_read_in_any_unit(
+    tmp_path: Path, name: str, lasted: str
+) -> None:
     rows = [f"JobID,Account,Submit,{name},ReqGPUS"]
     rows += [f"{71000 + n},{'ab'[n % 2]},{hour}:00,{lasted},{1 + n % 2}" for n, hour in enumerate(HOURS)]
     demand = demand_of(tmp_path, "\n".join(rows))
@@ -103,7 +105,7 @@ FORMS = {
 
 
 @pytest.mark.parametrize("form", FORMS)
-def test_the_same_demand_in_many_forms(tmp_path: Path, form: str) -> None:
+def test_different_formats_give_the_same_demand(tmp_path: Path, form: str) -> None:
     when, separator, amount, encoding = FORMS[form]
     begin = datetime(2024, 3, 9, tzinfo=UTC)
     names = [
@@ -129,19 +131,19 @@ def test_the_same_demand_in_many_forms(tmp_path: Path, form: str) -> None:
     assert (demand.amounts == 1234.5).all()
 
 
-def test_a_wide_table_and_gaps(tmp_path: Path) -> None:
+def test_missing_row_in_a_wide_table_is_zero_and_reported(tmp_path: Path) -> None:
     rows = [f"{day}/5/2024,{day},{2 * day}" for day in range(1, 31) if day != 7]
     demand = demand_of(tmp_path, "date,north,south\n" + "\n".join(rows))
     assert (demand.agents, demand.resources) == (["north", "south"], ["units"])
     assert (len(demand.times), demand.times[6]) == (30, "2024-05-07T00:00:00")
     assert demand.amounts[5:8, :, 0].tolist() == [[6, 12], [0, 0], [8, 16]]
-    assert "1 of 30 steps has no row: nobody asked then, or the table has gaps." in demand.notes
+    assert "1 of 30 steps has no row: there was no demand, or the table has gaps." in demand.notes
 
 
 @pytest.mark.parametrize(
     "names", [["{team} GPU", "{team} RAM (GB)"], ["gpu_{team}", "ram_{team}"]], ids=["team first", "last"]
 )
-def test_a_wide_table_of_teams_and_resources(tmp_path: Path, names: list[str]) -> None:
+def test_headings_are_split_into_team_and_resource(tmp_path: Path, names: list[str]) -> None:
     teams = ["Ads ML", "Maps", "QA / CI"]
     head = [name.format(team=team) for team in teams for name in names]
     rows = [f"2024-03-{day:02d};{';'.join(str(day * column) for column in range(6))}" for day in range(1, 31)]
@@ -160,12 +162,12 @@ def test_a_wide_table_of_teams_and_resources(tmp_path: Path, names: list[str]) -
         ["rack1-host1", "rack1-host2", "rack2-host1", "rack2-host2"],
     ],
 )
-def test_names_of_agents_are_not_taken_apart(tmp_path: Path, names: list[str]) -> None:
+def test_agent_names_are_not_split(tmp_path: Path, names: list[str]) -> None:
     rows = [f"{step},{','.join('1' * len(names))}" for step in range(30)]
     assert demand_of(tmp_path, "\n".join([f"step,{','.join(names)}", *rows])).agents == names
 
 
-def test_a_team_of_the_name_total_is_the_sum_of_the_others(tmp_path: Path) -> None:
+def test_total_team_in_split_headings_is_left_out(tmp_path: Path) -> None:
     head = [
         f"{team} {resource}" for team in ("maps", "search", "Total") for resource in ("GPU", "memory", "cpu")
     ]
@@ -174,7 +176,7 @@ def test_a_team_of_the_name_total_is_the_sum_of_the_others(tmp_path: Path) -> No
     assert (demand.agents, demand.resources) == (["maps", "search"], ["GPU", "memory", "cpu"])
 
 
-def test_months_are_steps_and_four_weeks_are_not(tmp_path: Path) -> None:
+def test_months_are_numbered_but_four_week_steps_keep_their_dates(tmp_path: Path) -> None:
     months = [f"{2000 + month // 12}-{1 + month % 12:02d}-01,{month}" for month in range(80) if month != 7]
     demand = demand_of(tmp_path, "month,north\n" + "\n".join(months))
     assert demand.amounts[:, 0, 0].tolist() == [0 if month == 7 else month for month in range(80)]
@@ -188,21 +190,21 @@ def test_steps_may_be_shorter_than_a_second(tmp_path: Path) -> None:
     assert len(set(demand_of(tmp_path, "time,a\n" + "\n".join(rows)).times)) == 100
 
 
-def test_stores_by_number_and_days_in_eight_digits(tmp_path: Path) -> None:
+def test_numeric_store_ids_and_eight_digit_dates_are_read(tmp_path: Path) -> None:
     rows = [f"202403{day:02d},{store},{day * store}" for day in range(1, 31) for store in (1, 2, 3)]
     demand = demand_of(tmp_path, "date,store,sales\n" + "\n".join(rows))
     assert (demand.agents, len(demand.times)) == (["1", "2", "3"], 30)
     assert demand.amounts[3, :, 0].tolist() == [4, 8, 12]
 
 
-def test_a_column_of_sums_is_no_agent(tmp_path: Path) -> None:
+def test_total_column_is_not_an_agent(tmp_path: Path) -> None:
     rows = [f"{day}/5/2024,{day},{day % 4},{day + day % 4}" for day in range(1, 31)]
     demand = demand_of(tmp_path, "date,north,south,total\n" + "\n".join(rows))
     assert demand.agents == ["north", "south"]
     assert "not used  total (a total of the others)" in demand.notes
 
 
-ZONES = {  # first hours that came twice, and that never came, in the twelve months from 2024-02-10 on
+ZONES = {  # the repeated and the skipped hour in the twelve months from 2024-02-10
     "Europe/Berlin": ("2024-10-27T02:00", "2024-03-31T02:00"),
     "America/New_York": ("2024-11-03T01:00", "2024-03-10T02:00"),
     "Australia/Sydney": ("2024-04-07T02:00", "2024-10-06T02:00"),
@@ -210,8 +212,8 @@ ZONES = {  # first hours that came twice, and that never came, in the twelve mon
 }
 
 
-def a_year(zone: str, minutes: int) -> pd.DataFrame:
-    """Return a year of two agents as it was: their demand depends on the time of day that clocks showed."""
+def year_of_demand(zone: str, minutes: int) -> pd.DataFrame:
+    """Return a year of demand for two agents, as a function of the local time of day."""
     times = pd.date_range("2024-02-10", "2025-02-09", freq=f"{minutes}min", tz="UTC").tz_convert(zone)
     day = np.asarray(times.hour * 60 + times.minute, float)
     return pd.DataFrame({"time": times, "north": day + 1.0, "south": 2.0 * day + 5.0})
@@ -220,10 +222,11 @@ def a_year(zone: str, minutes: int) -> pd.DataFrame:
 @pytest.mark.parametrize("long", [False, True], ids=["wide", "long"])
 @pytest.mark.parametrize("minutes", [60, 30, 15])
 @pytest.mark.parametrize("zone", ZONES)
-def test_nights_when_clocks_change_ask_for_as_much_as_others(
+def test_repeated_and_skipped_hours_get_normal_demand(
     tmp_path: Path, zone: str, minutes: int, long: bool
 ) -> None:
-    rows, (twice, never) = a_year(zone, minutes), ZONES[zone]
+    rows = year_of_demand(zone, minutes)
+    twice, never = ZONES[zone]
     rows["time"] = rows["time"].dt.strftime("%Y-%m-%d %H:%M")
     if long:
         rows = rows.melt("time", var_name="team", value_name="amount")
@@ -234,15 +237,15 @@ def test_nights_when_clocks_change_ask_for_as_much_as_others(
     missing = (shown >= never) & (shown < pd.Timestamp(never) + pd.Timedelta(hours=1))
     assert missing.sum() == 60 // minutes
     np.testing.assert_array_equal(demand.amounts[~missing, :, 0], asked[~missing])
-    if not never.endswith("T00:00"):  # where the hour before is of another day
+    if not never.endswith("T00:00"):  # at midnight, the previous hour belongs to another day
         np.testing.assert_array_equal(demand.amounts[missing, :, 0], asked[missing])
     back, forward = (note for note in demand.notes if "Clocks" in note)
-    assert f"went back on {twice[:10]}: the hour from {twice[11:]} comes twice" in back
+    assert f"went back on {twice[:10]}: the hour from {twice[11:]} occurs twice" in back
     assert f"went forward on {never[:10]}: the hour from {never[11:]} is missing" in forward
     assert not [note for note in demand.notes if "no row" in note or "earlier one" in note]
 
 
-def test_the_hour_that_comes_twice_has_the_mean_in_whole_units_where_all_are(tmp_path: Path) -> None:
+def test_mean_of_a_repeated_hour_is_rounded_for_integer_resources(tmp_path: Path) -> None:
     hours = pd.date_range("2024-10-26", periods=72, freq="h", tz="UTC").tz_convert("Europe/Berlin")
     rows = pd.DataFrame(
         {"time": hours.strftime("%Y-%m-%d %H:%M"), "a gpu": 3, "b gpu": 3, "a cpu": 0.5, "b cpu": 1}
@@ -268,42 +271,42 @@ EXACT = pytest.mark.parametrize(
 
 
 @EXACT
-def test_times_that_say_their_offset_are_exact(tmp_path: Path, form: Any) -> None:
-    rows = a_year("Europe/Berlin", 60)
+def test_times_with_an_offset_need_no_clock_correction(tmp_path: Path, form: Any) -> None:
+    rows = year_of_demand("Europe/Berlin", 60)
     rows["time"] = form(rows["time"])
     demand = demand_of(tmp_path, rows.to_csv(index=False))
     np.testing.assert_array_equal(demand.amounts[:, :, 0], rows[["north", "south"]])
     first = rows["time"].iloc[0] if isinstance(rows["time"].iloc[0], str) else "2024-02-10T00"
-    assert demand.times[0][:13] == first[:13]  # on the clock of the place, if it is known
+    assert demand.times[0][:13] == first[:13]  # in local time, if the offset is known
     assert not [note for note in demand.notes if "Clocks" in note or "no row" in note]
 
 
 @EXACT
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York"])
 @pytest.mark.parametrize("every", ["D", "W", "6h"])
-def test_days_stay_days_when_clocks_change(tmp_path: Path, every: str, zone: str, form: Any) -> None:
+def test_long_steps_stay_even_when_clocks_change(tmp_path: Path, every: str, zone: str, form: Any) -> None:
     local = pd.Series(pd.date_range("2024-01-08", "2025-02-10", freq=every).tz_localize(zone))
     amounts = 1.0 + np.arange(len(local)) % 7
     demand = demand_of(tmp_path, pd.DataFrame({"time": form(local), "a": amounts}).to_csv(index=False))
     np.testing.assert_array_equal(demand.amounts[:, 0, 0], amounts)
-    assert "Clocks changed: all steps begin as if they had not." in demand.notes
+    assert "Clocks changed for daylight saving: times are shifted to keep the steps even." in demand.notes
 
 
 @pytest.mark.parametrize("every", ["1h", "2h", "3h", "12h"])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Australia/Lord_Howe"])  # there, by half an hour
-def test_steps_beside_the_hour_after_clocks_changed(tmp_path: Path, zone: str, every: str) -> None:
+def test_local_steps_keep_their_length_after_a_clock_change(tmp_path: Path, zone: str, every: str) -> None:
     times = pd.date_range("2024-02-10", "2025-02-09", freq=every, tz="UTC").tz_convert(zone)
     amounts = 1.0 + np.arange(len(times)) % 5
     table = pd.DataFrame({"time": times.strftime("%Y-%m-%d %H:%M"), "a": amounts})
     demand = demand_of(tmp_path, table.to_csv(index=False))
     assert demand.step_seconds == pd.Timedelta(every).total_seconds()
-    if (zone, every) == ("Europe/Berlin", "1h"):  # an hour comes twice, another one never
+    if (zone, every) == ("Europe/Berlin", "1h"):  # one hour is repeated and another is skipped
         assert abs(demand.amounts.sum() - amounts.sum()) < 10
     else:
         np.testing.assert_array_equal(demand.amounts[:, 0, 0], amounts)
 
 
-def test_a_meter_that_counts_up_asks_for_what_it_grows_by(tmp_path: Path) -> None:
+def test_demand_of_a_cumulative_meter_is_its_increase(tmp_path: Path) -> None:
     used = np.random.default_rng(0).integers(0, 4, 240)
     rows = [f"{hour},{28480 + total}" for hour, total in enumerate(np.append(0, used.cumsum()))]
     demand = demand_of(tmp_path, "\n".join(["step,kWh", *rows]))
@@ -312,14 +315,14 @@ def test_a_meter_that_counts_up_asks_for_what_it_grows_by(tmp_path: Path) -> Non
 
 
 @pytest.mark.parametrize("names", ["cpus,memory", "Energy (kWh),Revenue ($)"])
-def test_measures_of_one_agent_are_resources(tmp_path: Path, names: str) -> None:
+def test_metrics_of_one_agent_are_resources(tmp_path: Path, names: str) -> None:
     demand = demand_of(
         tmp_path, "\n".join([f"step,{names}", *(f"{n},{n % 3 + 1},{n % 5}.5" for n in range(40))])
     )
     assert (demand.agents, demand.resources) == (["all"], names.split(","))
 
 
-def test_times_across_with_an_empty_last_column(tmp_path: Path) -> None:
+def test_time_headings_with_a_trailing_empty_column_are_read(tmp_path: Path) -> None:
     head = ";".join(f"{hour:02d}:00-{hour + 1:02d}:00" for hour in range(24))
     rows = [f'"{day:02d}/09/2024";{";".join(f"{hour},5" for hour in range(24))};' for day in range(1, 31)]
     demand = demand_of(tmp_path, "\n".join([f"Giorno;{head}", *rows]))
@@ -327,7 +330,7 @@ def test_times_across_with_an_empty_last_column(tmp_path: Path) -> None:
     assert demand.amounts[:24, 0, 0].tolist() == [hour + 0.5 for hour in range(24)]
 
 
-def test_who_asks_is_no_answer_of_yes_or_no_and_no_state_of_a_row(tmp_path: Path) -> None:
+def test_flags_and_statuses_are_not_agents(tmp_path: Path) -> None:
     rows = [
         f"{hour},{'true' if n % 3 else 'false'},{('ok', 'late')[n % 2]},m-7,{n % 4}"
         for n, hour in enumerate(HOURS)
@@ -336,7 +339,7 @@ def test_who_asks_is_no_answer_of_yes_or_no_and_no_state_of_a_row(tmp_path: Path
     assert demand.agents == ["m-7"]
 
 
-def test_jobs_that_add_up_are_no_change_of_clocks(tmp_path: Path) -> None:
+def test_simultaneous_jobs_are_not_mistaken_for_a_clock_change(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     hours = pd.date_range("2024-10-20", periods=400, freq="h").strftime("%Y-%m-%d %H:%M")
     jobs = pd.Series(rng.poisson(1.5, 400), hours)
@@ -347,15 +350,15 @@ def test_jobs_that_add_up_are_no_change_of_clocks(tmp_path: Path) -> None:
     assert demand.amounts.sum() == (jobs * (jobs + 1) // 2).sum()
 
 
-def test_a_gap_on_another_night_is_no_change_of_clocks(tmp_path: Path) -> None:
+def test_gap_on_an_ordinary_night_is_not_a_clock_change(tmp_path: Path) -> None:
     hours = pd.date_range("2024-03-24", periods=400, freq="h").strftime("%Y-%m-%d %H:%M")
     rows = [f"{hour},1" for hour in hours if hour != "2024-04-02 02:00"]
     demand = demand_of(tmp_path, "time,a\n" + "\n".join(rows))
     assert demand.amounts.sum() == 399.0
-    assert "1 of 400 steps has no row: nobody asked then, or the table has gaps." in demand.notes
+    assert "1 of 400 steps has no row: there was no demand, or the table has gaps." in demand.notes
 
 
-def test_events_are_added_up_and_said(tmp_path: Path) -> None:
+def test_events_are_summed_and_the_summary_says_so(tmp_path: Path) -> None:
     rng = np.random.default_rng(0)
     seconds = np.sort(rng.uniform(0, 400 * 3600, 5000)) + 1.7e9
     rows = [f"{second:.0f},user {number % 3},1" for number, second in enumerate(seconds)]
@@ -366,13 +369,15 @@ def test_events_are_added_up_and_said(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("days", "held_out"), [(10, 2), (14, 7), (60, 12)])
-def test_of_two_weeks_one_is_held_out_and_not_a_weekend(tmp_path: Path, days: int, held_out: int) -> None:
+def test_traces_of_two_weeks_or_more_hold_out_at_least_a_week(
+    tmp_path: Path, days: int, held_out: int
+) -> None:
     hours = [datetime(2024, 3, 4, tzinfo=UTC) + timedelta(hours=hour) for hour in range(24 * days)]
     demand = demand_of(tmp_path, "when,a,b\n" + "".join(f"{hour:%Y-%m-%d %H:%M},1,2\n" for hour in hours))
     assert len(hours) - demand.first_held_out == 24 * held_out
 
 
-def test_a_column_can_be_named(tmp_path: Path) -> None:
+def test_amount_option_selects_a_column(tmp_path: Path) -> None:
     text = "time,a,b,c\n" + "\n".join(f"{step},x,{step},1" for step in range(30))
     assert demand_of(tmp_path, text, amount="c").amounts.sum() == 30.0
     with pytest.raises(TraceError, match=r"--amount must be one of time, a, b, c, got 'd'"):
@@ -415,7 +420,7 @@ def test_agents_may_be_numbered_like_hours(tmp_path: Path) -> None:
     assert demand.amounts[0, :, 0].tolist() == list(range(1, 25))
 
 
-def test_a_column_that_is_named_says_nothing_else(tmp_path: Path) -> None:
+def test_column_selected_by_an_option_gets_no_other_role(tmp_path: Path) -> None:
     rows = [f"2024-03-{day:02d},{site},,{day % 7 + 1}" for day in range(1, 31) for site in range(1, 25)]
     text = "\n".join(["date,site,note,kWh", *rows])
     demand = demand_of(tmp_path, text, agent="site")
@@ -438,16 +443,16 @@ def test_a_row_between_steps_counts_in_the_one_before(tmp_path: Path) -> None:
     [
         (
             long_table().replace(",maps,", ",,"),
-            r"fewer rows that cannot be used: 72 of 120 rows have no 'Team', such as line 2",
+            r"too many unusable rows: 72 of 120 rows have no 'Team', such as line 2",
         ),
         (
             "day,a\n" + "\n".join(f"0{d}/02/2024,1" for d in range(1, 9)),
-            r"line 2: .* the day or with the month: say --time dmy:day or --time mdy:day, got '01/02/2024'",
+            r"line 2: .* the day or with the month: pass --time dmy:day or --time mdy:day, got '01/02/2024'",
         ),
         ("day,a\n13/02/2024,1\n02/14/2024,1", r"1 of 2 rows has no time in 'day', such as line 2 \('13/02"),
         (
             "time;a\n1;2.500\n" + "\n".join(f"{step};1" for step in range(2, 30)),
-            r"line 2: a may mean thousands or decimals: say --decimal , or --decimal \., got '2\.500'",
+            r"line 2: a may mean thousands or decimals: pass --decimal , or --decimal \., got '2\.500'",
         ),
         (
             "time,a\n2024-03-01T00:00Z,1\n2024-03-01T01:00,1",
@@ -459,16 +464,18 @@ def test_a_row_between_steps_counts_in_the_one_before(tmp_path: Path) -> None:
         ("", r"must be a table .* got an empty file"),
     ],
 )
-def test_what_is_unclear_is_refused_with_its_line(tmp_path: Path, text: str, message: str) -> None:
+def test_ambiguous_or_malformed_tables_are_rejected_with_their_line(
+    tmp_path: Path, text: str, message: str
+) -> None:
     with pytest.raises(TraceError, match=message):
         demand_of(tmp_path, text)
 
 
-def test_the_configuration_plays_the_trace(
+def test_generated_configuration_replays_the_trace(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
-    # Names that would be code in a page or a spreadsheet, a repeated row, and somebody who never asks.
+    # Names that would be code in a page or a spreadsheet, a repeated row, and an idle agent.
     odd = "=SUM(A1)<b>: 'x'"
     text = long_table().replace("maps", odd) + f"{HOURS[0]},search,cpu,3\n{HOURS[0]},idle,cpu,0\n"
     Path("demand.csv").write_text(text)
@@ -482,10 +489,10 @@ def test_the_configuration_plays_the_trace(
     assert env.agent_ids == [odd, "idle", "search"]
     assert env.state.pending[0, :, 0].tolist() == [1.5, 0.0, 3.0]
     assert main(["init", "demand.csv"]) == 2
-    assert "demand.yaml is there already" in capsys.readouterr().err
-    Path("demand.yaml").rename("old.yaml")  # which plays that trace
+    assert "demand.yaml already exists" in capsys.readouterr().err
+    Path("demand.yaml").rename("old.yaml")  # it still replays that trace
     assert main(["init", "demand.csv"]) == 2
-    assert "demand.trace.csv.gz is there already" in capsys.readouterr().err
+    assert "demand.trace.csv.gz already exists" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -497,7 +504,7 @@ def test_the_configuration_plays_the_trace(
         (["demand.csv"], "demand.yaml: cannot be written, the disk is full"),
     ],
 )
-def test_nothing_is_left_of_what_cannot_be_made(
+def test_failed_init_leaves_no_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys, arguments: list[str], message: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -512,17 +519,15 @@ def test_nothing_is_left_of_what_cannot_be_made(
     assert [path.name for path in tmp_path.iterdir()] == ["demand.csv"]
 
 
-def test_a_file_s_name_is_no_part_of_the_configuration(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_file_name_cannot_inject_yaml(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Path("a\nmodel: {type: dqn}\n.csv").write_text(long_table())
     assert main(["init", "a\nmodel: {type: dqn}\n.csv", "--output", "a.yaml"]) == 0
     assert build_config("a.yaml").model.type == "market"
 
 
-def test_jobs_that_are_alike_for_long_are_held_and_no_readings(tmp_path: Path) -> None:
-    """The sizes of a team's jobs hardly change from one to the next, as the readings of a gauge."""
+def test_jobs_with_slowly_changing_sizes_are_not_readings(tmp_path: Path) -> None:
+    """Consecutive jobs have nearly the same size, like the readings of a gauge."""
     rng = np.random.default_rng(0)
     start = pd.Timestamp("2024-03-01") + pd.to_timedelta(
         np.sort(rng.uniform(0, 14 * 86_400, 2_000)), unit="s"

@@ -1,4 +1,4 @@
-"""Small tables as utilities, clouds, clusters and shops save them, each with what is right."""
+"""Small tables in the formats of utilities, clouds, clusters and shops, with their expected demand."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ HALLS = "Halle A,Halle B"
 BOTH = "Verbrauch,Kosten"
 
 
-class Right(NamedTuple):
-    """What is to be understood."""
+class Expected(NamedTuple):
+    """The expected result of reading a sample."""
 
     when: str  # names of columns
     first: str  # time of the first step
@@ -32,11 +32,11 @@ class Right(NamedTuple):
     agents: str
     resources: str
     total: float  # of all amounts
-    notes: tuple[str, ...] = ()  # parts of them
+    notes: tuple[str, ...] = ()  # substrings of the notes
 
 
-RIGHT = {
-    "brackets_are_minus": Right(
+EXPECTED = {
+    "brackets_are_minus": Expected(
         "Date",
         "2012-01-13T00:00:00",
         44,
@@ -49,7 +49,7 @@ RIGHT = {
             "1 of 27 rows has a negative 'Order_Demand', such as line 10 ('(100)')",
         ),
     ),
-    "codes_as_amounts": Right(
+    "codes_as_amounts": Expected(
         "Start_Date",
         "2024-01-01T00:00:00",
         27,
@@ -62,10 +62,10 @@ RIGHT = {
             "Zip_Postal_Code (a code), Connector (a code)",
         ),
     ),
-    "decimal_commas_as_dates": Right(
+    "decimal_commas_as_dates": Expected(
         "Datum", "2024-01-30T00:00:00", 27, HOUR, HALLS, BOTH, 2593.84, ("how much Verbrauch, Kosten",)
     ),
-    "decimals_as_time": Right(
+    "decimals_as_time": Expected(
         "timestamp",
         "2024-03-01T00:00:00",
         27,
@@ -79,11 +79,11 @@ RIGHT = {
             "time_active (a counter)",
         ),
     ),
-    "decimals_before_dates": Right(
+    "decimals_before_dates": Expected(
         "Periode", "2024-01-01T00:00:00", 27, HOUR, HALLS, BOTH, 44914.852, ("how much Verbrauch, Kosten",)
     ),
-    "dotted_days": Right("Datum", "2024-02-01T00:00:00", 27, HOUR, HALLS, "Verbrauch", 1400.0),
-    "duration_as_time": Right(
+    "dotted_days": Expected("Datum", "2024-02-01T00:00:00", 27, HOUR, HALLS, "Verbrauch", 1400.0),
+    "duration_as_time": Expected(
         "gmt_create",
         "2024-11-15T16:57:50",
         27,
@@ -96,7 +96,7 @@ RIGHT = {
             "not used exec_time_seconds",
         ),
     ),
-    "hours_1_to_24": Right(
+    "hours_1_to_24": Expected(
         "Data Date,Hour Number",
         "2024-01-30T00:00:00",
         27,
@@ -106,8 +106,10 @@ RIGHT = {
         61072.0,
         ("hour 24 ends at midnight",),
     ),
-    "javascript_dates": Right("start", "2017-04-14T00:00:00", 27, HOUR, "Rue A,Rue B", "energy_wh", 381678.0),
-    "job_steps": Right(
+    "javascript_dates": Expected(
+        "start", "2017-04-14T00:00:00", 27, HOUR, "Rue A,Rue B", "energy_wh", 381678.0
+    ),
+    "job_steps": Expected(
         "Start",
         "2024-01-01T00:00:00",
         28,
@@ -121,7 +123,7 @@ RIGHT = {
             "2 of 28 rows are parts of other jobs",
         ),
     ),
-    "negative_in_unused": Right(
+    "negative_in_unused": Expected(
         "Date demarrage",
         "2024-01-01T00:00:00",
         27,
@@ -131,7 +133,7 @@ RIGHT = {
         700701.0,
         ("Duree inactivite (s) (a length of time)",),
     ),
-    "one_nameless_row": Right(
+    "one_nameless_row": Expected(
         "Start Date",
         "2024-01-01T00:00:00",
         26,
@@ -141,11 +143,11 @@ RIGHT = {
         368.02,
         ("1 of 27 rows has no 'Site', such as line 2: left out.",),
     ),
-    "one_odd_row": Right(
+    "one_odd_row": Expected(
         "DateTime", "2013-01-01T00:00:00", 27, 1800, "MAC000100,MAC000101", "KWH/hh (per half hour)", 14.696
     ),
-    "pandas_index": Right("column 1", "2024-01-01T00:00:00", 27, HOUR, "cache,db,web", "units", 450.315),
-    "polled_level": Right(
+    "pandas_index": Expected("column 1", "2024-01-01T00:00:00", 27, HOUR, "cache,db,web", "units", 450.315),
+    "polled_level": Expected(
         "timestamp",
         "2024-03-01T00:00:00",
         21,
@@ -155,7 +157,7 @@ RIGHT = {
         5250.0,
         ("the mean of each minute",),
     ),
-    "row_number_asks": Right(
+    "row_number_asks": Expected(
         "Start Date",
         "2024-01-01T00:00:00",
         26,
@@ -165,10 +167,10 @@ RIGHT = {
         368.02,
         (
             "how much Total kWh",
-            "_id (numbers the rows)",
+            "_id (a row number)",
         ),
     ),
-    "second_clock_as_agent": Right(
+    "second_clock_as_agent": Expected(
         "Time",
         "2014-04-01T00:00:00",
         27,
@@ -178,7 +180,7 @@ RIGHT = {
         4490.0,
         ("Unix (another time)",),
     ),
-    "seconds_since_start": Right(
+    "seconds_since_start": Expected(
         "creation_time",
         "0",
         34,
@@ -191,7 +193,7 @@ RIGHT = {
             "sums of each hour",
         ),
     ),
-    "sum_row_on_top": Right(
+    "sum_row_on_top": Expected(
         "Service",
         "2024-01-01T00:00:00",
         26,
@@ -201,11 +203,11 @@ RIGHT = {
         3065.329,
         ("1 of 27 rows has no time in 'Service', such as line 2 ('Service total'): left out.",),
     ),
-    "times_across": Right("date,headings", "2012-07-13T00:00:00", 1248, 1800, "1,2", "amount", 298.682),
-    "times_from_to": Right(
+    "times_across": Expected("date,headings", "2012-07-13T00:00:00", 1248, 1800, "1,2", "amount", 298.682),
+    "times_from_to": Expected(
         "MTU (CET/CEST)", "2024-01-01T00:00:00", 27, HOUR, "BZN|FR,BZN|GR", "Actual Total Load (MW)", 916274.0
     ),
-    "two_dates": Right(
+    "two_dates": Expected(
         "ChargePeriodStart",
         "2024-09-01T00:00:00",
         27,
@@ -218,7 +220,7 @@ RIGHT = {
             "BillingPeriodStart (the same everywhere)",
         ),
     ),
-    "units_in_cells": Right(
+    "units_in_cells": Expected(
         "timestamp",
         "2024-01-01T00:00:00",
         27,
@@ -228,7 +230,7 @@ RIGHT = {
         10225.886,
         ("how much cpu, memory 0.255; 378 each minute",),
     ),
-    "who_and_what_swapped": Right(
+    "who_and_what_swapped": Expected(
         "UsageDateTime",
         "2025-06-01T00:00:00",
         28,
@@ -241,26 +243,26 @@ RIGHT = {
 }
 
 
-@pytest.mark.parametrize("name", RIGHT)
-def test_what_people_save_is_understood(name: str) -> None:
+@pytest.mark.parametrize("name", EXPECTED)
+def test_sample_tables_are_read_correctly(name: str) -> None:
     demand = read_demand(SAMPLES / f"{name}.csv")
-    right = RIGHT[name]
+    expected = EXPECTED[name]
     assert (demand.times[0], len(demand.times), demand.step_seconds) == (
-        right.first,
-        right.steps,
-        right.seconds,
+        expected.first,
+        expected.steps,
+        expected.seconds,
     )
-    assert sorted(demand.agents) == right.agents.split(",")
-    assert sorted(demand.resources) == sorted(right.resources.split(","))
-    np.testing.assert_allclose(demand.amounts.sum(), right.total, atol=1e-3)
-    assert demand.notes[0].removeprefix("when").strip().startswith(right.when.replace(",", " and "))
-    said = " ".join("\n".join(demand.notes).split())
-    assert [note for note in right.notes if note not in said] == []
+    assert sorted(demand.agents) == expected.agents.split(",")
+    assert sorted(demand.resources) == sorted(expected.resources.split(","))
+    np.testing.assert_allclose(demand.amounts.sum(), expected.total, atol=1e-3)
+    assert demand.notes[0].removeprefix("when").strip().startswith(expected.when.replace(",", " and "))
+    output = " ".join("\n".join(demand.notes).split())
+    assert [note for note in expected.notes if note not in output] == []
     assert not demand.close
 
 
-def saved_again(name: str, way: str) -> bytes:
-    """Return a sample as somebody might save it again."""
+def reformatted(name: str, way: str) -> bytes:
+    """Return a sample as it might look after being exported in another way."""
     text = (SAMPLES / f"{name}.csv").read_text()
     separator = max(",;|", key=text.partition("\n")[0].count)
     if way == "dates with points":
@@ -278,16 +280,16 @@ def saved_again(name: str, way: str) -> bytes:
 @pytest.mark.parametrize(
     "way", ["capitals", "lower case", "columns reversed", "newest first", "dates with points", "Unicode text"]
 )
-@pytest.mark.parametrize("name", RIGHT)
-def test_a_sample_that_is_saved_again_means_the_same(tmp_path: Path, name: str, way: str) -> None:
-    (path := tmp_path / "table.csv").write_bytes(saved_again(name, way))
-    right = RIGHT[name]
+@pytest.mark.parametrize("name", EXPECTED)
+def test_reformatted_sample_gives_the_same_demand(tmp_path: Path, name: str, way: str) -> None:
+    (path := tmp_path / "table.csv").write_bytes(reformatted(name, way))
+    expected = EXPECTED[name]
     try:
         demand = read_demand(path)
-    except TraceError as error:  # between tabs, 14.131 may have thousands
+    except TraceError as error:  # in a tab-separated file, 14.131 is ambiguous
         assert way == "Unicode text"
-        assert "say --decimal" in str(error)
+        assert "pass --decimal" in str(error)
         demand = read_demand(path, Columns(decimal="."))
-    assert (demand.times[0], len(demand.times)) == (right.first, right.steps)
-    assert sorted(map(str.casefold, demand.agents)) == right.agents.casefold().split(",")
-    np.testing.assert_allclose(demand.amounts.sum(), right.total, atol=1e-3)
+    assert (demand.times[0], len(demand.times)) == (expected.first, expected.steps)
+    assert sorted(map(str.casefold, demand.agents)) == expected.agents.casefold().split(",")
+    np.testing.assert_allclose(demand.amounts.sum(), expected.total, atol=1e-3)

@@ -1,4 +1,4 @@
-"""Strict traces: what is wrong is refused with its line, and only arrays stay in memory."""
+"""Strict traces: errors cite their line, and only the converted arrays stay in memory."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def sites(path: str) -> None:
         (read_links, "src,dst,channel,pdr\n1,2,11,0.9\n1,2,12,90\n", "line 3: pdr must be from 0 to 1"),
     ],
 )
-def test_columns_units_and_times(
+def test_invalid_columns_units_and_times_are_rejected_with_their_line(
     tmp_path: Path, load: Callable[[str], object], text: str, message: str
 ) -> None:
     (tmp_path / "trace.csv").write_text(text)
@@ -81,7 +81,9 @@ def test_columns_units_and_times(
         load(str(tmp_path / "trace.csv"))
 
 
-def test_a_file_is_the_same_in_pieces(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunked_reading_keeps_values_and_line_numbers(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", 30)
     rows = [
         "when,who,much",
@@ -110,12 +112,12 @@ def test_a_file_is_the_same_in_pieces(tmp_path: Path, monkeypatch: pytest.Monkey
 
 GROWTH = """
 import resource, sys
-from camac_dra.tables import strict_csv as trace_files
+from camac_dra.tables import strict_csv
 from camac_dra.utils.tabular import text
 
 def peak(path):
     text._CHUNK = 2**17
-    trace = trace_files.Trace(path, ["when"])
+    trace = strict_csv.Trace(path, ["when"])
     arrays = [trace.times("when"), trace.text("who"), trace.numbers("much")]
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
 
@@ -124,7 +126,7 @@ print(large - small)
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="asks for the peak of memory as Linux counts it")
+@pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
 def test_text_does_not_stay_in_memory(tmp_path: Path) -> None:
     row = f"2024-03-01T08:00:00+01:00,{'somebody with a long name' * 12},1.5\n"
     for name, number in (("small", 5_000), ("large", 100_000)):
@@ -158,8 +160,8 @@ print(large - small)
 """
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="asks for the peak of memory as Linux counts it")
-def test_of_a_replayed_trace_only_the_demand_stays_in_memory(tmp_path: Path) -> None:
+@pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
+def test_replay_keeps_only_the_demand_in_memory(tmp_path: Path) -> None:
     for name, steps in (("small", 20), ("large", 600)):
         rows = (f"{step},agent_{agent},cpu,{step}\n" for step in range(steps) for agent in range(500))
         (tmp_path / name).write_text("timestamp,agent_id,resource_type,amount\n" + "".join(rows))

@@ -1,4 +1,4 @@
-"""Times in their many spellings and columns, the steps that come of them, and untidy files."""
+"""Time formats and multi-column times, the resulting steps, and untidy files."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ WEEKS = pd.date_range("2024-01-01", periods=96, freq="7D")
 AMOUNTS = np.random.default_rng(0).integers(1, 900, 96)
 
 
-def of_text(folder: Path, text: str, encoding: str = "utf-8") -> Demand:
+def read_text(folder: Path, text: str, encoding: str = "utf-8") -> Demand:
     (folder / "table.csv").write_text(text, encoding=encoding)
     return read_demand(folder / "table.csv")
 
 
 def demand_of(folder: Path, **columns: object) -> Demand:
-    return of_text(folder, pd.DataFrame(columns).to_csv(index=False))
+    return read_text(folder, pd.DataFrame(columns).to_csv(index=False))
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def demand_of(folder: Path, **columns: object) -> Demand:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_rarer_spellings_of_times(tmp_path: Path, times: pd.DatetimeIndex, form: str) -> None:
+def test_uncommon_time_formats_are_read(tmp_path: Path, times: pd.DatetimeIndex, form: str) -> None:
     demand = demand_of(tmp_path, x=times.strftime(form)[::-1], load=AMOUNTS[::-1])
     assert demand.amounts.ravel().tolist() == AMOUNTS.tolist()
     assert times is MONTHS or demand.times[1] == times[1].isoformat()
@@ -54,13 +54,13 @@ def test_rarer_spellings_of_times(tmp_path: Path, times: pd.DatetimeIndex, form:
     ],
     ids=["fractions of a day", "1530", "half hours", "hours and minutes"],
 )
-def test_the_time_of_day_as_numbers(tmp_path: Path, clock: dict[str, np.ndarray], seconds: int) -> None:
+def test_numeric_times_of_day_are_read(tmp_path: Path, clock: dict[str, np.ndarray], seconds: int) -> None:
     days = pd.date_range("2024-03-01", periods=96, freq=f"{seconds}s").date
     demand = demand_of(tmp_path, date=days, **clock, load=AMOUNTS)
     assert (demand.step_seconds, demand.amounts.ravel().tolist()) == (seconds, AMOUNTS.tolist())
 
 
-def test_years_with_weeks_and_numbered_days_with_hours(tmp_path: Path) -> None:
+def test_year_week_and_day_hour_columns_form_times(tmp_path: Path) -> None:
     weeks = WEEKS.isocalendar().reset_index()
     demand = demand_of(tmp_path, year=weeks["year"], week=weeks["week"], beds=AMOUNTS)
     assert demand.times == [week.isoformat() for week in WEEKS]
@@ -68,7 +68,7 @@ def test_years_with_weeks_and_numbered_days_with_hours(tmp_path: Path) -> None:
     assert demand.amounts.ravel().tolist() == AMOUNTS.tolist()
 
 
-def test_months_stand_across_and_years_below(tmp_path: Path) -> None:
+def test_month_headings_with_year_rows_are_unpivoted(tmp_path: Path) -> None:
     months = dict(zip(MONTHS.strftime("%b")[:12], AMOUNTS.reshape(8, 12).T, strict=True))
     assert demand_of(tmp_path, Year=range(2016, 2024), **months).amounts.ravel().tolist() == AMOUNTS.tolist()
 
@@ -78,36 +78,36 @@ def test_bills_on_different_days_are_monthly(tmp_path: Path) -> None:
     assert demand.amounts.ravel().tolist() == AMOUNTS.tolist()
 
 
-def test_a_minute_of_readings_has_steps_of_seconds(tmp_path: Path) -> None:
+def test_subsecond_readings_get_one_second_steps(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, timestamp=1.7e9 + np.arange(96) * 0.53 + AMOUNTS / 1e4, memory=500)
     assert (demand.step_seconds, {*demand.amounts.ravel()}) == (1.0, {500.0})
 
 
 @pytest.mark.parametrize("every", ["YE", "ME"])
-def test_years_of_two_digits_stay_last_in_yearly_and_monthly_dates(tmp_path: Path, every: str) -> None:
+def test_two_digit_year_is_read_last_in_yearly_and_monthly_dates(tmp_path: Path, every: str) -> None:
     dates = pd.date_range("2001", "2025", freq=every).strftime("%d/%m/%y")
     demand = demand_of(tmp_path, date=dates, load=np.resize(AMOUNTS, len(dates)))
     assert (len(demand.times), demand.step_seconds) == (len(dates), None)
 
 
-def test_an_hour_has_no_99_minutes(tmp_path: Path) -> None:
+def test_time_with_99_minutes_is_left_out(tmp_path: Path) -> None:
     times = HOURS.strftime("%Y-%m-%d %H:%M").str.replace("01 04:00", "01 04:99")
     assert demand_of(tmp_path, time=times, load=AMOUNTS).amounts.ravel()[4:6].tolist() == [0, AMOUNTS[5]]
 
 
-def test_short_jobs_may_last_minutes_and_seconds(tmp_path: Path) -> None:
+def test_short_elapsed_times_are_minutes_and_seconds(tmp_path: Path) -> None:
     demand = demand_of(tmp_path, submit=HOURS, elapsed=["30:00", "1:30:00"] * 48, cpus=4)
     assert demand.amounts.sum() * (demand.step_seconds or 0) == pytest.approx(4 * 96 * 3600)
 
 
-def test_scattered_months_are_not_seconds(tmp_path: Path) -> None:
+def test_irregular_months_are_not_treated_as_seconds(tmp_path: Path) -> None:
     months = np.cumsum(np.resize([4, 5, 7], 30))
     demand = demand_of(tmp_path, date=[f"{2000 + n // 12}-{1 + n % 12:02d}-01" for n in months], sales=3)
     assert demand.step_seconds is None
     assert np.flatnonzero(demand.amounts).tolist() == (months - 4).tolist()
 
 
-def test_row_numbers_do_not_stand_in_for_times_that_cannot_be_read(tmp_path: Path) -> None:
+def test_row_numbers_do_not_replace_unparsable_times(tmp_path: Path) -> None:
     with pytest.raises(TraceError, match=r"'week' must have times such as .* got 'no. 0 of 24'.* --time row"):
         demand_of(tmp_path, row=range(96), week=[f"no. {n} of 24" for n in range(96)], load=AMOUNTS)
 
@@ -126,25 +126,27 @@ LINES = [f"{hour};{amount},5;{amount % 7}" for hour, amount in zip(HOURS, AMOUNT
     ],
     ids=["headings again", "empty cells at the end", "a date in the title", "descriptions", "a form feed"],
 )
-def test_untidy_lines(tmp_path: Path, lines: list[str]) -> None:
-    demand = of_text(tmp_path, "\n".join(lines))
+def test_titles_repeated_headers_and_ragged_lines_are_tolerated(tmp_path: Path, lines: list[str]) -> None:
+    demand = read_text(tmp_path, "\n".join(lines))
     assert (demand.agents, demand.amounts[:, 0, 0].tolist()) == (["north", "south"], (AMOUNTS + 0.5).tolist())
 
 
 def test_headings_may_be_numbers(tmp_path: Path) -> None:
-    assert of_text(tmp_path, "\n".join(["time;4711;815", *LINES])).agents == ["4711", "815"]
+    assert read_text(tmp_path, "\n".join(["time;4711;815", *LINES])).agents == ["4711", "815"]
 
 
-def test_decimal_commas_do_not_part_the_cells_of_two_columns(tmp_path: Path) -> None:
+def test_decimal_comma_is_not_the_delimiter_in_a_two_column_file(tmp_path: Path) -> None:
     lines = ["Datum;Menge", *(line.rpartition(";")[0] for line in LINES)]
-    assert of_text(tmp_path, "\n".join(lines)).amounts.sum() == AMOUNTS.sum() + 48
+    assert read_text(tmp_path, "\n".join(lines)).amounts.sum() == AMOUNTS.sum() + 48
 
 
 @pytest.mark.parametrize(
     ("encoding", "names"), [("cp932", "東京の店舗;大阪の店舗"), ("cp1251", "Москва;Казань")]
 )
-def test_other_scripts_in_their_windows_encodings(tmp_path: Path, encoding: str, names: str) -> None:
-    assert of_text(tmp_path, "\n".join([f"time;{names}", *LINES]), encoding).agents == names.split(";")
+def test_japanese_and_cyrillic_windows_encodings_are_detected(
+    tmp_path: Path, encoding: str, names: str
+) -> None:
+    assert read_text(tmp_path, "\n".join([f"time;{names}", *LINES]), encoding).agents == names.split(";")
 
 
 @pytest.mark.parametrize(
@@ -152,7 +154,7 @@ def test_other_scripts_in_their_windows_encodings(tmp_path: Path, encoding: str,
 )
 def test_a_stray_quotation_mark_swallows_no_rows(tmp_path: Path, note: str, open_: bool) -> None:
     lines = [f"{line};{note if n == 60 else 'x;y'}" for n, line in enumerate(LINES)]
-    demand = of_text(tmp_path, "\n".join(["time;north;south;comment;note", *lines]))
+    demand = read_text(tmp_path, "\n".join(["time;north;south;comment;note", *lines]))
     assert demand.amounts[:, 0, 0].tolist() == (AMOUNTS + 0.5).tolist()
     assert ("A quotation mark in line 62 is never closed: it is ignored." in demand.notes) == open_
 
@@ -164,6 +166,6 @@ def test_a_bad_row_after_a_very_long_cell_is_named(tmp_path: Path) -> None:
     assert "1 of 300 rows has a negative 'load', such as line 301 ('-1'): left out." in demand.notes
 
 
-def test_a_repeated_heading_gets_a_name_that_no_other_has(tmp_path: Path) -> None:
+def test_duplicate_heading_gets_a_unique_name(tmp_path: Path) -> None:
     (tmp_path / "table.csv").write_text("\n".join(["time;a;a (4);a", *(f"{line};1" for line in LINES)]))
     assert len({column.name for column in read_table(tmp_path / "table.csv").columns}) == 4

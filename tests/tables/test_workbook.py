@@ -25,10 +25,10 @@ PAINTED = '<c r="XFD1" s="1"/>'
 
 
 def a_workbook(sheets: Mapping[str, Sequence[Sequence[str | float]]], last: str = "") -> bytes:
-    """Return a workbook whose texts are shared.
+    """Return an .xlsx workbook with shared strings.
 
-    Its first column has dates as numbers of days, one of the name Elapsed lengths; far behind
-    the last one is a cell that has a colour only.
+    The first column holds serial dates, and a column named Elapsed holds durations. Far to the right of the
+    last column is an empty cell that only has formatting.
     """
     texts = list[str]()
     out = io.BytesIO()
@@ -66,9 +66,9 @@ def a_workbook(sheets: Mapping[str, Sequence[Sequence[str | float]]], last: str 
     return out.getvalue()
 
 
-def hours(worth: float) -> list[list[str | float]]:
-    """Return 48 hours from 2024-03-01 on, of two teams."""
-    rows = [[45352 + hour / 24, team, worth + hour % 3] for hour in range(48) for team in ("maps", "search")]
+def hours(value: float) -> list[list[str | float]]:
+    """Return 48 hours of demand for two teams, starting on 2024-03-01."""
+    rows = [[45352 + hour / 24, team, value + hour % 3] for hour in range(48) for team in ("maps", "search")]
     return [["Date", "Team", "GPUs"], *rows]
 
 
@@ -87,14 +87,14 @@ def test_sheets_are_read_by_name(tmp_path: Path) -> None:
         read_demand(tmp_path / "book.xlsx", Columns(sheet="May"))
 
 
-def test_the_binary_format_of_old_excel_is_read() -> None:
+def test_legacy_xls_file_is_read() -> None:
     demand = read_demand(Path(__file__).parent / "samples" / "sites.xls")
     assert (demand.agents, demand.times[-1]) == (["north", "south"], "2024-03-01T23:00:00")
     assert demand.amounts[:2, :, 0].tolist() == [[0.5, 3.5], [7.5, 0.5]]
 
 
 @pytest.mark.parametrize("cover", [[["Demand"], ["of March"]], [["Series", "Number"], *[["a", 74]] * 30]])
-def test_a_cover_sheet_is_passed_over(tmp_path: Path, cover: list[list[str | float]]) -> None:
+def test_cover_sheet_is_skipped(tmp_path: Path, cover: list[list[str | float]]) -> None:
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"Index": cover, "March": hours(1.5)}))
     assert (
         "Sheet 'March' is read; --sheet NAME takes one of Index." in read_demand(tmp_path / "book.xlsx").notes
@@ -104,8 +104,8 @@ def test_a_cover_sheet_is_passed_over(tmp_path: Path, cover: list[list[str | flo
         read_demand(tmp_path / "book.xlsx")
 
 
-def test_lengths_may_be_longer_than_a_day(tmp_path: Path) -> None:
-    """A job of a GPU begins every 3 hours and lasts for 30."""
+def test_durations_may_exceed_a_day(tmp_path: Path) -> None:
+    """A 1-GPU job starts every 3 hours and runs for 30 hours."""
     jobs = [[45352 + job / 8, f"team {job % 2}", 1.25, 1] for job in range(80)]
     rows = [["Submit", "Team", "Elapsed", "GPUs"], *jobs]
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"jobs": rows}))
@@ -114,7 +114,7 @@ def test_lengths_may_be_longer_than_a_day(tmp_path: Path) -> None:
     assert demand.amounts[10:80].sum(axis=(1, 2)).tolist() == [10.0] * 70
 
 
-def test_a_workbook_that_unpacks_to_too_much_is_refused(
+def test_workbook_over_the_unpacked_size_limit_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 350_000)
@@ -123,9 +123,7 @@ def test_a_workbook_that_unpacks_to_too_much_is_refused(
         read_demand(tmp_path / "book.xlsx")
 
 
-def test_a_long_text_that_many_cells_share_is_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_shared_strings_count_towards_the_text_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.tables.io.files.MOST_BYTES", 2**20)
     rows = [[45352 + hour / 24, "x" * 30_000, 1] for hour in range(48)]
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"all": [["Date", "Team", "GPUs"], *rows]}))
@@ -133,7 +131,7 @@ def test_a_long_text_that_many_cells_share_is_refused(
         read_demand(tmp_path / "book.xlsx")
 
 
-def test_a_value_in_the_far_corner_of_a_sheet_is_refused(tmp_path: Path) -> None:
+def test_a_value_in_the_far_corner_of_a_sheet_is_rejected(tmp_path: Path) -> None:
     book = a_workbook({"all": hours(1.0)}, last='<row r="90000"><c r="ZZ90000"><v>1</v></c></row>')
     (tmp_path / "book.xlsx").write_bytes(book)
     with pytest.raises(
@@ -142,7 +140,7 @@ def test_a_value_in_the_far_corner_of_a_sheet_is_refused(tmp_path: Path) -> None
         read_demand(tmp_path / "book.xlsx")
 
 
-def test_a_workbook_that_is_packed_too_well_is_refused(tmp_path: Path) -> None:
+def test_workbook_with_an_excessive_compression_ratio_is_rejected(tmp_path: Path) -> None:
     with zipfile.ZipFile(tmp_path / "book.xlsx", "w", zipfile.ZIP_DEFLATED) as file:
         file.writestr("xl/worksheets/sheet1.xml", "<row>" * 4_000_000)
     with pytest.raises(
@@ -152,7 +150,7 @@ def test_a_workbook_that_is_packed_too_well_is_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_workbooks_with_damaged_parts_are_read_or_refused(tmp_path: Path, seed: int) -> None:
+def test_workbooks_with_damaged_parts_are_read_or_rejected(tmp_path: Path, seed: int) -> None:
     rng = np.random.default_rng(seed)
     with zipfile.ZipFile(io.BytesIO(a_workbook({"March": hours(1.5)}))) as book:
         parts = {name: bytearray(book.read(name)) for name in book.namelist()}
@@ -167,7 +165,7 @@ def test_workbooks_with_damaged_parts_are_read_or_refused(tmp_path: Path, seed: 
 
 
 @pytest.mark.parametrize("cut", [30, 400, -30])
-def test_damaged_workbooks_are_refused(tmp_path: Path, cut: int) -> None:
+def test_damaged_workbooks_are_rejected(tmp_path: Path, cut: int) -> None:
     (tmp_path / "book.xlsx").write_bytes(a_workbook({"March": hours(1.5)})[:cut])
     with pytest.raises(TraceError, match=r"must be an undamaged workbook"):
         read_demand(tmp_path / "book.xlsx")

@@ -1,4 +1,4 @@
-"""The inputs of scenarios as people save them, and names that match nothing."""
+"""Scenario input files in common formats and encodings, and warnings about unmatched names."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ SESSIONS = "station_id,arrival,departure,amount\n" + "".join(
 )
 
 
-def saved(folder: Path, content: str | bytes, name: str = "file.csv") -> str:
+def write_file(folder: Path, content: str | bytes, name: str = "file.csv") -> str:
     (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
     return str(folder / name)
 
@@ -54,8 +54,8 @@ def build(**settings: Any) -> None:
 
 
 @pytest.mark.parametrize("form", SAVED)
-def test_files_are_read_as_people_save_them(tmp_path: Path, form: str) -> None:
-    trace = Trace(saved(tmp_path, SAVED[form]), ["site", "unit_cost"])
+def test_common_file_formats_and_encodings_are_read(tmp_path: Path, form: str) -> None:
+    trace = Trace(write_file(tmp_path, SAVED[form]), ["site", "unit_cost"])
     assert trace.text("site").tolist() == ["Köln", "Ulm"]
     assert trace.numbers("unit_cost").tolist() == [1250.5, 2.125]
 
@@ -72,13 +72,13 @@ def test_files_are_read_as_people_save_them(tmp_path: Path, form: str) -> None:
         ("Title\nA;B;B\nx;1;2\n", "line 2: must have the column b once"),
     ],
 )
-def test_no_row_is_lost_or_guessed(tmp_path: Path, text: str, message: str) -> None:
+def test_malformed_or_ambiguous_rows_are_rejected(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(TraceError, match=rf"file\.csv, {message}"):
-        Trace(saved(tmp_path, text), ["a", "b"]).numbers("b")
+        Trace(write_file(tmp_path, text), ["a", "b"]).numbers("b")
 
 
 @pytest.mark.parametrize("seed", range(15))
-def test_cells_and_lines_are_those_of_the_csv_module(
+def test_cells_and_line_numbers_match_the_csv_module(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     rng = random.Random(seed)
@@ -90,15 +90,15 @@ def test_cells_and_lines_are_those_of_the_csv_module(
     expected = [[cell.strip() for cell in [*row, ""][:2]] for row in reader if "".join(row).strip()][1:]
     content = text.replace("\n", rng.choice(["\n", "\r\n", "\r"])).encode(rng.choice(["utf-8", "utf-16"]))
     monkeypatch.setattr("camac_dra.utils.tabular.text._CHUNK", rng.randrange(12, 60))
-    trace = Trace(saved(tmp_path, content), ["a", "b"])
+    trace = Trace(write_file(tmp_path, content), ["a", "b"])
     found = zip(trace.text("a", optional=True), trace.text("b", optional=True), strict=True)
     assert list(map(list, found)) == expected
     with pytest.raises(TraceError, match=f"line {reader.line_num}: a is last"):
         trace.refuse([row[0] == "last" for row in expected], "a", "is last")
 
 
-def test_an_optional_column_is_found_in_any_case(tmp_path: Path) -> None:
-    hosts = saved(tmp_path, "cpu_milli,memory_mib,gpu,model,COUNT\n8000,4096,2,L4,7\n")
+def test_optional_column_is_matched_case_insensitively(tmp_path: Path) -> None:
+    hosts = write_file(tmp_path, "cpu_milli,memory_mib,gpu,model,COUNT\n8000,4096,2,L4,7\n")
     assert len(Workload.read(hosts, "builtin:cloud/pods.csv").hosts) == 7
 
 
@@ -114,14 +114,16 @@ def test_an_optional_column_is_found_in_any_case(tmp_path: Path) -> None:
 def test_ignored_columns_are_reported(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, columns: str, cells: str, warning: str
 ) -> None:
-    Workload.read("builtin:cloud/hosts.csv", saved(tmp_path, f"{PODS.format(columns)}1,1,1,1000,{cells}"))
+    Workload.read(
+        "builtin:cloud/hosts.csv", write_file(tmp_path, f"{PODS.format(columns)}1,1,1,1000,{cells}")
+    )
     assert warning in caplog.text
 
 
-def test_gpu_models_are_a_set_of_names(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_gpu_spec_ignores_case_order_and_duplicates(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     specs = ["A10|A10", "l4", "A10 | L4", "L4|l4", "L40", ""]
-    pods = saved(tmp_path, PODS.format("gpu_spec") + "".join(f"1,1,1,1000,{spec}\n" for spec in specs))
-    assert Workload.read(saved(tmp_path, HOSTS, "hosts.csv"), pods).pods[:, MODELS].tolist() == [
+    pods = write_file(tmp_path, PODS.format("gpu_spec") + "".join(f"1,1,1,1000,{spec}\n" for spec in specs))
+    assert Workload.read(write_file(tmp_path, HOSTS, "hosts.csv"), pods).pods[:, MODELS].tolist() == [
         1,
         2,
         3,
@@ -133,8 +135,10 @@ def test_gpu_models_are_a_set_of_names(tmp_path: Path, caplog: pytest.LogCapture
     assert "line 6: gpu_spec 'L40' fits no host" in caplog.text
 
 
-def test_stations_on_one_side_only_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    config = SessionsConfig(sessions=saved(tmp_path, SESSIONS))
+def test_stations_missing_from_the_file_or_the_config_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    config = SessionsConfig(sessions=write_file(tmp_path, SESSIONS))
     with pytest.raises(TraceError, match=r"line 3: station_id .* got 'West'. Did you mean 'west'"):
         read_sessions(config, {"power": 20.0}, 288, ["east", "west"])
     assert len(read_sessions(config, {"power": 20.0}, 288, ["east", "Wets"]).agent) == 1
@@ -142,23 +146,29 @@ def test_stations_on_one_side_only_are_reported(tmp_path: Path, caplog: pytest.L
     assert "line 3: environment.agent_names leaves out 1 of 2 sessions, those at 'West'" in caplog.text
 
 
-def test_forecasts_are_read_in_any_case_or_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    prices = saved(tmp_path, "Time,Price,Forecast_5min,forecast_1h\n2024-03-01T00:00,1,2,3\n", "prices.csv")
-    config = SessionsConfig(sessions=saved(tmp_path, SESSIONS), price=prices)
+def test_forecast_headings_ignore_case_and_invalid_ones_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    prices = write_file(
+        tmp_path, "Time,Price,Forecast_5min,forecast_1h\n2024-03-01T00:00,1,2,3\n", "prices.csv"
+    )
+    config = SessionsConfig(sessions=write_file(tmp_path, SESSIONS), price=prices)
     known, leads = read_prices(config, read_sessions(config, {"power": 20.0}, 288).midnights, 1)
     assert (known.tolist(), leads.tolist()) == ([[[1.0, 2.0]]], [5.0])
     assert "'forecast_1h' must be named like forecast_60min" in caplog.text
 
 
-def test_idle_agents_and_case_twins_are_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    demand = saved(tmp_path, "timestamp,agent_id,resource_type,amount\n0,oak,saw,1\n")
+def test_idle_agents_and_names_differing_only_in_case_are_reported(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    demand = write_file(tmp_path, "timestamp,agent_id,resource_type,amount\n0,oak,saw,1\n")
     build(agent_names=["oak", "Oak"], dynamics={"kind": "replay", "replay": {"demand": demand}})
     assert "no demand, for 'Oak'" in caplog.text
     assert "agent_names: 'oak' and 'Oak' differ only in case" in caplog.text
 
 
 def test_names_of_orders_and_instances_are_checked(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    orders = saved(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")
+    orders = write_file(tmp_path, "instance;order;machine;time\nmay;B7;saw;1,5\nmay;b7;saw;2\n")
     build(dynamics={"kind": "manufacturing", "options": {"orders": orders}})
     assert "line 3: order has 'B7' and 'b7'" in caplog.text
     build(dynamics={"kind": "manufacturing", "options": {"instances": ["may"]}})
