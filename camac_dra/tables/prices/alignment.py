@@ -73,9 +73,8 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
         values, summary = _align(table, series, steps, demand, notes)
         by_resource |= dict.fromkeys(series.resources, values)
         owner = f" of {few(series.resources)}" * (len(demand.resources) > 1)
-        lines.append(
-            f"{'price':10}{series.name!r}{owner} by {few(map(repr, table.time_columns), ' and ')}: {summary}"
-        )
+        time_columns = few(map(repr, table.time_columns), " and ")
+        lines.append(f"{'price':10}{series.name!r}{owner} by {time_columns}: {summary}")
     if not any(values.any() for values in by_resource.values()):
         raise TraceError(
             f"{table.name}: must have a price above 0 in the time of the demand, got only zero or negative "

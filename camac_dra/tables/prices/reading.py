@@ -164,8 +164,8 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
     if when is None:
         raise TraceError(
             f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
-            f"different times, got {few(repr(one.name) for one in table.columns)}. Pass --price_time COLUMN, "
-            "or write times of day on the 24-hour clock, as in 07:00-22:00"
+            f"different times, got {few(repr(one.name) for one in table.columns)}. "
+            "Pass --price_time COLUMN, or write times of day on the 24-hour clock, as in 07:00-22:00"
         )
     rows = np.flatnonzero(np.isfinite(when.times))
     return _Times(when.names, rows, when.times[rows], None)
@@ -257,8 +257,8 @@ def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.nd
     )
     if not times.dated or len(conflicts) > max(1.0, _MAX_REPEATED_SHARE * len(values)):
         raise TraceError(
-            f"{table.name}: must have one price for each time in {few(map(repr, times.names), ' and ')}, got "
-            f"{example}: keep the rows of one region, season or product"
+            f"{table.name}: must have one price for each time in {few(map(repr, times.names), ' and ')}, "
+            f"got {example}: keep the rows of one region, season or product"
         )
     table.notes.append(f"Prices with the same time are averaged: {len(conflicts):,}, such as {example}.")
 
