@@ -1,4 +1,4 @@
-"""What the environment module promises; each part's details are tested in ``tests/environment``."""
+"""The environment package's main guarantees; ``tests/environment`` covers the details."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from camac_dra.utils.errors import ActionError, TopologyError
 SMALL: dict[str, Any] = {"num_agents": 4, "max_episode_length": 20}
 
 
-def played(config: dict[str, Any], level: int, seed: int = 0) -> tuple[float, list[dict[str, Any]]]:
-    """Return the sum of all rewards of an episode in which everybody asks for a level, and its infos."""
+def run_episode(config: dict[str, Any], level: int, seed: int = 0) -> tuple[float, list[dict[str, Any]]]:
+    """Run an episode in which all agents request the same level; return the total reward and the infos."""
     env = Environment(config)
     total = 0.0
     infos = []
@@ -27,43 +27,40 @@ def played(config: dict[str, Any], level: int, seed: int = 0) -> tuple[float, li
     return total, infos
 
 
-def test_an_episode_has_its_length_and_the_same_seed_brings_it_again() -> None:
-    first, infos = played(SMALL, 3)
+def test_episode_has_the_configured_length_and_depends_only_on_the_seed() -> None:
+    first, infos = run_episode(SMALL, 3)
     assert len(infos) == 20
-    assert played(SMALL, 3)[0] == first
-    assert played(SMALL, 3, seed=1)[0] != first
+    assert run_episode(SMALL, 3)[0] == first
+    assert run_episode(SMALL, 3, seed=1)[0] != first
 
 
 @pytest.mark.parametrize("mechanism", ["proportional", "max_min", "priority", "weighted_random"])
-def test_nobody_gets_more_than_it_asks_for_nor_all_more_than_there_is(mechanism: str) -> None:
+def test_grants_exceed_neither_requests_nor_capacity(mechanism: str) -> None:
     config = {**SMALL, "mechanism": mechanism}
     capacity = np.array([*Environment(config).resources.capacities.values()])
-    for info in played(config, 9)[1]:
+    for info in run_episode(config, 9)[1]:
         granted = np.array([row["granted"] for row in info.values()])
         assert (granted.sum(axis=0) <= capacity * (1 + 1e-9)).all()
         assert (granted <= np.array([row["requested"] for row in info.values()]) * (1 + 1e-9)).all()
 
 
 @pytest.mark.parametrize("reward_function", ["efficiency", "fairness", "hybrid"])
-def test_a_fair_share_pays_more_than_nothing_and_than_everything(reward_function: str) -> None:
+def test_fair_share_earns_more_than_the_smallest_and_largest_requests(reward_function: str) -> None:
     config = {**SMALL, "reward_function": reward_function, "credit": "team"}
-    nothing, fair, everything = (np.mean([played(config, n, s)[0] for s in range(5)]) for n in (0, 3, 9))
+    nothing, fair, everything = (np.mean([run_episode(config, n, s)[0] for s in range(5)]) for n in (0, 3, 9))
     assert fair > max(nothing, everything)
 
 
-def test_the_specifications_own_reward_function_does_not_pay_for_taking_nothing() -> None:
-    def custom_reward(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -> np.ndarray:
-        efficiency = allocation / resources
-        fairness = 1.0 - np.std([allocation])
-        return 0.7 * efficiency + 0.3 * fairness
+def test_custom_reward_for_even_use_prefers_a_fair_share_to_no_request() -> None:
+    def even_use(agent_id: str, grant: np.ndarray, fair_share: np.ndarray) -> np.ndarray:
+        """Reward use, and penalise a spread across resources; this needs both in fair shares."""
+        return 2 * grant / fair_share - grant.std()
 
-    assert (
-        played({**SMALL, "reward_fn": custom_reward}, 3)[0]
-        > played({**SMALL, "reward_fn": custom_reward}, 0)[0]
-    )
+    config = {**SMALL, "reward_fn": even_use}
+    assert run_episode(config, 3)[0] > run_episode(config, 0)[0]
 
 
-def test_wrong_actions_are_refused_and_change_nothing() -> None:
+def test_invalid_actions_are_rejected_and_leave_the_state_unchanged() -> None:
     env = Environment(SMALL)
     before = env.reset(seed=0)
     for actions in ({"agent_0": 1}, dict.fromkeys(before, 10), {**dict.fromkeys(before, 1), "agent_9": 1}):
@@ -72,7 +69,7 @@ def test_wrong_actions_are_refused_and_change_nothing() -> None:
     assert all(np.array_equal(row, before[agent]) for agent, row in env.step(None).items())
 
 
-def test_a_pool_gives_what_it_has() -> None:
+def test_pool_tracks_allocations_up_to_its_capacity() -> None:
     pool = ResourcePool({"cpu": 100.0, "memory": 50.0})
     assert pool.allocate("cpu", 60.0)
     assert not pool.allocate("cpu", 50.0)
@@ -81,7 +78,7 @@ def test_a_pool_gives_what_it_has() -> None:
     assert pool.get_available("cpu") == 100.0
 
 
-def test_a_topology_knows_who_hears_whom() -> None:
+def test_topology_reports_connectivity_diameter_and_neighbours() -> None:
     topology = Topology(["a", "b", "c"], [("a", "b")])
     assert not topology.is_connected()
     with pytest.raises(TopologyError, match="connected"):
@@ -92,7 +89,7 @@ def test_a_topology_knows_who_hears_whom() -> None:
     assert sorted(topology.get_neighbors("b")) == ["a", "c"]
 
 
-def test_the_parts_that_the_specification_names_are_there() -> None:
+def test_package_exports_constraints_and_dynamics() -> None:
     env = Environment(SMALL)
     assert isinstance(env.core.constraints, Constraints)
     assert isinstance(Dynamics, type)

@@ -284,35 +284,33 @@ def test_a_model_needs_a_forward_and_sizes() -> None:
 
 
 CUSTOM_MODEL = """
+import torch
 from .base import BaseModel
-import torch.nn as nn
 
-class CustomModel(BaseModel):
-    def __init__(self, input_size: int, output_size: int):
+class GatedLinear(BaseModel):
+    def __init__(self, input_size, output_size):
         super().__init__(input_size, output_size)
-        self.fc1 = nn.Linear(input_size, 128)
-        self.fc2 = nn.Linear(128, output_size)
+        self.both_halves = torch.nn.Linear(input_size, 2 * output_size)
 
-    def forward(self, x):
-        x = nn.functional.relu(self.fc1(x))
-        return self.fc2(x)
+    def forward(self, state):
+        return torch.nn.functional.glu(self.both_halves(state))
 """
 
 USE = """
 import sys, torch
 import camac_dra.models
 camac_dra.models.__path__.append({folder!r})
-from camac_dra.models import CustomModel, load_model
-model = CustomModel(64, 10)
-assert model.forward(torch.randn(1, 64)).shape == (1, 10)
+from camac_dra.models import GatedLinear, load_model
+model = GatedLinear(7, 3)
+assert model.forward(torch.ones(2, 7)).shape == (2, 3)
 model.save({folder!r} + "/saved.pt")
-assert type(load_model({folder!r} + "/saved.pt")) is CustomModel
+assert type(load_model({folder!r} + "/saved.pt")) is GatedLinear
 assert not any(name == "ray" for name in sys.modules)
 """
 
 
 def test_a_file_put_into_the_package_is_found_by_its_class(tmp_path: Path) -> None:
-    (tmp_path / "custom_model.py").write_text(CUSTOM_MODEL)
+    (tmp_path / "gated_linear.py").write_text(CUSTOM_MODEL)
     subprocess.run([sys.executable, "-c", USE.format(folder=str(tmp_path))], check=True, timeout=120)
 
 

@@ -1,4 +1,4 @@
-"""Names, files and capabilities that a configuration asks for."""
+"""Validation of the names and files that a configuration refers to."""
 
 from __future__ import annotations
 
@@ -10,49 +10,10 @@ import pytest
 from camac_dra.utils import ConfigurationError, EnvironmentValidator
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
-
-SPECIFICATION = {  # the configuration guide of the specification, as it stands there
-    "environment": {
-        "num_agents": 10,
-        "num_resources": 5,
-        "max_episode_length": 1000,
-        "resource_limits": {"cpu": 1000, "memory": 500, "bandwidth": 10000},
-        "topology": "random",
-        "reward_function": "hybrid",
-        "observation_type": "partial",
-    },
-    "model": {
-        "type": "dqn",
-        "state_size": 64,
-        "action_size": 10,
-        "learning_rate": 0.001,
-        "gamma": 0.99,
-        "target_update_freq": 1000,
-        "hidden_sizes": [128, 128],
-        "activation": "relu",
-    },
-    "training": {
-        "num_episodes": 100,
-        "batch_size": 32,
-        "replay_buffer_size": 100000,
-        "epsilon_start": 1.0,
-        "epsilon_end": 0.01,
-        "epsilon_decay": 0.995,
-        "optimizer": "adam",
-        "early_stopping": True,
-        "early_stopping_patience": 20,
-    },
-    "coordination": {
-        "protocol": "distributed_consensus",
-        "message_timeout": 5.0,
-        "sync_interval": 10,
-        "conflict_resolver": "weighted_random",
-        "max_queue_size": 1000,
-    },
-}
+from tests.basic_settings import base_config
 
 
-def test_valid_configuration_is_returned_typed() -> None:
+def test_validate_returns_a_typed_configuration() -> None:
     assert EnvironmentValidator({}).validate() == Config()
 
 
@@ -64,13 +25,13 @@ def test_unknown_model_is_refused(kind: str) -> None:
         EnvironmentValidator({"model": {"type": kind}}).validate()
 
 
-def test_the_nearest_model_is_named() -> None:
+def test_misspelled_model_gets_a_suggestion() -> None:
     with pytest.raises(ConfigurationError, match=r"got 'dqnn'\. Did you mean 'dqn'\?"):
         EnvironmentValidator({"model": {"type": "dqnn"}}).validate()
 
 
-def test_guide_of_the_specification_lacks_nothing() -> None:
-    assert EnvironmentValidator(SPECIFICATION).validate().model.type == "dqn"
+def test_basic_settings_are_valid() -> None:
+    assert EnvironmentValidator(base_config()).validate().model.type == "dqn"
 
 
 @pytest.mark.parametrize(
@@ -102,7 +63,7 @@ def test_names_of_agents_and_resources_must_exist(constraints: dict[str, Any], m
         EnvironmentValidator({"environment": {"constraints": constraints}}).validate()
 
 
-def test_names_that_exist_are_accepted() -> None:
+def test_existing_agents_and_resources_are_accepted() -> None:
     constraints = {
         "groups": [{"name": "a", "agents": [0, "agent_1"], "limits": {"cpu": 5, "resource_4": 1}}],
         "agent_limits": {"resource_3": 1},
@@ -138,7 +99,7 @@ def test_reward_function_must_be_a_dotted_path(path: str) -> None:
         EnvironmentValidator({"environment": {"reward_fn": path}}).validate()
 
 
-def test_problems_name_their_place(tmp_path: Path) -> None:
+def test_error_names_the_file_and_line(tmp_path: Path) -> None:
     (tmp_path / "a.yaml").write_text("model:\n  type: gnm\n")
     with pytest.raises(
         ConfigurationError, match=r"Invalid configuration .*a\.yaml: model\.type: .*\(line 2\)$"
