@@ -89,6 +89,7 @@ setup(
         "tensorboard>=2.21",  # 2.20 imports pkg_resources, which setuptools no longer has
         "matplotlib>=3.10.7",  # older ones use names that pyparsing has deprecated
         "rich>=14",
+        "urllib3>=2.2",  # the first with HTTPResponse.read1
     ],
     extras_require={"pettingzoo": PETTINGZOO, "test": TEST, "dev": DEV},
     entry_points={"console_scripts": ["camac-dra = camac_dra.run:command"]},

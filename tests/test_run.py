@@ -244,7 +244,7 @@ def test_charging_heuristics_are_rejected_without_charging_sessions(
 ) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "greedy,least_laxity"]) == 2
     message = capsys.readouterr().err
-    assert "some of those that can decide on this problem (random, greedy" in message
+    assert "heuristics that support this problem (random, greedy" in message
     assert "got 'least_laxity'" in message
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "gredy"]) == 2
     assert "Did you mean 'greedy'?" in capsys.readouterr().err

@@ -15,7 +15,7 @@ from camac_dra.coordination.agreement.protocols import ProtocolAgreement, agreem
 from camac_dra.coordination.conflict_resolver import Conflict, ConflictResolver
 from camac_dra.coordination.scheduler import Scheduler
 from camac_dra.environment.adapters.dicts import Environment
-from camac_dra.environment.agreement import AgreementContext, in_fair_shares
+from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ProtocolError, check_kind, check_list, check_one_of
@@ -236,8 +236,7 @@ class Protocol:
         """Return the agreed requests (N, R)."""
         core = env.core
         state = env.core.state
-        queues = in_fair_shares(state.offer.most, core.constraints.fair_share)  # (1, N, R)
-        context = AgreementContext(state.capacity, core.constraints.groups, state.weights, queues)
+        context = AgreementContext.build(core.constraints, state.capacity, state.weights, state.offer.most)
         return self._agreement(intended[None], context)[0]
 
 

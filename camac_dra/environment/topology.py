@@ -16,7 +16,7 @@ import numpy as np
 from camac_dra.environment.diameter import diameter
 from camac_dra.utils.errors import TopologyError, check_one_of, did_you_mean
 from camac_dra.utils.schema.topology import TopologyKind, TopologyOptions
-from camac_dra.utils.shipping import local_copy
+from camac_dra.utils.shipped_data import local_copy
 
 _KINDS: tuple[str, ...] = get_args(TopologyKind)
 _MAX_EDGES = 2_000_000  # about half a gigabyte; a larger graph is probably a mistake

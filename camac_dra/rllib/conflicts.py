@@ -30,7 +30,7 @@ class ConflictResolution(RLlibCallback):
         """Settle conflicts by ``strategy`` in all env runners, those that evaluate included.
 
         It is one of `camac_dra.environment.allocation.STRATEGIES`, or a function of the user's own or its
-        dotted path, see `OwnMechanism`; None: as the environment is configured.
+        dotted path, see `CustomMechanism`; None: as the environment is configured.
 
         Raises:
             AllocationError, ConfigurationError: there is no such strategy.

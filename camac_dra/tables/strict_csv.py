@@ -19,7 +19,7 @@ import pandas as pd
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import TraceError, case_twins, check_one_of, did_you_mean
 from camac_dra.utils.schema.base import BUILTIN, shown
-from camac_dra.utils.shipping import local_copy
+from camac_dra.utils.shipped_data import local_copy
 from camac_dra.utils.tabular import decimals
 from camac_dra.utils.tabular.header import Header, data_above, folded, header_with
 from camac_dra.utils.tabular.limits import MOST_BYTES

@@ -36,7 +36,7 @@ from camac_dra.training.runs.run_directory import (
     has_only_startup_files,
     run_of,
 )
-from camac_dra.training.trainers import TrainingAlgorithm, make_algorithm, other_processes
+from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm, other_processes
 from camac_dra.training.training_loop import Status, TrainingLoop, seed_global_generators
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session

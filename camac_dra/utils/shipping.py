@@ -19,7 +19,7 @@ from typing import Any
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipped_data import DATA, shipped_name
-from camac_dra.utils.shipped_data import local_copy as local_copy
+
 
 MOST_BYTES = 90 * 2**20  # of data files; they pass through the memory of Ray's head
 

@@ -87,7 +87,7 @@ def test_a_real_plant_has_no_episodes_and_keeps_no_log(tmp_path: Path) -> None:
         assert plant.step().episodes == []
         assert plant.observe().observations[0, PARTIAL_PER_RESOURCE + OVER] == 0.5
     assert plant.env.state.time == 10
-    assert plant.env._log.saved()["calls"] == {}
+    assert plant.env._log.to_dict()["calls"] == {}
     with pytest.raises(ActionError, match="get_state: an endless"):
         plant.env.get_state()
 

@@ -512,7 +512,7 @@ def test_out_of_range_arguments_are_rejected(make_bus: MakeBus) -> None:
         bus.receive_envelopes("a", 0)
     with pytest.raises(BusArgumentError, match=r"version: .* got -1"):
         bus.publish("a", "t", {}, version=-1)
-    with pytest.raises(BusArgumentError, match=r"agent_id: must be text that is not empty, got ''"):
+    with pytest.raises(BusArgumentError, match=r"agent_id: must be a non-empty string, got ''"):
         bus.register("")
     with pytest.raises(BusArgumentError, match=r"acknowledge: must be 'auto' or 'manual', got 'never'"):
         bus.register("d", acknowledge="never")  # type: ignore[arg-type]

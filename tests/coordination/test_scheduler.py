@@ -89,7 +89,7 @@ def test_priority_order_is_descending_and_stable():
         (lambda: Scheduler("random", slots="2"), "slots must be a whole number .* got '2'"),
         (lambda: Scheduler("random", seed=-1), "seed must be a whole number of at least 0, .* got -1"),
         (lambda: Scheduler().schedule("abc"), "agents must be a list of agents' ids, got 'abc'"),
-        (lambda: Scheduler().schedule([["a"]]), "an agent's id must be text that is not empty, got"),
+        (lambda: Scheduler().schedule([["a"]]), "an agent's id must be a non-empty string, got"),
         (
             lambda: Scheduler("priority").schedule(ABC, priorities={"a": "high"}),
             "priority of 'a' must be a number, got 'high'",

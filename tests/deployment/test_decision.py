@@ -90,7 +90,7 @@ def test_who_was_shown_something_not_finite_gets_the_fair_share_and_nobody_else_
 def test_amounts_of_a_plant_that_are_not_finite_are_refused(name: str) -> None:
     amounts = getattr(state(), name).copy()
     amounts[0] = np.nan
-    with pytest.raises(PlantError, match=f"observed {name} must be zero or more, and no NaN, got nan at"):
+    with pytest.raises(PlantError, match=f"observed {name} must be non-negative and not NaN, got nan at"):
         replace(state(), **{name: amounts})
 
 

@@ -153,11 +153,14 @@ def test_patience_durations_are_converted_to_trace_steps(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"patience": "12h"}, "patience: must be in steps, since nobody knows how long a step is, got '12h'"),
+        (
+            {"patience": "12h"},
+            "patience: must be in steps, because the length of a step is unknown, got '12h'",
+        ),
         ({"patience": "soon"}, "patience.*must be a time such as 30min, 12h or 2d, or steps, got 'soon'"),
         (
             {"patience": {"agent_0": 3}},
-            "patience: must be one for all, or have each agent by its name, not so",
+            "patience: must be one value or list exactly the agents' names, got a mismatch at",
         ),
         (
             {"patience": 3, "dynamics": {"kind": "iot"}},

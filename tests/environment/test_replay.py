@@ -344,7 +344,7 @@ def test_a_trace_alone_is_free_and_counts_its_agents_alike(demand: str) -> None:
     said = stakes(env.config)
     assert said is not None
     assert said.startswith(
-        "In this trace a unit costs 0, and all agents count the same. Evaluation plays the same"
+        "In this trace a unit costs 0, and all agents count the same. Evaluation uses the same"
     )
     greedy = compare([HEURISTICS["greedy"]()], config, 2, 0).rows["greedy"]
     assert greedy.share_of_oracle is not None

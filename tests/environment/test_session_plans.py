@@ -134,7 +134,7 @@ def test_choices_are_read_the_same_for_a_subset_of_agents(tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("changes", [{"action_size": 3}, {"action_type": "continuous"}])
 def test_number_of_choices_must_equal_action_size(tmp_path: Path, changes: dict[str, Any]) -> None:
-    with pytest.raises(ConfigurationError, match=r"plan\.choices: must be as many as action_size"):
+    with pytest.raises(ConfigurationError, match=r"plan\.choices: must have action_size entries"):
         validated({"environment": choice_problem(tmp_path) | changes})
 
 

@@ -343,13 +343,13 @@ def test_zones_do_not_matter_only_instants_do(tmp_path: Path) -> None:
         ]
         assert table.first.tolist() == [20, 8]
         assert table.last.tolist() == [22, 10]
-    with pytest.raises(TraceError, match="line 3: arrival must have an offset from UTC, as others have"):
+    with pytest.raises(TraceError, match="line 3: arrival must have an offset from UTC, like the other rows"):
         clock_change(tmp_path, [*other, naive[0]][1:], timezone=CALIFORNIA)
 
 
 def test_a_local_time_that_clocks_skip_is_refused(tmp_path: Path) -> None:
     rows = ["a,2019-03-10T01:00:00,2019-03-10T02:30:00,1"]
-    message = rf"clocks\.csv, line 2: departure must be a time that {CALIFORNIA} has once"
+    message = rf"clocks\.csv, line 2: departure must occur exactly once in {CALIFORNIA}"
     with pytest.raises(TraceError, match=message):
         clock_change(tmp_path, rows, timezone=CALIFORNIA)
 

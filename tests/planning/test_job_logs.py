@@ -242,7 +242,7 @@ def test_a_very_short_patience_is_exact_for_jobs_and_rough_for_pausable_work(tmp
     plan = make_plan(write(tmp_path, random_log()), patience="10s")
     assert plan.case.step_seconds == 900
     assert set(plan.case.jobs["gpus"].deadline.round(6)) == {10.0}
-    assert "the figures for pausable work are rough" in said(plan)
+    assert "so results for pausable work are rough" in said(plan)
 
 
 def test_init_does_not_stretch_a_patience_to_a_step(tmp_path, capsys):

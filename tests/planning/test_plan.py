@@ -277,7 +277,7 @@ def test_the_commands_to_try_a_pool_run_whatever_its_name(
         (
             {"maps": 8, "search": 8},
             ["--quotas", "has"],
-            "--quotas is no file, and must be one of .* got .has.",
+            "--quotas is not a file, so it must be one of .* got .has.",
         ),
     ],
 )

@@ -255,7 +255,7 @@ def test_quotas_are_merged_with_the_steps(tmp_path):
 
 
 def test_steps_of_an_unknown_unit_are_not_merged_by_guess(tmp_path):
-    with pytest.raises(TraceError, match="must know how to merge steps of 'demand'"):
+    with pytest.raises(TraceError, match="cannot merge steps of 'demand'"):
         make_plan(by_turns(tmp_path, "demand", "D"), step="2d")
 
 

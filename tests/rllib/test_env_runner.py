@@ -255,7 +255,7 @@ def test_only_networks_of_the_project_scale_what_they_see() -> None:
 def test_a_resolver_that_grants_too_much_is_refused(name: str) -> None:
     kind = ArrayEnvRunner if name == "PPOArrays" else MultiAgentEnvRunner
     with pytest.raises(
-        ConfigurationError, match=r"environment\.mechanism: .* must grant at most what there is"
+        ConfigurationError, match=r"environment\.mechanism: .* must grant at most the capacity"
     ):
         kind(config=small(name, strategy=lambda requests, *_: requests))
 

@@ -13,7 +13,7 @@ import ray
 import torch
 
 from camac_dra.rllib.strict import EnvRunnersDownError
-from camac_dra.training.trainers import make_algorithm
+from camac_dra.training.algorithm import make_algorithm
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ClusterError, ConfigurationError, TrainingDivergedError
 from tests.rllib.small import Wide
@@ -149,7 +149,7 @@ def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
         assert trainer.train() == {}
         assert trainer.get_training_state()["counters"] == counters
         monkeypatch.setattr("camac_dra.training.rollout.outage.MIN_WAIT_SECONDS", 0.0)
-        with pytest.raises(ClusterError, match="nothing from any of 1"):
+        with pytest.raises(ClusterError, match="none of the 1 processes responded"):
             trainer.train()
 
 

@@ -500,7 +500,7 @@ def test_generated_configuration_replays_the_trace(
     [
         (["demand.csv", "--output", "demand.json"], "--output: must end in .yaml, got 'demand.json'"),
         (["demand.csv", "--output", f"{'n' * 300}.yaml"], "cannot be written: File name too long"),
-        (["/dev/null"], "/dev/null: must be a readable file, got: it is no ordinary file"),  # /dev/zero
+        (["/dev/null"], "/dev/null: must be a readable file, got: it is not a regular file"),  # /dev/zero
         (["demand.csv"], "demand.yaml: cannot be written, the disk is full"),
     ],
 )

@@ -56,7 +56,7 @@ def learner_of(
 
 def algorithm_factory() -> Iterator[Make]:
     """Yield a function that builds algorithms, and stop them all afterwards."""
-    made: list[ArrayAlgorithm] = []
+    built: list[ArrayAlgorithm] = []
 
     def build(
         environment: dict[str, Any] | None = None,
@@ -66,11 +66,11 @@ def algorithm_factory() -> Iterator[Make]:
     ) -> ArrayAlgorithm:
         options = {**KINDS.get(kind, {}), **(environment or {})}
         config = config_of(kind, **settings)
-        made.append(build_algorithm(config, partial(factory, **options)))
-        return made[-1]
+        built.append(build_algorithm(config, partial(factory, **options)))
+        return built[-1]
 
     yield build
-    for algorithm in made:
+    for algorithm in built:
         algorithm.stop()
 
 

@@ -299,13 +299,13 @@ def test_dqn_solves_cart_pole(make: Make) -> None:
     assert best >= 195
 
 
-def mean_length(algorithm: Any, copies: int = 20) -> float:
+def mean_length(algorithm: Any, num_envs: int = 20) -> float:
     """Return the mean length of episodes of the greedy policy."""
-    env = CartPoles(copies, 12345)
+    env = CartPoles(num_envs, 12345)
     policy = algorithm.joint_policy()
     observations = env.reset()
-    lengths = np.zeros(copies)
-    over = np.zeros(copies, bool)
+    lengths = np.zeros(num_envs)
+    over = np.zeros(num_envs, bool)
     for _ in range(200):
         result = env.step(policy.actions(observations))
         lengths += ~over

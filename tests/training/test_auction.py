@@ -69,8 +69,8 @@ def test_trained_bids_increase_with_the_prize_value() -> None:
     for _ in range(10):
         algorithm.train()
     after = evaluate(algorithm.joint_policy(), config, 200, 7).episodes["reward"].mean()
-    seen = torch.tensor([[value, 1.0] for value in (0.1, 0.5, 0.9)])
-    bids = algorithm.learner.policies["shared"].eval()(seen)[0]
+    inputs = torch.tensor([[value, 1.0] for value in (0.1, 0.5, 0.9)])
+    bids = algorithm.learner.policies["shared"].eval()(inputs)[0]
     algorithm.stop()
     assert (bids.diff() > 0.0).all()
     assert after > 1.2 * before
@@ -84,9 +84,9 @@ def test_winner_pays_the_second_price() -> None:
     paid = learner._payments(fragment)
     pairs = learner._sample_pairs(fragment)
     policy = learner.policies["shared"]
-    seen = torch.from_numpy(fragment.observations[:-1])
+    inputs = torch.from_numpy(fragment.observations[:-1])
     with torch.no_grad():
-        win_value = policy(seen.flatten(0, 2))[0].unflatten(0, seen.shape[:3]).numpy()
+        win_value = policy(inputs.flatten(0, 2))[0].unflatten(0, inputs.shape[:3]).numpy()
     free = fragment.observations[:-1, ..., 1] > 0.0
     won = fragment.rewards > 0.0
     for t in range(AGENTS - 1):  # the last one wins without a rival
@@ -121,9 +121,9 @@ def test_very_high_bids_do_not_saturate() -> None:
     with torch.no_grad():
         policy.actors[0].output.bias.fill_(3.0)  # type: ignore[union-attr]
         policy.actors[0].output.weight.mul_(100.0)  # type: ignore[union-attr]
-    seen = np.random.default_rng(0).random((1, 50, 2), np.float32)
+    inputs = np.random.default_rng(0).random((1, 50, 2), np.float32)
     policy.team = None
-    bids = policy.actions(seen)[0, :, 0]
+    bids = policy.actions(inputs)[0, :, 0]
     assert len(np.unique(bids)) == 50
     assert 0.0 < bids.min() < bids.max() < 1.0
 

@@ -232,7 +232,7 @@ def test_a_full_disk_leaves_the_last_good_checkpoint(tmp_path: Path) -> None:
     ("code", "message"),
     [
         (errno.ENOSPC, "the disk is full"),
-        (errno.EACCES, "permission is missing"),
+        (errno.EACCES, "permission was denied"),
         (errno.EIO, "Input/output"),
     ],
 )

@@ -246,7 +246,7 @@ def test_reward_that_fails_on_a_zero_grant_causes_only_a_warning(
     prove(config)
     [warning] = [record.getMessage() for record in caplog.records]
     assert re.search(f"environment.reward_fn: {pattern}", warning)
-    assert "training ends where an agent is granted nothing" in warning
+    assert "training will stop if an agent is granted nothing" in warning
     env = VectorEnvironment(config.environment, 1)
     env.reset()
     zeros = r"with the allocation \[0\.0, 0\.0\]"

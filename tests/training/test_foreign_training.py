@@ -451,7 +451,9 @@ def test_unrestorable_episodes_restart_with_a_warning(
     with caplog.at_level(logging.WARNING):
         status, _ = resume(stopped)
     assert status is Status.COMPLETE
-    assert "Running episodes begin anew: the environment must do the same under the same seed" in caplog.text
+    assert (
+        "Restarting the running episodes: the environment must do the same under the same seed" in caplog.text
+    )
 
 
 def test_a_policy_is_loaded_without_importing_the_environment(

@@ -191,7 +191,7 @@ def test_bid_actions_require_the_market_model() -> None:
 
 
 def test_leontief_coupling_is_rejected() -> None:
-    with pytest.raises(ConfigurationError, match="coupling: must be 'additive' where agents trade"):
+    with pytest.raises(ConfigurationError, match="coupling: must be 'additive' when agents trade"):
         problem(coupling="leontief")
 
 

@@ -145,7 +145,7 @@ def test_a_problem_without_weights_to_vary_has_no_trade_offs(root: Path, tmp_pat
 def test_evaluation_refuses_a_preference_that_nobody_sees(root: Path) -> None:
     from camac_dra.models.heuristics import HEURISTICS
 
-    with pytest.raises(ConfigurationError, match=r"preference: acts only with"):
+    with pytest.raises(ConfigurationError, match=r"preference: requires environment"):
         evaluate(HEURISTICS["greedy"](), {}, 1, 0, preference=WEIGHTS[0])
 
 

@@ -97,5 +97,5 @@ def test_resume_without_a_saved_replay_buffer_warns(root: Path, tmp_path: Path) 
     newest = sorted((path / "checkpoints").iterdir())[-1]
     assert read_checkpoint(newest).state["algorithm"]["memory"] is None
     with Experiment.resume(path, {}, SessionOptions(display=display)) as experiment:
-        assert any("replay begins empty (training.checkpoint_replay: true" in text for text in display.said)
+        assert any("starts empty. Set training.checkpoint_replay: true" in text for text in display.said)
         assert experiment.train() is Status.COMPLETE

@@ -211,10 +211,10 @@ def test_remote_samples_reach_the_replay_buffer(ray_cluster: Any) -> None:
 
 
 class Broken(ToyVectorEnvironment):
-    def __init__(self, copies: int, seed: int) -> None:
-        if copies > 1:
+    def __init__(self, num_envs: int, seed: int) -> None:
+        if num_envs > 1:
             raise OSError("no licence here")
-        super().__init__(copies, seed)
+        super().__init__(num_envs, seed)
 
 
 @pytest.mark.ray

@@ -35,8 +35,14 @@ def network_of(slacks: int, *costs: float) -> SlackNetwork:
 
 def make_columns(tariffs: list[float], patience: int = 3, **others: Any) -> torch.Tensor:
     columns = torch.zeros(len(tariffs), NUM_COLUMNS)
-    given = {"TARIFF": tariffs, "PRICE_KNOWN": 1.0, "LATE_COST": 10.0, "PATIENCE": patience, **others}
-    for name, values in given.items():
+    values_by_column = {
+        "TARIFF": tariffs,
+        "PRICE_KNOWN": 1.0,
+        "LATE_COST": 10.0,
+        "PATIENCE": patience,
+        **others,
+    }
+    for name, values in values_by_column.items():
         columns[:, Column[name]] = torch.tensor(values)
     return columns
 
@@ -80,17 +86,17 @@ def test_no_work_waits_for_an_unknown_price() -> None:
 def test_hindsight_follows_the_bids_through_the_prices() -> None:
     """With a slack of 1 work runs below 4, with a slack of 2 below 2. The prices are 3, 5, 3, 12 and 1."""
     observed = make_columns([3.0, 4.0, 3.0, 12.0, 1.0, 0.0], PREMIUM=[0.0, 0.0, 1.0, 0.0, 0.0, 0.0])
-    found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
-    assert found.known[0, 0].tolist() == [True, True, True, True, False]
-    assert found.targets[0, 0, :4, 0].tolist() == pytest.approx([5.0, 3.0, 10.0, 1.0])  # late costs 10
-    assert found.targets[0, 0, :4, 1].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0])
-    assert found.costs[0, 0].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0, 1.0])
+    replay = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
+    assert replay.known[0, 0].tolist() == [True, True, True, True, False]
+    assert replay.targets[0, 0, :4, 0].tolist() == pytest.approx([5.0, 3.0, 10.0, 1.0])  # late costs 10
+    assert replay.targets[0, 0, :4, 1].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0])
+    assert replay.costs[0, 0].tolist() == pytest.approx([3.0, 3.0, 1.0, 1.0, 1.0])
 
 
 def test_holding_costs_add_up() -> None:
     observed = make_columns([5.0, 5.0, 1.0, 0.0], HOLDING_COST=0.25)
-    found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
-    assert found.targets[0, 0, 0].tolist() == pytest.approx([5.25, 1.5])
+    replay = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
+    assert replay.targets[0, 0, 0].tolist() == pytest.approx([5.25, 1.5])
 
 
 @pytest.mark.parametrize("fault", [{"TARIFF": np.nan}, {"TARIFF": -1e6}, {"PRICE_KNOWN": 0.0}])
@@ -98,9 +104,9 @@ def test_targets_do_not_use_faulty_steps(fault: dict[str, float]) -> None:
     observed = make_columns([5.0, 5.0, 1.0, 5.0, 5.0, 5.0])
     for name, value in fault.items():
         observed[2, Column[name]] = value
-    found = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
-    assert found.known[0, 0].tolist() == [True, False, False, True, False]
-    assert found.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # estimated beyond the fault
+    replay = compute_hindsight(network_of(3, 4.0, 2.0), ObservationHistory.of(observed[None, None]))
+    assert replay.known[0, 0].tolist() == [True, False, False, True, False]
+    assert replay.targets[0, 0, 0].tolist() == pytest.approx([5.0, 4.0])  # estimated beyond the fault
 
 
 def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
@@ -109,8 +115,8 @@ def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
     assert len(network.knots) <= 16
     tariffs = [3.0] * 300
     tariffs[100] = 1.0
-    found = compute_hindsight(network, ObservationHistory.of(make_columns(tariffs, 200)[None, None]))
-    assert found.targets[0, 0, 0].tolist() == pytest.approx(np.where(network.knots >= 100, 1.0, 3.0))
+    replay = compute_hindsight(network, ObservationHistory.of(make_columns(tariffs, 200)[None, None]))
+    assert replay.targets[0, 0, 0].tolist() == pytest.approx(np.where(network.knots >= 100, 1.0, 3.0))
 
 
 def test_training_finds_the_cheap_hours(tmp_path: Path) -> None:

@@ -114,7 +114,7 @@ def test_run_restarts_after_an_interrupted_first_upload(train, tmp_path):
         (["--storage", "file:///runs?sv=1&sig=sec/ret"], "--storage: must not contain keys"),
         (["--storage", "file:///proc/runs"], "cannot be written"),
         (["--storage", "kept", "--training.name", "../out"], "training.name: must be the name of a folder"),
-        (["--storage", "kept", "--training.output_dir", "other"], "give one of them"),
+        (["--storage", "kept", "--training.output_dir", "other"], "Pass only one of them"),
     ],
 )
 def test_invalid_storage_is_rejected_and_creates_no_files(train, tmp_path, words, message):

@@ -274,8 +274,8 @@ def test_training_and_evaluation_report_rewards_on_the_same_scale(settings: dict
     results = trainer.train(4)
     assert results["episode_rewards"] == pytest.approx(results["efficiency"])
     assert results["credited_rewards"] != pytest.approx(results["efficiency"])
-    told = trainer.evaluate(4)
-    assert told["avg_reward"] == pytest.approx(told["efficiency"])
+    evaluated = trainer.evaluate(4)
+    assert evaluated["avg_reward"] == pytest.approx(evaluated["efficiency"])
 
 
 @pytest.mark.parametrize("kind", MODELS)

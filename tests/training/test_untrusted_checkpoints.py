@@ -142,7 +142,7 @@ def test_code_of_a_model_may_be_named_again_but_not_replaced(
     checkpoint = with_settings(run, **ATTACKS["model.type"])
     evaluate = commands(checkpoint)[1]
     assert main([*evaluate, "--model.type", "some.other.Network"]) == 2
-    assert "--model.type: is of the training that made the checkpoint" in capsys.readouterr().err
+    assert "--model.type: is a training setting and has no effect" in capsys.readouterr().err
     assert not (run.parent / "ran").exists()
     assert main([*evaluate, "--model.type", f"{MODULE}.Network"]) == 2
     assert "module 'somebodys_code' has no attribute 'Network'" in capsys.readouterr().err  # it was tried
@@ -245,9 +245,9 @@ def test_files_that_never_end_are_not_read(run: Path) -> None:
         read_checkpoint(checkpoint)
     (checkpoint / MANIFEST).unlink()
     (checkpoint / MANIFEST).symlink_to("/dev/zero")
-    with pytest.raises(CheckpointError, match=r"manifest.json: cannot be read: it is no ordinary file"):
+    with pytest.raises(CheckpointError, match=r"manifest.json: cannot be read: it is not a regular file"):
         read_checkpoint(checkpoint)
     (checkpoint / MANIFEST).unlink()
     os.mkfifo(checkpoint / MANIFEST)
-    with pytest.raises(CheckpointError, match=r"manifest.json: cannot be read: it is no ordinary file"):
+    with pytest.raises(CheckpointError, match=r"manifest.json: cannot be read: it is not a regular file"):
         read_checkpoint(checkpoint)

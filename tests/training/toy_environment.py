@@ -172,8 +172,10 @@ class ToyMultiAgentEnv(MultiAgentEnv):
         self.observation_spaces = dict.fromkeys(self.agents, self.core.single_observation_space)
         self.action_spaces = dict.fromkeys(self.agents, self.core.single_action_space)
 
-    def _by_agent(self, observations: np.ndarray, who: np.ndarray) -> dict[str, np.ndarray]:
-        return {a: o for a, o, there in zip(self.possible_agents, observations, who, strict=True) if there}
+    def _by_agent(self, observations: np.ndarray, included: np.ndarray) -> dict[str, np.ndarray]:
+        return {
+            a: o for a, o, there in zip(self.possible_agents, observations, included, strict=True) if there
+        }
 
     def reset(self, *, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
         observations = self.core.reset()

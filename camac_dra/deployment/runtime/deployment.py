@@ -30,7 +30,7 @@ from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, En
 from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, note
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
-from camac_dra.environment.agreement import AgreementContext, in_fair_shares
+from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation.market import PRICES, cleared
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import show_paid
@@ -393,8 +393,7 @@ class Deployment:
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
         if self._prices is None:
-            queues = in_fair_shares(state.askable, constraints.fair_share)[None]
-            context = AgreementContext(capacity, constraints.groups, state.weights[None], queues)
+            context = AgreementContext.build(constraints, capacity, state.weights[None], state.askable[None])
             return self._objective(requests[None], context)[0]
         taken, self._paid = cleared(requests[None], capacity, constraints.groups)
         return taken[0]

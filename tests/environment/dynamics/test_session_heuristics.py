@@ -248,7 +248,7 @@ def test_rolling_plan_is_the_optimum_where_nothing_is_unknown(tmp_path: Path, gr
 def test_other_dynamics_are_refused(policy: Heuristic) -> None:
     env = VectorEnvironment({"num_agents": 2, "num_resources": 1, "resource_limits": {"power": 3.0}})
     env.reset()
-    with pytest.raises(ConfigurationError, match=rf"{policy.name}: knows nothing of .* 'synthetic'"):
+    with pytest.raises(ConfigurationError, match=rf"{policy.name}: does not support .* 'synthetic'"):
         policy.begin(env)
         policy.requests(env)
 
