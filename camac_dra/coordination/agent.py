@@ -24,9 +24,9 @@ from camac_dra.utils.errors import (
     BusClosedError,
     check_array,
     check_each,
-    check_kind,
+    check_instance,
     check_one_of,
-    check_whole,
+    check_integer,
 )
 
 STATE_UPDATE = "state_update"
@@ -90,11 +90,11 @@ class Agent:
                 argument has the wrong type.
             ModelError: the model does not match the observation space or the action space.
         """
-        check_kind("env", env, Environment, AgentError)
-        check_whole("keep_messages", keep_messages, 0, AgentError)
-        check_whole("seed", seed, 0, AgentError, optional="for a random seed")
+        check_instance("env", env, Environment, AgentError)
+        check_integer("keep_messages", keep_messages, 0, AgentError)
+        check_integer("seed", seed, 0, AgentError, optional="for a random seed")
         if bus is not None:
-            check_kind("bus", bus, MessageBus, AgentError)
+            check_instance("bus", bus, MessageBus, AgentError)
         check_one_of("agent_id", agent_id, env.agent_ids, AgentError)
         if agent_id in env.agents:
             raise AgentError(

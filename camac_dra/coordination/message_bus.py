@@ -32,10 +32,10 @@ from camac_dra.utils.errors import (
     DuplicateAgentError,
     MessageDeliveryTimeout,
     UnknownAgentError,
-    check_kind,
+    check_instance,
     check_rows,
     check_text,
-    check_whole,
+    check_integer,
 )
 from camac_dra.utils.file_handler import StrPath
 
@@ -349,7 +349,7 @@ class MessageBus(OpenBus):
         Returns:
             The envelopes in order of arrival, or an empty list on timeout.
         """
-        check_whole("max_messages:", max_messages, 1, BusArgumentError, optional="for all")
+        check_integer("max_messages:", max_messages, 1, BusArgumentError, optional="for all")
         max_count = max_messages or self._settings.max_queue_size
         batch = self._receive_batch(agent_id, max_count, self._resolve_timeout(timeout))
         return [Envelope(delivery.envelope[0], agent_id, message, delivery) for delivery, message in batch]
@@ -388,7 +388,7 @@ class MessageBus(OpenBus):
             UnknownAgentError: the agent is not registered in this process.
         """
         if marks is not None:
-            marks = normalize_offsets(check_kind("marks:", marks, dict, BusArgumentError))
+            marks = normalize_offsets(check_instance("marks:", marks, dict, BusArgumentError))
         inbox = self._client.inbox(_check_name("agent_id", agent_id))
         with inbox.lock:
             inbox.confirm(marks)
@@ -407,7 +407,7 @@ class MessageBus(OpenBus):
         Raises:
             UnknownAgentError: the recipient is not registered in this process.
         """
-        check_kind("envelope:", envelope, Envelope, BusArgumentError)
+        check_instance("envelope:", envelope, Envelope, BusArgumentError)
         self._client.reject(self._client.inbox(envelope.recipient), envelope.delivery, str(reason))
 
     def marks(self, agent_id: str) -> dict[str, Any]:
@@ -462,7 +462,7 @@ class MessageBus(OpenBus):
         """
         _check_name("sender_id", sender_id)
         _check_name("topic", topic)
-        check_whole("version:", version, 0, BusArgumentError, optional="for the next version")
+        check_integer("version:", version, 0, BusArgumentError, optional="for the next version")
         self._client.check_open()
         self._client.publish(sender_id, topic, encode(message, self._portable), version)
 
@@ -488,7 +488,7 @@ class MessageBus(OpenBus):
             (_check_name("sender_id", sender), _check_name("topic", topic))
             for sender, topic in check_rows("keys:", keys, ("sender", "topic"), BusArgumentError)
         ]
-        check_whole("at_least:", at_least, 0, BusArgumentError, optional="for any version")
+        check_integer("at_least:", at_least, 0, BusArgumentError, optional="for any version")
         seconds = check_seconds("timeout", timeout)
         self._client.check_open()
         local_topics = self._client.topics

@@ -18,7 +18,7 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.utils.config.validation import validated
-from camac_dra.utils.errors import ProtocolError, check_kind, check_list, check_one_of
+from camac_dra.utils.errors import ProtocolError, check_instance, check_list, check_one_of
 from camac_dra.utils.schema import CoordinationConfig
 
 Strategy = Literal["centralized", "distributed_consensus", "gossip"]
@@ -81,10 +81,10 @@ class Protocol:
         self.strategy: Strategy = check_one_of("strategy", strategy, STRATEGIES, ProtocolError)
         settings = {"protocol": strategy, "objective": objective, "message_timeout": timeout}
         self._settings: CoordinationConfig = validated({"coordination": settings}).coordination
-        self.resolver = check_kind(
+        self.resolver = check_instance(
             "resolver", resolver or ConflictResolver(), ConflictResolver, ProtocolError
         )
-        self.scheduler = check_kind("scheduler", scheduler or Scheduler(), Scheduler, ProtocolError)
+        self.scheduler = check_instance("scheduler", scheduler or Scheduler(), Scheduler, ProtocolError)
         self._team: list[Agent] = []
         self._indices: dict[str, int] = {}  # each agent's index in the environment, ascending
         self._agreement: ProtocolAgreement
@@ -242,7 +242,7 @@ class Protocol:
 
 def _check_agents(agents: Sequence[Agent]) -> list[Agent]:
     return [
-        check_kind("each of agents", agent, Agent, ProtocolError)
+        check_instance("each of agents", agent, Agent, ProtocolError)
         for agent in check_list("agents", agents, "Agent", ProtocolError)
     ]
 

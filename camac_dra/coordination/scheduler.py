@@ -10,12 +10,12 @@ import numpy as np
 
 from camac_dra.utils.errors import (
     ConfigurationError,
-    check_kind,
+    check_instance,
     check_list,
     check_number,
     check_one_of,
     check_text,
-    check_whole,
+    check_integer,
 )
 
 Order = Literal["simultaneous", "round_robin", "random", "priority"]
@@ -57,8 +57,8 @@ class Scheduler:
         if slots is not None and order == "simultaneous":
             raise ConfigurationError(f"slots must be omitted with order 'simultaneous', got {slots}")
         self.order: Order = check_one_of("order", order, ORDERS, ConfigurationError)
-        self._slots: int | None = check_whole("slots", slots, 1, ConfigurationError, optional="for all")
-        check_whole("seed", seed, 0, ConfigurationError, optional="for a random seed")
+        self._slots: int | None = check_integer("slots", slots, 1, ConfigurationError, optional="for all")
+        check_integer("seed", seed, 0, ConfigurationError, optional="for a random seed")
         self._rng = np.random.default_rng(seed)
         self._last_turn: dict[str, int] = {}  # number of each agent's last turn, for `round_robin`
         self._turns = itertools.count(1)
@@ -88,7 +88,7 @@ class Scheduler:
         elif self.order == "random":
             ready = [ready[index] for index in self._rng.permutation(len(ready))]
         else:
-            by_agent = check_kind("priorities", priorities or {}, dict, ConfigurationError)
+            by_agent = check_instance("priorities", priorities or {}, dict, ConfigurationError)
             ranks = {
                 a: check_number(f"priority of {a!r}", r, ConfigurationError) for a, r in by_agent.items()
             }

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from camac_dra.coordination.message_bus import MessageBus
-from camac_dra.utils.errors import StateSyncError, check_kind, check_text, check_whole
+from camac_dra.utils.errors import StateSyncError, check_instance, check_text, check_integer
 
 TOPIC = "shared state"
 
@@ -37,8 +37,8 @@ class StateSync:
             StateSyncError: an argument has the wrong type, or ``sync_interval`` is less than 1.
         """
         self.agent_id = check_text("agent_id", agent_id, StateSyncError)
-        self.sync_interval: int = check_whole("sync_interval", sync_interval, 1, StateSyncError)
-        self._bus = check_kind("bus", bus, MessageBus, StateSyncError)
+        self.sync_interval: int = check_integer("sync_interval", sync_interval, 1, StateSyncError)
+        self._bus = check_instance("bus", bus, MessageBus, StateSyncError)
         self._topic = check_text("topic", topic, StateSyncError)
         self._states: dict[str, dict[str, Any]] = {agent_id: {}}
 
@@ -48,7 +48,7 @@ class StateSync:
         Raises:
             StateSyncError: ``state`` is not a dict.
         """
-        self._states[self.agent_id] |= check_kind("state", state, dict, StateSyncError)
+        self._states[self.agent_id] |= check_instance("state", state, dict, StateSyncError)
 
     def get(self, agent_id: str) -> dict[str, Any] | None:
         """Return a shallow copy of an agent's last known state, or None if it is unknown."""
@@ -65,7 +65,7 @@ class StateSync:
         Raises:
             StateSyncError: ``step`` is not a non-negative integer.
         """
-        if check_whole("step", step, 0, StateSyncError) % self.sync_interval == 0:
+        if check_integer("step", step, 0, StateSyncError) % self.sync_interval == 0:
             self.share()
             self.read(others)
 

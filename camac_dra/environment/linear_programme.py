@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from camac_dra.utils.errors import OracleError
-from camac_dra.utils.time_limit import refuse_late, seconds_left
+from camac_dra.utils.time_limit import check_time_left, seconds_left
 
 
 def best_within(
@@ -33,7 +33,7 @@ def best_within(
     bounds = np.stack(np.broadcast_arrays(0.0, upper, gain)[:2], axis=1)
     options = {"presolve": presolve, "time_limit": min(max(seconds_left(), 0.0), 1e9)}
     result = linprog(-gain, matrix, limits, bounds=bounds, options=options, **kwargs)
-    refuse_late()
+    check_time_left()
     if result.x is None:
         raise OracleError(f"the linear programme must have a solution, got: {result.message}")
     return result

@@ -35,7 +35,7 @@ from camac_dra.environment.state import EnvironmentState, repeated
 from camac_dra.environment.step import Step, build_state
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_whole
+from camac_dra.utils.errors import ActionError, CheckpointError, ConfigurationError, check_integer
 from camac_dra.utils.schema.environment import OBJECTIVES, SUM_OVER_RESOURCES, EnvironmentConfig
 
 MakeDynamics = Callable[[EnvironmentConfig, Constraints, int], Dynamics]
@@ -93,7 +93,7 @@ class VectorEnvironment:
             TraceError, TopologyError: a trace or graph file is invalid.
         """
         self.config = environment_section(config)
-        seed = self.config.seed if seed is None else check_whole("seed", seed, 0, ConfigurationError)
+        seed = self.config.seed if seed is None else check_integer("seed", seed, 0, ConfigurationError)
         if num_envs < 1:
             raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
         if num_envs % alike:
@@ -203,7 +203,7 @@ class VectorEnvironment:
             ConfigurationError: the seed is negative or not an integer. The environment is left unchanged.
         """
         if seed is not None:
-            self._seed_generators(check_whole("seed", seed, 0, ConfigurationError))
+            self._seed_generators(check_integer("seed", seed, 0, ConfigurationError))
         self._begin_episodes()
         return self._observe()
 

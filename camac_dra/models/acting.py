@@ -25,7 +25,7 @@ from camac_dra.utils.errors import (
     ModelError,
     check_each,
     check_one_of,
-    check_whole,
+    check_integer,
     did_you_mean,
 )
 from camac_dra.utils.schema import Config
@@ -106,7 +106,7 @@ class JointPolicy:
 
     def seed(self, seed: int) -> None:
         """Make sampled actions reproducible. Without a seed, every process draws its own."""
-        check_whole("seed", seed, 0, ConfigurationError)
+        check_integer("seed", seed, 0, ConfigurationError)
         state = np.random.SeedSequence([seed, _ACTION_STREAM]).generate_state(1)
         self._generator = torch.Generator().manual_seed(int(state[0]))
 

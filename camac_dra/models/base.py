@@ -31,7 +31,7 @@ from torch import nn
 
 from camac_dra.models.checkpoints import TrainedPolicy, folder_of_weights, read_policy
 from camac_dra.models.files import fitting, load_weights, read_model_file, write_model_file
-from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_whole
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema.model import NETWORKS
 
@@ -46,8 +46,8 @@ class BaseModel(nn.Module, ABC):
         """``options`` are further arguments of the constructor, plain values: `get_config` returns them."""
         super().__init__()
         self._options = options
-        self.input_size = check_whole("input_size", input_size, 1, ConfigurationError)
-        self.output_size = check_whole("output_size", output_size, 1, ConfigurationError)
+        self.input_size = check_integer("input_size", input_size, 1, ConfigurationError)
+        self.output_size = check_integer("output_size", output_size, 1, ConfigurationError)
 
     @abstractmethod
     def forward(self, state: torch.Tensor) -> torch.Tensor:

@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.tanh import Tanh
-from camac_dra.utils.errors import ConfigurationError, ModelError, check_one_of, check_whole
+from camac_dra.utils.errors import ConfigurationError, ModelError, check_one_of, check_integer
 
 HIDDEN_GAIN = math.sqrt(2.0)
 POLICY_GAIN = 0.01  # first policies are nearly uniform (Andrychowicz et al. 2021)
@@ -32,7 +32,7 @@ def generator_of(seed: Seed) -> torch.Generator | None:
 
 def linear(inputs: int, outputs: int, gain: float, generator: torch.Generator | None) -> nn.Linear:
     """Return a linear layer with orthogonal weights scaled by ``gain`` (Saxe et al. 2014) and zero bias."""
-    layer = nn.Linear(inputs, check_whole("size of a layer", outputs, 1, ConfigurationError))
+    layer = nn.Linear(inputs, check_integer("size of a layer", outputs, 1, ConfigurationError))
     nn.init.orthogonal_(layer.weight, gain, generator=generator)
     nn.init.zeros_(layer.bias)
     return layer

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.models.files import arrays_of, plain
-from camac_dra.utils.errors import ConfigurationError, ExperienceError, check_whole
+from camac_dra.utils.errors import ConfigurationError, ExperienceError, check_integer
 
 COLUMNS = ("states", "actions", "rewards", "next_states", "discounts", "next_masks")
 
@@ -38,7 +38,7 @@ class ExperienceBuffer:
 
     def __init__(self, max_size: int = 100_000, *, seed: int | np.random.Generator | None = None) -> None:
         """``seed`` decides what is drawn, or is the generator itself."""
-        self.max_size = check_whole("max_size", max_size, 1, ConfigurationError)
+        self.max_size = check_integer("max_size", max_size, 1, ConfigurationError)
         self._rng = np.random.default_rng(seed)
         self.clear()
 

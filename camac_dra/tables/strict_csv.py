@@ -17,7 +17,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.utils.config.validation import say_once
-from camac_dra.utils.errors import TraceError, case_twins, check_one_of, did_you_mean
+from camac_dra.utils.errors import TraceError, find_case_duplicates, check_one_of, did_you_mean
 from camac_dra.utils.schema.base import BUILTIN, shown
 from camac_dra.utils.shipped_data import local_copy
 from camac_dra.utils.tabular import decimals
@@ -101,7 +101,7 @@ class Trace:
             return np.array([names.setdefault(name, len(names)) for name in here])[codes]
 
         codes = self._convert_column(column, convert, np.int32)
-        if twins := case_twins(names):
+        if twins := find_case_duplicates(names):
             rule = "which differ only in case but count as two"
             self.warn(f"{column} has {twins[0]!r} and {twins[1]!r}, {rule}.", codes == names[twins[1]])
         text = pd.Categorical.from_codes(codes, pd.Index(list(names), dtype=str))

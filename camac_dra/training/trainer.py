@@ -42,7 +42,7 @@ from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.config.requirements import refuse_excess, sampled, to_play, to_train
 from camac_dra.utils.config.validation import say_once
-from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_whole
+from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.progress import Display
 from camac_dra.utils.schema import Config
@@ -171,10 +171,10 @@ class Trainer:
             ConfigurationError: ``num_episodes`` or ``num_steps`` is below 1.
             TrainingDivergedError: a loss or weight is not finite. The model keeps its last finite weights.
         """
-        check_whole("num_episodes", num_episodes, 1, ConfigurationError)
+        check_integer("num_episodes", num_episodes, 1, ConfigurationError)
         length = self.config.environment.max_episode_length
         if num_steps is not None:
-            length = min(length, check_whole("num_steps", num_steps, 1, ConfigurationError))
+            length = min(length, check_integer("num_steps", num_steps, 1, ConfigurationError))
         self._warn_of_skipped_methods()
         self._sync_environment()
         self._close()
@@ -322,7 +322,7 @@ class Trainer:
             ConfigurationError: ``num_episodes`` is below 1 or needs too much memory, or the model does not
                 support ``action_mode``.
         """
-        check_whole("num_episodes", num_episodes, 1, ConfigurationError)
+        check_integer("num_episodes", num_episodes, 1, ConfigurationError)
         self._check_scalers_unchanged()
         to_play(self.config, num_episodes).refuse_excess(f"num_episodes {num_episodes}")
         seed = self.config.training.evaluation_seed

@@ -167,7 +167,7 @@ def did_you_mean(name: str, known: Iterable[str]) -> str:
     return f" Did you mean {names[near[0]]!r}?" if near else ""
 
 
-def case_twins(names: Iterable[str]) -> tuple[str, str] | None:
+def find_case_duplicates(names: Iterable[str]) -> tuple[str, str] | None:
     """Return the first two names that differ only in case; None if there are none."""
     seen: dict[str, str] = {}
     for name in names:
@@ -176,7 +176,7 @@ def case_twins(names: Iterable[str]) -> tuple[str, str] | None:
     return None
 
 
-def some_names(names: Iterable[str]) -> str:
+def format_some_names(names: Iterable[str]) -> str:
     """Format the first few names for a message, followed by a count of the rest."""
     listed = [repr(str(name)) for name in names]
     others = len(listed) - _MAX_WARNING_NAMES
@@ -202,7 +202,7 @@ def check_one_of(name: str, value: Any, known: Iterable[str], error: type[Except
     raise error(f"{name} must be one of {choice}, got {value!r}.{did_you_mean(str(value), names)}")
 
 
-def check_whole(
+def check_integer(
     name: str, value: Any, least: int, error: type[Exception], *, optional: str | None = None
 ) -> Any:
     """Check that ``value`` is an integer of at least ``least``, and return it.
@@ -247,7 +247,7 @@ def check_each(name: str, values: np.ndarray, fits: np.ndarray, rule: str, error
         raise error(f"{name} must be {rule}, got {values[position]} at {list(position)}")
 
 
-def check_kind(name: str, value: Any, kind: type[_T], error: type[Exception]) -> _T:
+def check_instance(name: str, value: Any, kind: type[_T], error: type[Exception]) -> _T:
     """Check that ``value`` is an instance of ``kind``, and return it."""
     if isinstance(value, kind):
         return value

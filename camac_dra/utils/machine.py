@@ -25,7 +25,7 @@ OWN_CGROUPS = Path("/proc/self/cgroup")  # lines of ID:CONTROLLERS:PATH; version
 MMAP_THRESHOLD = -3  # glibc's names for mallopt are not exported
 TRIM_THRESHOLD = -1
 MAX_POOLED_BYTES = 32 * 2**20  # larger arrays are still returned to the system immediately
-LARGEST_KEPT = 512 * 2**20  # maximum bytes of freed memory that a process retains
+MAX_RETAINED_BYTES = 512 * 2**20  # maximum bytes of freed memory that a process retains
 
 
 def available_cores() -> int:
@@ -76,7 +76,7 @@ def keep_freed_memory() -> None:
     with suppress(OSError, AttributeError):
         mallopt = ctypes.CDLL("libc.so.6").mallopt
         mallopt(MMAP_THRESHOLD, MAX_POOLED_BYTES)
-        mallopt(TRIM_THRESHOLD, LARGEST_KEPT)
+        mallopt(TRIM_THRESHOLD, MAX_RETAINED_BYTES)
 
 
 def provenance() -> dict[str, Any]:

@@ -39,7 +39,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
     handled = [each for each in numbers if each not in HANGUP or signal.getsignal(each) is not signal.SIG_IGN]
     _received_by_block[receive] = received
     try:
-        with keeping_handlers(handled):
+        with preserve_handlers(handled):
             for number in handled:
                 signal.signal(number, receive)
             yield received
@@ -48,7 +48,7 @@ def handling(numbers: Iterable[int], handler: Callable[[int], None]) -> Iterator
 
 
 @contextmanager
-def keeping_handlers(numbers: Iterable[int]) -> Iterator[None]:
+def preserve_handlers(numbers: Iterable[int]) -> Iterator[None]:
     """Restore the current handlers of these signals after the block."""
     with ExitStack() as stack:
         for number in numbers if _in_main_thread() else ():

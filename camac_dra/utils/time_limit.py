@@ -1,6 +1,6 @@
 """Cooperative, nestable time limits: ``with time_limit(20.0): ...``.
 
-Long-running code polls `seconds_left` and returns a partial result, or calls `refuse_late` to abort.
+Long-running code polls `seconds_left` and returns a partial result, or calls `check_time_left` to abort.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ def seconds_left() -> float:
     return math.inf if limit is None else limit.left()
 
 
-def refuse_late(needed: float = 0.0) -> None:
+def check_time_left(needed: float = 0.0) -> None:
     """Raise `OutOfTimeError` if the deadline has passed or fewer than ``needed`` seconds remain."""
     left = seconds_left()
     if left < 0.0:
@@ -72,7 +72,7 @@ def duration(seconds: float) -> str:
     return f"{math.ceil(seconds)} s"
 
 
-class Pace:
+class StepBudget:
     """Shares the current time limit among similar steps, and aborts early if they will not all fit."""
 
     def __init__(self, steps: int) -> None:
@@ -89,8 +89,8 @@ class Pace:
         """
         with time_limit(MAX_STEP_OVERRUN * seconds_left() / (self._steps - self._done)):
             yield
-            refuse_late()
+            check_time_left()
         self._done += 1
         if self._done >= WARMUP_FRACTION * self._steps:
             elapsed = time.monotonic() - self._start_time
-            refuse_late(elapsed / self._done * (self._steps - self._done))
+            check_time_left(elapsed / self._done * (self._steps - self._done))

@@ -19,7 +19,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
+from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
 
 AGENTS = 2
 
@@ -84,7 +84,7 @@ class FixedLengthEnvironment:
     def reset(self, seed: int | None = None) -> np.ndarray:
         """Begin new episodes in all copies and return observations (B, N, *shape) float32."""
         if seed is not None:
-            self.rng = np.random.default_rng(check_whole("seed", seed, 0, ConfigurationError))
+            self.rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
         self._begin()
         return self._observe()
 

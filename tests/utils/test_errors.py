@@ -8,12 +8,12 @@ import pytest
 
 from camac_dra.utils.errors import (
     ProtocolError,
-    check_kind,
+    check_instance,
     check_list,
     check_number,
     check_rows,
     check_text,
-    check_whole,
+    check_integer,
 )
 
 NAN = float("nan")
@@ -24,19 +24,19 @@ NAN = float("nan")
     [
         (lambda e: check_text("name", "", e), "name must be a non-empty string, got ''"),
         (lambda e: check_text("name", 3, e), "name must be a non-empty string, got 3"),
-        (lambda e: check_whole("n", 0, 1, e), "n must be a whole number of at least 1, got 0"),
-        (lambda e: check_whole("n", True, 1, e), "n must be a whole number of at least 1, got True"),
-        (lambda e: check_whole("n", None, 1, e), "n must be a whole number of at least 1, got None"),
+        (lambda e: check_integer("n", 0, 1, e), "n must be a whole number of at least 1, got 0"),
+        (lambda e: check_integer("n", True, 1, e), "n must be a whole number of at least 1, got True"),
+        (lambda e: check_integer("n", None, 1, e), "n must be a whole number of at least 1, got None"),
         (
-            lambda e: check_whole("n", "3", 1, e, optional="for all"),
+            lambda e: check_integer("n", "3", 1, e, optional="for all"),
             "n must be a whole number of at least 1, or None for all, got '3'",
         ),
         (lambda e: check_number("x", NAN, e), "x must be a number, got nan"),
         (lambda e: check_number("x", "1", e, least=0.0), "x must be a number of at least 0, got '1'"),
         (lambda e: check_number("x", -1, e, least=0.0), "x must be a number of at least 0, got -1"),
-        (lambda e: check_kind("error", 3, OSError, e), "error must be an OSError, got 3"),
-        (lambda e: check_kind("text", 3, str, e), "text must be a str, got 3"),
-        (lambda e: check_kind("state", [1], dict, e), r"state must be a dict, got \[1\]"),
+        (lambda e: check_instance("error", 3, OSError, e), "error must be an OSError, got 3"),
+        (lambda e: check_instance("text", 3, str, e), "text must be a str, got 3"),
+        (lambda e: check_instance("state", [1], dict, e), r"state must be a dict, got \[1\]"),
         (lambda e: check_list("agents", "ab", "ids", e), "agents must be a list of ids, got 'ab'"),
         (lambda e: check_list("agents", None, "ids", e), "agents must be a list of ids, got None"),
         (
@@ -56,9 +56,9 @@ def test_invalid_value_error_names_the_rule_and_value(check: Any, message: str) 
 
 def test_valid_values_are_returned() -> None:
     assert check_text("name", "x", ProtocolError) == "x"
-    assert check_whole("n", 1, 1, ProtocolError) == 1
-    assert check_whole("n", None, 1, ProtocolError, optional="for all") is None
+    assert check_integer("n", 1, 1, ProtocolError) == 1
+    assert check_integer("n", None, 1, ProtocolError, optional="for all") is None
     assert check_number("x", 1, ProtocolError, least=1.0) == 1.0
-    assert check_kind("x", 3, int, ProtocolError) == 3
+    assert check_instance("x", 3, int, ProtocolError) == 3
     assert check_list("x", (name for name in "ab"), "ids", ProtocolError) == ["a", "b"]
     assert check_rows("x", [(1, 2), [3, 4]], ("a", "b"), ProtocolError) == [(1, 2), [3, 4]]

@@ -8,7 +8,7 @@ import pytest
 
 from camac_dra.utils import time_limit as module
 from camac_dra.utils.errors import OutOfTimeError
-from camac_dra.utils.time_limit import Pace, refuse_late, seconds_left, time_limit
+from camac_dra.utils.time_limit import StepBudget, check_time_left, seconds_left, time_limit
 
 
 @pytest.fixture
@@ -30,8 +30,8 @@ def test_inner_limit_never_exceeds_the_outer_limit(clock: list[float]) -> None:
         clock[0] = 4.0
         assert seconds_left() == -1.0
         with pytest.raises(OutOfTimeError, match="exceeded the time limit"):
-            refuse_late()
-    refuse_late(1e9)
+            check_time_left()
+    check_time_left(1e9)
 
 
 def test_work_that_cannot_finish_in_time_is_rejected_up_front() -> None:
@@ -39,12 +39,12 @@ def test_work_that_cannot_finish_in_time_is_rejected_up_front() -> None:
         time_limit(60.0),
         pytest.raises(OutOfTimeError, match="would take about 2 hours, but only 60 s remain"),
     ):
-        refuse_late(7200.0)
+        check_time_left(7200.0)
 
 
 @pytest.mark.parametrize(("seconds", "max_steps"), [(0.9, 100), (1.3, 11), (30.0, 1)])
 def test_slow_steps_are_aborted_early(clock: list[float], seconds: float, max_steps: int) -> None:
-    pace = Pace(100)
+    pace = StepBudget(100)
     done = 0
     with time_limit(100.0):
         try:

@@ -22,7 +22,7 @@ from camac_dra.utils.errors import (
     BusPlacementError,
     MessageDeliveryTimeout,
     check_number,
-    check_whole,
+    check_integer,
 )
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.machine import available_cores
@@ -58,8 +58,8 @@ class BusSettings:
             raise BusArgumentError(f"timeout: must be a positive number of seconds, got {self.timeout!r}")
         if self.backend not in ("ray", "local"):
             raise BusArgumentError(f"backend: must be 'ray' or 'local', got {self.backend!r}")
-        check_whole("max_queue_size:", self.max_queue_size, 1, BusArgumentError)
-        check_whole("num_shards:", self.num_shards, 1, BusArgumentError, optional="for the default")
+        check_integer("max_queue_size:", self.max_queue_size, 1, BusArgumentError)
+        check_integer("num_shards:", self.num_shards, 1, BusArgumentError, optional="for the default")
 
     def start(self) -> Transport:
         """Start the transport for a new bus."""

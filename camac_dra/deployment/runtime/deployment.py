@@ -42,7 +42,7 @@ from camac_dra.utils.errors import (
     ConfigurationError,
     OutputError,
     PlantError,
-    check_kind,
+    check_instance,
     check_one_of,
 )
 from camac_dra.utils.schema import CoordinationConfig
@@ -344,7 +344,7 @@ class Deployment:
     def _call(self, work: Callable[[], Result], kind: type[Result]) -> Result:
         """Have the plant do something, however often that takes, and return an instance of ``kind``."""
         found = self._plant_thread.insist(work, self.options.outage + self.plant.interval)
-        return check_kind("what the plant returns", found, kind, PlantError)
+        return check_instance("what the plant returns", found, kind, PlantError)
 
     def _decide(self, state: PlantState) -> Decided:
         """Ask all processes that are free, and make the best of what they answer."""

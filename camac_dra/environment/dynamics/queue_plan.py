@@ -20,7 +20,7 @@ from camac_dra.environment.dynamics.queue_program import QueueData, QueueProgram
 from camac_dra.environment.state import Draw
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import Pace
+from camac_dra.utils.time_limit import StepBudget
 
 _PROPORTION_TOLERANCE = 1e-9
 
@@ -195,7 +195,7 @@ def best_plan(
     parts = list(independent_parts(config, constraints, binds, steps))
     grants = np.zeros_like(arrivals)
     bound = np.zeros(copies)
-    pace = Pace(copies * len(parts))
+    pace = StepBudget(copies * len(parts))
     for b in range(copies):
         for agents, resources in parts:
             planner = Planner(config, constraints, agents, resources, steps)

@@ -21,7 +21,7 @@ from scipy import sparse
 
 from camac_dra.environment.linear_programme import best_within
 from camac_dra.utils.errors import OracleError
-from camac_dra.utils.time_limit import refuse_late
+from camac_dra.utils.time_limit import check_time_left
 
 SECONDS = 2e-5  # that solving takes per variable, on one core
 CERTIFICATE_TOLERANCE = 1e-6  # largest difference of the certified bound and the optimum found, relative
@@ -145,7 +145,7 @@ def _minimise(
     touched = np.flatnonzero(np.diff(narrow.indptr))
     narrow = narrow[touched]
     bounded = right[touched]
-    refuse_late(SECONDS * len(free))
+    check_time_left(SECONDS * len(free))
     # Presolving takes longer than it saves here.
     found = best_within(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")
     multipliers = np.maximum(-found.ineqlin.marginals, 0.0)

@@ -17,7 +17,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import World
 from camac_dra.environment.dynamics.queues import CostUnit, Draw, Queues
 from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.errors import TraceError, some_names
+from camac_dra.utils.errors import TraceError, format_some_names
 from camac_dra.utils.schema.base import SECONDS
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import ReplayConfig
@@ -130,7 +130,7 @@ class ReplayDynamics(Queues):
             )
         idle = absent.reshape(-1, *self.cells[1:]).all(axis=(0, 2))  # (N,)
         if idle.any():
-            names = some_names(np.array(problem.agent_ids)[idle])
+            names = format_some_names(np.array(problem.agent_ids)[idle])
             trace.warn(f"there is no row, and so no demand, for {names}.")
         table[absent] = 0.0
         return self._stretch(trace, pd.DataFrame(table, times, copy=False))

@@ -25,7 +25,7 @@ from camac_dra.utils.errors import (
     CheckpointError,
     ConfigurationError,
     EpisodesLostError,
-    check_whole,
+    check_integer,
 )
 from camac_dra.utils.schema import EnvironmentConfig
 
@@ -76,7 +76,7 @@ class ForeignVectorEnvironment:
             ConfigurationError: what was made is no ParallelEnv, a space is of a kind that is not supported,
                 or the seed is negative or no whole number.
         """
-        seed = check_whole("seed", seed, 0, ConfigurationError)
+        seed = check_integer("seed", seed, 0, ConfigurationError)
         self.num_envs = num_envs
         self.envs = [factory() for _ in range(num_envs)]
         env = self.envs[0]
@@ -126,7 +126,7 @@ class ForeignVectorEnvironment:
                 environment raised, or its answer is wrong.
         """
         if seed is not None:
-            self._rng = np.random.default_rng(check_whole("seed", seed, 0, ConfigurationError))
+            self._rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
         for copy in range(self.num_envs):
             self._begin(copy)
         return self.observations

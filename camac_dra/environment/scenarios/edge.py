@@ -31,7 +31,7 @@ from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import NonNegative, Place, Positive, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import Pace
+from camac_dra.utils.time_limit import StepBudget
 
 AREA = 14_000.0  # square metres for each server, in a city twice as wide as it is deep
 TURNING = 0.95  # what is left of a user's speed and direction a slot later (Gauss-Markov mobility)
@@ -241,7 +241,7 @@ class Edge(Dynamics):
         bound = np.zeros(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
         loss = self.problem.loss_cost
-        pace = Pace(len(draws))
+        pace = StepBudget(len(draws))
         for now, draw in zip(grants, draws, strict=True):
             with pace.step():
                 for b, worth in enumerate(weights):

@@ -29,7 +29,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.schema.base import Place, Positive, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import Pace
+from camac_dra.utils.time_limit import StepBudget
 
 CHANNELS = np.arange(11, 27)
 PARTS = (0.25, 0.5)  # of a channel's time that a node may ask for
@@ -250,7 +250,7 @@ class Iot(Dynamics):
         """Return the best schedule of a planner who knows packets and sun in advance, a linear programme."""
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(len(weights))
-        pace = Pace(len(weights))
+        pace = StepBudget(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
         for b, worth in enumerate(weights):
             with pace.step():

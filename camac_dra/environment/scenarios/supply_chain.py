@@ -33,7 +33,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import Pace
+from camac_dra.utils.time_limit import StepBudget
 
 EPISODES = 32  # in which candidates for base stock levels are compared
 
@@ -280,7 +280,7 @@ class SupplyChain(Dynamics):
     def plan(self, weights: np.ndarray, draws: Sequence[np.ndarray]) -> Plan:
         """Return the optimum for who knows all demand: a linear programme for each copy."""
         start = self.begin(np.random.default_rng(), 0)
-        pace = Pace(self.num_envs)
+        pace = StepBudget(self.num_envs)
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(self.num_envs)
         for copy, demand in enumerate(np.stack(draws, axis=1)):  # (T,)

@@ -21,7 +21,7 @@ from camac_dra.models.heuristics.history import History
 from camac_dra.models.heuristics.urgent_first import UrgentFirst
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import refuse_late
+from camac_dra.utils.time_limit import check_time_left
 
 NEEDS_PRICE = "needs a price trace: environment.dynamics.replay.price"
 _WINDOW_DAYS = 2
@@ -79,7 +79,7 @@ class PriceRule(Heuristic):
         waiting, served, paid, waited = np.zeros((4, len(grid), *arrivals.shape[1:]))  # (G, C, R)
         recent = np.zeros((1, *arrivals.shape[1:], service.num_slacks + 1))
         for step, price in enumerate(history.price):
-            refuse_late()
+            check_time_left()
             pending = waiting + arrivals[step]
             recent = with_new(recent, arrivals[step][None])
             window = signal[max(step + 1 - _WINDOW_DAYS * history.day, 0) : step + 1]

@@ -21,7 +21,7 @@ from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from camac_dra.utils.time_limit import refuse_late, seconds_left
+from camac_dra.utils.time_limit import check_time_left, seconds_left
 
 _DAYS = 7  # in the profile
 _LOOK_AHEAD = 3  # times the longest patience
@@ -165,7 +165,7 @@ class TracePlanner(Heuristic):
             bounds=Bounds(0.0, np.concatenate([max_served.ravel(), max_waiting.ravel()])),
             options={"presolve": False, "time_limit": min(max(seconds_left(), 0.0), 1e9)},
         )
-        refuse_late()
+        check_time_left()
         if found.x is None:
             raise OracleError(f"{self.name}: the linear programme must have a solution, got: {found.message}")
         return np.maximum(found.x[: serving[0].size], 0.0).reshape(serving.shape[1:])

@@ -10,7 +10,7 @@ import torch
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import IMPOSSIBLE
 from camac_dra.models.layers import MLP, Seed, generator_of, linear, split_entities
-from camac_dra.utils.errors import ConfigurationError, ModelError, check_whole
+from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 
 
 class AttentionNetwork(EntityModel):
@@ -41,7 +41,7 @@ class AttentionNetwork(EntityModel):
             input_dim,
             sizes[-1],
             output_size,
-            num_heads=check_whole("num_heads", num_heads, 1, ConfigurationError),
+            num_heads=check_integer("num_heads", num_heads, 1, ConfigurationError),
             hidden_sizes=list(hidden_sizes),
             activation=activation,
             width=width or input_dim,

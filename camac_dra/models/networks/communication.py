@@ -21,7 +21,7 @@ from camac_dra.models.layers import (
     split_entities,
 )
 from camac_dra.models.networks.attention import attend
-from camac_dra.utils.errors import ConfigurationError, check_whole
+from camac_dra.utils.errors import ConfigurationError, check_integer
 
 _ENCODER_SIZE = 64  # units of the encoder's hidden layer
 
@@ -67,7 +67,7 @@ class CommunicationNetwork(EntityModel):
             hidden_sizes=list(hidden_sizes),
             activation=activation,
         )
-        self.message_size = check_whole("message_size", message_size, 1, ConfigurationError)
+        self.message_size = check_integer("message_size", message_size, 1, ConfigurationError)
         self.num_heads = num_heads
         if width % num_heads:
             raise ConfigurationError(f"num_heads must divide the width {width}, got {num_heads}")

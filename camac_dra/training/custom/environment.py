@@ -23,7 +23,7 @@ from camac_dra.training.custom.overrides import find_core_change
 from camac_dra.training.evaluation.episodes import EvaluationResult
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.schema import Config
-from camac_dra.utils.time_limit import refuse_late
+from camac_dra.utils.time_limit import check_time_left
 
 
 class SequentialAlgorithm(ArrayAlgorithm):
@@ -116,7 +116,7 @@ def evaluate_sequentially(
             result = vector_env.step(policy.actions_in(vector_env))
             policy.forget(result.done)
             episodes += result.episodes
-            refuse_late()
+            check_time_left()
     finally:
         rewarder.credit = credit
     metrics = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}

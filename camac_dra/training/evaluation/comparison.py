@@ -34,7 +34,7 @@ from camac_dra.utils import shell
 from camac_dra.utils.config.requirements import refuse_excess, to_judge
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.time_limit import duration, refuse_late, time_limit
+from camac_dra.utils.time_limit import duration, check_time_left, time_limit
 
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
@@ -189,7 +189,7 @@ def judge(
         if learning is not None:
             try:
                 with time_limit(seconds / 2 if rivals is None else seconds):
-                    refuse_late()
+                    check_time_left()
                     results.append(replace(evaluate(learning, held_out, episodes, seed), name=LEARNING))
             except OutOfTimeError as error:
                 left_out[LEARNING] = str(error)

@@ -30,7 +30,7 @@ from camac_dra.training.evaluation.ledger import Bookkeeper, Ledger, optimum_led
 from camac_dra.utils.errors import OracleError, OutOfTimeError
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.time_limit import Pace, refuse_late
+from camac_dra.utils.time_limit import StepBudget, check_time_left
 
 _log = logging.getLogger(__name__)
 _BOOTSTRAP_SEED = 0
@@ -146,7 +146,7 @@ def evaluate(
     episodes: list[dict[str, float]] = []
     bookkeeper = Bookkeeper(env.dynamics, env.state.weights) if section.dynamics.has_price_trace else None
     stride = math.ceil(env.episode_length / _PACED_PARTS)
-    pace = Pace(math.ceil(env.episode_length / stride))
+    pace = StepBudget(math.ceil(env.episode_length / stride))
     while not episodes:
         with pace.step():
             for _ in range(min(stride, env.episode_length - env.state.time)):
@@ -155,7 +155,7 @@ def evaluate(
                 watch(before, result, env.state)
                 if bookkeeper is not None:
                     bookkeeper.add(before.price, result.info)
-                refuse_late()
+                check_time_left()
         episodes = result.episodes
     measures = {name: np.array([episode[name] for episode in episodes]) for name in episodes[0]}
     _log.debug("%s: %d episodes from seed %d, %s", policy.name, num_episodes, seed, episodes[0])
@@ -184,7 +184,7 @@ def reference_points(
     try:
         # Queues need one large linear programme over all steps; other scenarios solve a small one per step.
         seconds_per_cell = 2.0 * SECONDS if issubclass(dynamics_class(section), Queues) else 0.1 * SECONDS
-        refuse_late(cells * seconds_per_cell)  # before gigabytes are recorded
+        check_time_left(cells * seconds_per_cell)  # before gigabytes are recorded
         recorded = record_episodes(section, num_episodes, seed)
         solution = solve_oracle(recorded)
         ledger = optimum_ledger(recorded) if section.dynamics.has_price_trace else None

@@ -22,7 +22,7 @@ from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.requirements import MAX_EVALUATION_ENVS
-from camac_dra.utils.errors import ActionError, ConfigurationError, check_whole
+from camac_dra.utils.errors import ActionError, ConfigurationError, check_integer
 from camac_dra.utils.reporting.statistics import Interval, stratified_bootstrap_interval
 from camac_dra.utils.schema import EnvironmentConfig
 from camac_dra.utils.schema.model import MOST_LIKELY
@@ -77,7 +77,7 @@ def run_policy(policy: JointPolicy, factory: ForeignFactory, num_episodes: int, 
     Raises:
         ConfigurationError: the environment cannot be created, or ``num_episodes`` is below 1.
     """
-    check_whole("num_episodes", num_episodes, 1, ConfigurationError)
+    check_integer("num_episodes", num_episodes, 1, ConfigurationError)
     num_batches = math.ceil(num_episodes / MAX_EVALUATION_ENVS)
     num_envs = math.ceil(num_episodes / num_batches)
     env = factory(num_envs, seed, autoreset=False)
@@ -99,7 +99,7 @@ def run_baseline(
         ConfigurationError: the environment or the function fails, or ``num_episodes`` is below 1.
         ActionError: the function returns invalid actions.
     """
-    check_whole("num_episodes", num_episodes, 1, ConfigurationError)
+    check_integer("num_episodes", num_episodes, 1, ConfigurationError)
     env = factory(1, seed, autoreset=False)
     (instance,) = env.copies
     wants_infos = "infos" in inspect.signature(baseline).parameters

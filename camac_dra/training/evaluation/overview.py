@@ -17,7 +17,7 @@ from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.reporting.progress import EventWriter
 from camac_dra.utils.schema import Config
-from camac_dra.utils.time_limit import refuse_late, time_limit
+from camac_dra.utils.time_limit import check_time_left, time_limit
 
 GROUP = "0_overview"  # sorts before all other tags
 TRAINING_REWARD = f"{GROUP}/4_training_reward"
@@ -67,7 +67,7 @@ def write_reference(config: Config, rule: str, run: Path, steps: Sequence[int]) 
     """
     scalars: dict[str, float] = {}
     with suppress(OutOfTimeError), time_limit(config.training.evaluation_time_limit):
-        refuse_late()
+        check_time_left()
         scalars = preview(config, make_heuristic(rule, config))
     if not scalars:
         return

@@ -11,7 +11,7 @@ from camac_dra.models.heuristics.rules import GreedyAgreed
 from camac_dra.training.evaluation.episodes import EvaluationResult, Reference, evaluate, reference_points
 from camac_dra.utils.errors import OutOfTimeError
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.time_limit import refuse_late, time_limit
+from camac_dra.utils.time_limit import check_time_left, time_limit
 
 
 @dataclass(frozen=True)
@@ -52,7 +52,7 @@ def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
                 results.append(at_once)
                 continue
             try:
-                refuse_late()
+                check_time_left()
                 results.append(evaluate(make_heuristic(name, config), held_out, episodes, seed))
             except OutOfTimeError as error:
                 left_out[name] = str(error)

@@ -6,7 +6,7 @@ import signal
 
 from ray.tune import ResultGrid, Tuner
 
-from camac_dra.utils.signals import keeping_handlers
+from camac_dra.utils.signals import preserve_handlers
 
 # Tune never removes its handler for these, which would swallow the next Ctrl-C. Windows has no SIGUSR1.
 TUNE_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGUSR1") if hasattr(signal, name)]
@@ -14,5 +14,5 @@ TUNE_SIGNALS = [getattr(signal, name) for name in ("SIGINT", "SIGUSR1") if hasat
 
 def run_tuner(tuner: Tuner) -> ResultGrid:
     """Return the results of ``tuner.fit()``, which returns as usual after Ctrl-C."""
-    with keeping_handlers(TUNE_SIGNALS):
+    with preserve_handlers(TUNE_SIGNALS):
         return tuner.fit()

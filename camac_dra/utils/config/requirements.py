@@ -13,7 +13,7 @@ from itertools import pairwise
 
 from camac_dra.utils.config.problem_sizes import ProblemSizes, allocation_sizes, sizes_of
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.machine import LARGEST_KEPT, gib, memory_bytes, physical_memory_bytes
+from camac_dra.utils.machine import MAX_RETAINED_BYTES, gib, memory_bytes, physical_memory_bytes
 from camac_dra.utils.schema import TWO_NAMES, Config
 from camac_dra.utils.schema.catalog import settings
 from camac_dra.utils.schema.model import ENTITY_MODELS, REPLAY_MODELS
@@ -200,7 +200,7 @@ def _learning_bytes(config: Config, problem: ProblemSizes, fragment: int, rows: 
     """Return the bytes of an iteration's fragments, each of ``fragment`` bytes, and of their copies."""
     fragments = fragment * max(1, config.training.num_workers)
     joint = 4 * problem.agents * problem.own if config.training.critic == "centralized" else 0
-    freed = min(2 * fragments, LARGEST_KEPT)  # see `keep_freed_memory`
+    freed = min(2 * fragments, MAX_RETAINED_BYTES)  # see `keep_freed_memory`
     return LEARNED_COPIES * fragments + freed + rows * (ROW + 2 * joint)
 
 

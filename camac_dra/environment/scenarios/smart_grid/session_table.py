@@ -11,7 +11,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.strict_csv import Trace
-from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, some_names
+from camac_dra.utils.errors import ConfigurationError, TraceError, did_you_mean, format_some_names
 from camac_dra.utils.schema.base import BUILTIN
 from camac_dra.utils.schema.traces import SessionsConfig
 
@@ -137,11 +137,11 @@ def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: lis
     others = [name for name in station.categories if name not in selected]
     if idle:
         hint = did_you_mean(idle[0], others)
-        trace.warn(f"there is no session at {some_names(idle)} of environment.agent_names.{hint}")
+        trace.warn(f"there is no session at {format_some_names(idle)} of environment.agent_names.{hint}")
     if others:
         left_out = station.isin(others)
         count = f"{left_out.sum():,} of {len(station):,} sessions"
-        trace.warn(f"environment.agent_names leaves out {count}, those at {some_names(others)}.", left_out)
+        trace.warn(f"environment.agent_names leaves out {count}, those at {format_some_names(others)}.", left_out)
 
 
 def _refuse_unknown(timezone: str | None) -> None:
@@ -179,7 +179,7 @@ def read_prices(
     leads = sorted(int(found[1]) for name in trace.columns if (found := _FORECAST.fullmatch(name)))
     columns = ["price", *(f"forecast_{lead}min" for lead in leads)]
     if ignored := [name for name in trace.columns if name not in columns and did_you_mean(name, [_EXAMPLE])]:
-        trace.warn(f"{some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
+        trace.warn(f"{format_some_names(ignored)} must be named like {_EXAMPLE} to be read as a forecast.")
     times = trace.times("time", config.timezone)
     trace.refuse(times.diff() <= pd.Timedelta(0), "time", "must be after that of the line above")
     known = pd.DataFrame({name: trace.numbers(name) for name in columns}, pd.DatetimeIndex(times))
