@@ -30,7 +30,7 @@ from camac_dra.models.team import Team
 from camac_dra.models.version_1 import exactly
 from camac_dra.utils import shell
 from camac_dra.utils.config.config_file import inline_yaml
-from camac_dra.utils.config.config_loader import build_config, import_path, with_stand_ins
+from camac_dra.utils.config.config_loader import build_config, import_path, with_placeholders
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -251,7 +251,7 @@ def saved_config(
     with exactly(name):
         settings, _ = without_retired(settings_in(text, name))
     if "environment" in unused:
-        settings = with_stand_ins(settings)
+        settings = with_placeholders(settings)
     config = build_config(settings, overrides)
     known = ("model",) if "." in config.model.type and known_class(config.model.type) else ()
     refuse_strange_code(config, name, trust, (*(overrides or ()), *unused, *known))

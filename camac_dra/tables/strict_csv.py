@@ -21,7 +21,7 @@ from camac_dra.utils.errors import TraceError, find_case_duplicates, check_one_o
 from camac_dra.utils.schema.base import BUILTIN, shown
 from camac_dra.utils.shipped_data import local_copy
 from camac_dra.utils.tabular import decimals
-from camac_dra.utils.tabular.header import Header, data_above, folded, header_with
+from camac_dra.utils.tabular.header import Header, data_above, folded, find_header_with
 from camac_dra.utils.tabular.limits import MOST_BYTES
 from camac_dra.utils.tabular.rows import read_rows
 from camac_dra.utils.tabular.text import TextFile, head_of, with_line_feeds
@@ -174,7 +174,7 @@ class Trace:
 
     def _find_header(self, required: Sequence[str]) -> Header:
         head = head_of(next(with_line_feeds(self._file.chunks()), b""))
-        header = header_with(head, required)
+        header = find_header_with(head, required)
         if header is None:
             raise TraceError(f"{self._path}: must have the columns {', '.join(required)}, got an empty file")
         if (line := data_above(head, header)) is not None:
@@ -212,7 +212,7 @@ class Trace:
             self._size += len(cells)
             for index, found in enumerate(signs):
                 if not found:
-                    found |= decimals.signs_shown_by(cells[index], separator)
+                    found |= decimals.detect_decimal_signs(cells[index], separator)
         return decimals.decimal_signs(signs, separator)
 
     def _as_numbers(self, cells: pd.Series, column: str) -> np.ndarray:

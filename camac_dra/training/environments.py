@@ -17,7 +17,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.factory import mention_unused
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.learner import learner_of
-from camac_dra.utils.config.requirements import refuse_excess, to_train
+from camac_dra.utils.config.requirements import check_requirements, estimate_training
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
@@ -60,7 +60,7 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     """
     if team is None:
         mention_unused(config)
-    refuse_excess(config, partial(to_train, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere))
+    check_requirements(config, partial(estimate_training, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere))
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
     if gpu_elsewhere:

@@ -44,7 +44,7 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.file_handler import FileHandler, StrPath, atomic_write_text
 from camac_dra.utils.machine import provenance
 from camac_dra.utils.reporting.progress import Display, EventWriter, as_text
-from camac_dra.utils.schema import CHANGEABLE, Config
+from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, data_files
 
 # The settings that select the evaluation episodes, and the matching options of the ``evaluate`` command.
@@ -282,10 +282,10 @@ def _resumed_config(
         )
     name = f"{source}/{CONFIG}"
     for setting in changed(checkpoint.config, name, overrides):
-        if setting not in CHANGEABLE:
+        if setting not in CHANGEABLE_ON_RESUME:
             raise ConfigurationError(
                 f"--{setting}: cannot be changed when a run is resumed, since the saved state depends on "
-                f"the old value; start a new run, or change one of {', '.join(sorted(CHANGEABLE))}"
+                f"the old value; start a new run, or change one of {', '.join(sorted(CHANGEABLE_ON_RESUME))}"
             )
     config = saved_config(checkpoint.config, name, overrides, trust=options.trust)
     current = _check_setup(config, options, checkpoint.team)

@@ -40,7 +40,7 @@ from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, Metrics
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import as_yaml
-from camac_dra.utils.config.requirements import refuse_excess, sampled, to_play, to_train
+from camac_dra.utils.config.requirements import check_requirements, sampled, estimate_episode, estimate_training
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
@@ -96,7 +96,7 @@ class Trainer:
         check_environment(env)
         check_model(model)
         self.config = build_trainer_config(env, model, config)
-        refuse_excess(self.config, to_train)
+        check_requirements(self.config, estimate_training)
         self.env = env
         self.model = model
         if isinstance(config, Config) or "coordination" in config:
@@ -324,7 +324,7 @@ class Trainer:
         """
         check_integer("num_episodes", num_episodes, 1, ConfigurationError)
         self._check_scalers_unchanged()
-        to_play(self.config, num_episodes).refuse_excess(f"num_episodes {num_episodes}")
+        estimate_episode(self.config, num_episodes).check_requirements(f"num_episodes {num_episodes}")
         seed = self.config.training.evaluation_seed
         policy = self._policy_for(action_mode)
         self._sync_environment()

@@ -10,7 +10,7 @@ import pytest
 from camac_dra.models.policy_loading import CODE, code_in
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
-from camac_dra.utils.schema.catalog import Node, tree_of
+from camac_dra.utils.schema.catalog import Node, inlined_schema
 
 # Settings with text that nobody imports. A new setting belongs here only if that is true of it too.
 TRACE = ("demand", "price", "capacity", "start", "end")
@@ -49,7 +49,7 @@ def holders(node: Node) -> Iterator[str]:
 
 def test_every_setting_with_text_is_known_to_name_code_or_not_to() -> None:
     code = {*CODE, *(options for options in CODE.values() if options)}
-    assert set(holders(tree_of(Config))) == NAMES_FILES_AND_DATES | code
+    assert set(holders(inlined_schema(Config))) == NAMES_FILES_AND_DATES | code
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ from camac_dra.utils.config.config_loader import (
     build_config,
     import_callable,
     import_path,
-    with_stand_ins,
+    with_placeholders,
 )
 from camac_dra.utils.config.validation import checked
 from camac_dra.utils.schema import Config
@@ -287,7 +287,7 @@ def test_unserializable_option_is_reported_by_path() -> None:
 
 def test_placeholder_function_loads_but_raises_when_called() -> None:
     saved = as_portable_dict(build_config({"environment": {"reward_fn": lambda a, b, c: 1.0}}))
-    config = build_config(with_stand_ins(saved))
+    config = build_config(with_placeholders(saved))
     assert as_portable_dict(config) == saved
     with pytest.raises(ConfigurationError, match=r"lambda.* pass the function again"):
         config.environment.reward_fn("agent_0", None, None)

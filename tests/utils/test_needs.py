@@ -13,7 +13,7 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.training.environments import prove
 from camac_dra.utils.config import requirements as needs
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.requirements import refuse_excess, sampled, to_judge, to_train
+from camac_dra.utils.config.requirements import check_requirements, sampled, estimate_evaluation, estimate_training
 from camac_dra.utils.errors import ConfigurationError
 
 GIB = 2**30
@@ -37,13 +37,13 @@ def test_the_default_problem_fits_a_small_machine(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.parametrize("file", sorted((ROOT / "rllib_configs").glob("*.yaml")), ids=lambda file: file.stem)
 def test_built_in_configurations_fit_in_4_gib(monkeypatch: pytest.MonkeyPatch, file: Path) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 4 * GIB)
-    refuse_excess(build_config(file), to_train)
+    check_requirements(build_config(file), estimate_training)
 
 
 @pytest.mark.parametrize("agents", [100, 1000, 10_000, 100_000])
 def test_many_agents_fit_in_32_gib(monkeypatch: pytest.MonkeyPatch, agents: int) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 32 * GIB)
-    refuse_excess(build_config(None, {"environment.num_agents": agents}), to_train)
+    check_requirements(build_config(None, {"environment.num_agents": agents}), estimate_training)
 
 
 def test_settings_that_fit_one_by_one_need_not_fit_together(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,12 +132,12 @@ def test_pictures_are_refused_with_their_size_and_the_settings_to_lower(
     sizes = r"20 agents that observe 30,000 numbers each: would need about 1\d\.\d GiB"
     with pytest.raises(ConfigurationError, match=rf"{sizes}.*lower: training.num_envs, training.fragment_l"):
         prove(pictures({}, agents=20, nested=nested))
-    refuse_excess(pictures({"training.num_envs": 4}, agents=20), to_train)
+    check_requirements(pictures({"training.num_envs": 4}, agents=20), estimate_training)
 
 
 def test_pictures_that_fit_keep_the_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
-    refuse_excess(pictures({}), to_train)
+    check_requirements(pictures({}), estimate_training)
     assert sampled(pictures({})) == (32, 50)
 
 
@@ -151,30 +151,30 @@ def test_pictures_that_fit_keep_the_defaults(monkeypatch: pytest.MonkeyPatch) ->
     ],
 )
 def test_estimate_includes_fragments_weights_and_replay(settings: dict[str, Any], least: int) -> None:
-    assert to_train(pictures(ONE_ROW)).memory < least < to_train(pictures(ONE_ROW | settings)).memory
-    assert to_train(pictures(ONE_ROW | settings)).memory < 5 * least
+    assert estimate_training(pictures(ONE_ROW)).memory < least < estimate_training(pictures(ONE_ROW | settings)).memory
+    assert estimate_training(pictures(ONE_ROW | settings)).memory < 5 * least
 
 
 def test_estimate_includes_the_action_space() -> None:
-    assert to_train(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
+    assert estimate_training(pictures(ONE_ROW, side=1, actions=10**7)).memory > 4 * 4 * 128 * 10**7
 
 
 def test_sampling_processes_count_unless_they_are_on_a_cluster() -> None:
     config = pictures({"training.num_workers": 4})
     fragment = 50 * 32 * 4 * PICTURE
-    assert to_train(config).memory > to_train(config, on_cluster=True).memory + 4 * 2 * fragment
+    assert estimate_training(config).memory > estimate_training(config, on_cluster=True).memory + 4 * 2 * fragment
 
 
 def test_a_short_training_needs_only_the_replay_that_it_fills(monkeypatch: pytest.MonkeyPatch) -> None:
     config = pictures({**ONE_ROW, "model.type": "dqn", "training.num_episodes": 1})
     monkeypatch.setattr(needs, "physical_memory_bytes", lambda: 64 * GIB)
-    assert to_train(config).memory < GIB
+    assert estimate_training(config).memory < GIB
     monkeypatch.setattr(needs, "physical_memory_bytes", lambda: 16 * GIB)  # too little to reserve the buffer
-    assert to_train(config).memory > 16 * GIB
+    assert estimate_training(config).memory > 16 * GIB
 
 
 def test_evaluation_estimate_counts_concurrent_environments() -> None:
-    one, many = (to_judge(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200))
+    one, many = (estimate_evaluation(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200))
     assert many == 32 * one > 32 * 4 * PICTURE
 
 

@@ -13,7 +13,7 @@ from pydantic import ValidationError
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
-from camac_dra.utils.schema.catalog import file_schema, nearest, rule_of, section_of, settings, settings_page
+from camac_dra.utils.schema.catalog import file_schema, nearest, describe_values, section_of, settings, settings_page
 from camac_dra.utils.schema.conditions import If
 
 # SPEC's configuration guide, setting by setting.
@@ -101,7 +101,7 @@ def test_every_specified_setting_exists() -> None:
 
 
 def test_accepted_values_are_described_in_words() -> None:
-    known = {path: rule_of(setting) for path, setting in settings().items()}
+    known = {path: describe_values(setting) for path, setting in settings().items()}
     assert known["environment.num_agents"] == "a whole number of at least 1"
     assert known["environment.backlog_limit"] == "a number above 0 or null"
     assert known["environment.message_loss"] == "a number from 0 to 1"
@@ -110,7 +110,7 @@ def test_accepted_values_are_described_in_words() -> None:
     assert known["model.activation"] == "one of relu, elu, tanh"
     assert known["training.early_stopping"] == "true or false"
     assert known["environment.agent_prefix"] == "a string that is not empty"
-    assert rule_of({"const": 3}) == "3"
+    assert describe_values({"const": 3}) == "3"
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from camac_dra.tables.cells.texts import floats, parts, sample_texts, share
-from camac_dra.utils.tabular.decimals import DIGITS, OTHER, sign_shown_by, without_thousands
+from camac_dra.utils.tabular.decimals import DIGITS, OTHER, detect_decimal_sign, without_thousands
 
 _PLAIN = r"^-?\d+([{}]\d*)?([eE][+-]?\d+)?$"
 _NUMBER = (
@@ -50,7 +50,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
         low = 0  # texts below 1000
         high = Counter[str]()  # by separator: texts whose only separator could mark thousands
         for text in sample_texts(texts).to_pylist():
-            if shown := sign_shown_by(text):
+            if shown := detect_decimal_sign(text):
                 votes[shown] += 1
             elif found := re.search(r"[.,]", text):
                 high[found[0]] += 1
@@ -66,7 +66,7 @@ def decimal_sign(columns: Sequence[pa.Array], separator: str) -> str:
 
 def own_decimal_sign(texts: pa.Array) -> str:
     """Return the decimal separator that several texts of a column show unambiguously, or ""."""
-    votes = Counter(filter(None, map(sign_shown_by, sample_texts(texts).to_pylist())))
+    votes = Counter(filter(None, map(detect_decimal_sign, sample_texts(texts).to_pylist())))
     return next((sign for sign, number in votes.most_common(1) if number >= _MIN_VOTES), "")
 
 

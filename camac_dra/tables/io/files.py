@@ -143,7 +143,7 @@ def _parse_delimited(
             # Each thread would reserve address space of its own, which may be limited.
             pa_csv.ReadOptions(column_names=layout.names, block_size=2**22, use_threads=False),
             pa_csv.ParseOptions(
-                delimiter=layout.separator, newlines_in_values=layout.several_lines, invalid_row_handler=skip
+                delimiter=layout.separator, newlines_in_values=layout.multiline_cells, invalid_row_handler=skip
             ),
             pa_csv.ConvertOptions(
                 column_types=dict.fromkeys(layout.names, pa.dictionary(pa.int32(), pa.string()))
@@ -165,7 +165,7 @@ def _parse_delimited(
     def place_of(row: int) -> str:
         return next((f"line {line}" for line in islice(lines(whole=True), row, None)), f"row {row + 1}")
 
-    if len(ragged) > 2 and not padded and not layout.several_lines:
+    if len(ragged) > 2 and not padded and not layout.multiline_cells:
         return _parse_delimited(
             path, text[:begin] + _pad_lines(text[begin:], layout), layout, notes, padded=True
         )

@@ -31,7 +31,7 @@ from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.online_learning import LearningPolicy, learns_online
 from camac_dra.utils import shell
-from camac_dra.utils.config.requirements import refuse_excess, to_judge
+from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.time_limit import duration, check_time_left, time_limit
@@ -171,7 +171,7 @@ def judge(
     Raises:
         ConfigurationError: the episodes need more memory or time than is available.
     """
-    refuse_excess(config, to_judge)
+    check_requirements(config, estimate_evaluation)
     held_out = config.held_out()
     training = config.training
     problem = held_out.environment

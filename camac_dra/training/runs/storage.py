@@ -32,7 +32,7 @@ from camac_dra.utils.cluster.ray_settings import lasting
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
-from camac_dra.utils.schema import CHANGEABLE, Config
+from camac_dra.utils.schema import CHANGEABLE_ON_RESUME, Config
 from camac_dra.utils.shipping import data_digests, replaced
 
 LOCATION_SETTINGS = ("name", "output_dir")
@@ -119,7 +119,7 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
     before = kept_settings(saved, LOCATION_SETTINGS)
     now = kept_settings(config, LOCATION_SETTINGS)
     changes = {}
-    for setting in CHANGEABLE:
+    for setting in CHANGEABLE_ON_RESUME:
         section, _, name = setting.partition(".")
         if before[section].pop(name, None) != (value := now[section].pop(name, None)):
             changes[setting] = value

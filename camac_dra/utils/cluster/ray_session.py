@@ -22,7 +22,7 @@ from camac_dra.utils.cluster.ray_settings import (
     set_surroundings,
     start_ray,
 )
-from camac_dra.utils.config.requirements import PROCESS, Needs
+from camac_dra.utils.config.requirements import PROCESS, ResourceEstimate
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.machine import available_cores
 from camac_dra.utils.schema import Config
@@ -58,7 +58,7 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
     from camac_dra.utils.cluster.nodes import check_nodes
 
     if address is None:
-        Needs(processes * PROCESS).refuse_excess(f"training.num_workers {processes}")
+        ResourceEstimate(processes * PROCESS).check_requirements(f"training.num_workers {processes}")
         # As many logical CPUs as there are processes, whatever the machine has: else Ray would wait
         # forever.
         _start(max(processes + 1, available_cores()))

@@ -19,7 +19,7 @@ from camac_dra.utils.config.validation import checked, plain, shown, validated
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, About, Config
 from camac_dra.utils.schema.base import SCRIPT, UNIMPORTABLE, not_importable
-from camac_dra.utils.schema.catalog import MOST_LISTED, settings
+from camac_dra.utils.schema.catalog import MAX_LISTED, settings
 
 COMMAND_LINE = "command line"
 # Settings that accept a callable instead of a dotted path.
@@ -258,7 +258,7 @@ def unimportable_functions(config: Config) -> list[str]:
     return [path for path, function in functions.items() if import_path(function).startswith(UNIMPORTABLE)]
 
 
-def with_stand_ins(settings: Mapping[str, Any]) -> dict[str, Any]:
+def with_placeholders(settings: Mapping[str, Any]) -> dict[str, Any]:
     """Return saved settings in which unimportable functions are replaced by placeholders.
 
     A policy can act without the environment's functions. Calling a placeholder raises
@@ -342,7 +342,7 @@ def import_callable(path: str, setting: str) -> Callable[..., Any]:
         names = [key for key, value in vars(resolved).items() if callable(value) and key[0] != "_"]
         raise ConfigurationError(
             f"{setting}: must be the dotted path of a function or class, got the module {path!r}, which has "
-            f"{', '.join(names[:MOST_LISTED])}"
+            f"{', '.join(names[:MAX_LISTED])}"
         )
     if not callable(resolved):
         raise ConfigurationError(f"{setting}: {path!r} must be callable, got {type(resolved).__name__}")

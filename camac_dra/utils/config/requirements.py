@@ -50,7 +50,7 @@ MINIMUM_VALUES: dict[str, object] = {  # the settings that an error may suggest 
 
 
 @dataclass(frozen=True)
-class Needs:
+class ResourceEstimate:
     """An estimate of memory in bytes and of time in seconds."""
 
     memory: float
@@ -63,7 +63,7 @@ class Needs:
             0.0 if memory is None else self.memory / (MEMORY_FRACTION * memory), self.seconds / MAX_SECONDS
         )
 
-    def refuse_excess(self, cause: str, to_lower: Sequence[str] = ()) -> None:
+    def check_requirements(self, cause: str, to_lower: Sequence[str] = ()) -> None:
         """Raise ``ConfigurationError`` above a limit, naming ``cause`` and the settings to lower."""
         if self.excess() > 1.0:
             memory = memory_bytes()
@@ -78,7 +78,7 @@ class Needs:
             )
 
 
-def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
+def check_requirements(config: Config, estimate: Callable[[Config], ResourceEstimate]) -> None:
     """Reject a configuration that exceeds the memory or time limit, and name the main cause.
 
     Raises:
@@ -106,17 +106,17 @@ def refuse_excess(config: Config, estimate: Callable[[Config], Needs]) -> None:
         path for path in sorted(lowered, key=lowered.__getitem__) if lowered[path] < 0.9 * needs.excess()
     ]
     aliases = [alias for alias, path in TWO_NAMES if path == worst]  # the user may have written only that
-    needs.refuse_excess(cause, [*aliases, *helpful])
+    needs.check_requirements(cause, [*aliases, *helpful])
 
 
-def to_play(config: Config, num_envs: int = 1) -> Needs:
+def estimate_episode(config: Config, num_envs: int = 1) -> ResourceEstimate:
     """Estimate the memory and time for one episode in ``num_envs`` environments.
 
     An ``environment.factory`` counts as zero, because this runs before its code is trusted.
     """
     problem = config.environment
     if problem.factory is not None:
-        return Needs(0.0)
+        return ResourceEstimate(0.0)
     sizes = allocation_sizes(problem)
     resources = problem.num_resources
     agents = sizes.agents
@@ -124,21 +124,21 @@ def to_play(config: Config, num_envs: int = 1) -> Needs:
         num_envs * agents * (resources * CELL + 8 * (sizes.observation + problem.message_delay * sizes.own))
     )
     memory = cells + agents * (AGENT + problem.constraints.num_groups * 24)
-    return Needs(memory, problem.max_episode_length * (STEP + num_envs * agents * resources * 5e-8))
+    return ResourceEstimate(memory, problem.max_episode_length * (STEP + num_envs * agents * resources * 5e-8))
 
 
-def to_judge(config: Config) -> Needs:
+def estimate_evaluation(config: Config) -> ResourceEstimate:
     """Estimate the memory and time for running the held-out episodes in parallel; see also `sizes_of`."""
     episodes = config.training.evaluation_episodes
     if config.environment.factory is None:
-        return to_play(config, episodes)
+        return estimate_episode(config, episodes)
     rounds = math.ceil(episodes / MAX_EVALUATION_ENVS)
     return _estimate_environments(config, math.ceil(episodes / rounds))
 
 
-def to_train(
+def estimate_training(
     config: Config, sizes: Callable[[Config], tuple[int, int]] | None = None, *, on_cluster: bool = False
-) -> Needs:
+) -> ResourceEstimate:
     """Return the memory and time of training and evaluation on this machine; see `sizes_of` on factories.
 
     Args:
@@ -156,7 +156,7 @@ def to_train(
     fragment = (steps + 1) * num_envs * problem.agents * _row_bytes(problem)
     memory = (
         stepping.memory
-        + to_judge(config).memory
+        + estimate_evaluation(config).memory
         + _learning_bytes(config, problem, fragment, rows)
         + _replay_bytes(config, problem, networks)
         + networks * weights * WEIGHT
@@ -167,7 +167,7 @@ def to_train(
         sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
         memory += training.num_workers * sampling
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
-    return Needs(memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying)))
+    return ResourceEstimate(memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying)))
 
 
 def sampled(config: Config) -> tuple[int, int]:
@@ -183,12 +183,12 @@ def sampled(config: Config) -> tuple[int, int]:
     return num_envs, length or min(50, max(10, steps // num_envs))
 
 
-def _estimate_environments(config: Config, num_envs: int) -> Needs:
+def _estimate_environments(config: Config, num_envs: int) -> ResourceEstimate:
     """Estimate the memory and time of ``num_envs`` environments, excluding third-party internals."""
     if config.environment.factory is None:
-        return to_play(config, num_envs)
+        return estimate_episode(config, num_envs)
     problem = sizes_of(config.environment)
-    return Needs(STEP_COPIES * num_envs * problem.agents * _row_bytes(problem))
+    return ResourceEstimate(STEP_COPIES * num_envs * problem.agents * _row_bytes(problem))
 
 
 def _row_bytes(problem: ProblemSizes) -> int:

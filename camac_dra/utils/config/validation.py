@@ -18,11 +18,11 @@ from pydantic import ValidationError
 
 from camac_dra.migrations.settings import migrated
 from camac_dra.utils.config.config_file import Origin
-from camac_dra.utils.config.requirements import refuse_excess, to_play
+from camac_dra.utils.config.requirements import check_requirements, estimate_episode
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.schema import Config, ContradictionError, Section
 from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable, shown
-from camac_dra.utils.schema.catalog import Node, nearest, rule_of, section_of, step_into, tree_of
+from camac_dra.utils.schema.catalog import Node, nearest, describe_values, section_of, step_into, inlined_schema
 
 logger = logging.getLogger(__name__)
 
@@ -66,7 +66,7 @@ def settled(data: Any, origin: Origin | None = None) -> tuple[Config, dict[str, 
         problems |= problems_of(error, Config)
     if problems:
         raise invalid(problems, origin)
-    refuse_excess(config, to_play)
+    check_requirements(config, estimate_episode)
     return config, ignored
 
 
@@ -135,7 +135,7 @@ def problems_of(error: ValidationError, kind: type[Section]) -> dict[str, str]:
 def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
     cause = detail.get("ctx", {}).get("error")
     value = detail["input"]
-    names, node = _locate(detail["loc"], tree_of(kind))
+    names, node = _locate(detail["loc"], inlined_schema(kind))
     path = ".".join(names)
     if isinstance(cause, ContradictionError):
         yield from ((f"{path}.{below}".lstrip("."), rule) for below, rule in cause.problems)
@@ -146,13 +146,13 @@ def _translate(detail: Any, kind: type[Section]) -> Iterator[tuple[str, str]]:
     elif detail["type"] == "extra_forbidden":
         yield path, f"is not a setting.{nearest(path, kind)}"
     elif detail["type"] == "missing" and node is not None:
-        yield path, f"is missing; it must be {rule_of(node)}"
+        yield path, f"is missing; it must be {describe_values(node)}"
     elif detail["type"] == "invalid_key" or (detail["loc"] and detail["loc"][-1] == "[key]"):
         yield path, f"must be a string, got {shown(value)}: put it in quotes"
     elif node is None:
         yield path, f"{detail['msg']}, got {shown(value)}"
     else:
-        yield path, f"must be {rule_of(node)}, got {shown(value)}{_hint(node, value)}"
+        yield path, f"must be {describe_values(node)}, got {shown(value)}{_hint(node, value)}"
 
 
 def _locate(location: tuple[int | str, ...], node: Node | None) -> tuple[list[str], Node | None]:

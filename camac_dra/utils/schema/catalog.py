@@ -19,7 +19,7 @@ from camac_dra.utils.schema.yaml_format import inline_yaml
 
 Node = dict[str, Any]  # of a JSON schema
 
-MOST_LISTED = 12  # most names that a message lists when there is no close match
+MAX_LISTED = 12  # most names that a message lists when there is no close match
 _SCALARS = {"boolean": "true or false", "string": "a string", "null": "null"}
 _SIZES = "Define other sizes of the problem as named sets of overrides. Select one with --size NAME."
 
@@ -63,13 +63,13 @@ def file_schema() -> Node:
         "description": _SIZES,
         "additionalProperties": size,
     }
-    schema["properties"]["about"] = tree_of(About)
+    schema["properties"]["about"] = inlined_schema(About)
     head = {"$schema": "https://json-schema.org/draft/2020-12/schema", "title": "CAMAC-DRA configuration"}
     return {**schema, **head}
 
 
 @cache
-def tree_of(kind: type[Section]) -> Node:
+def inlined_schema(kind: type[Section]) -> Node:
     """Return the JSON schema of a section, with all references inlined."""
     schema = kind.model_json_schema(schema_generator=_WithAllDefaults)
     return _inline_refs(schema, schema.pop("$defs", {}))
@@ -97,7 +97,7 @@ def section_of(node: Node) -> Node | None:
     return next((option for option in alternatives(node) if "properties" in option), None)
 
 
-def rule_of(node: Node) -> str:
+def describe_values(node: Node) -> str:
     """Describe the values that a node accepts, such as ``a whole number of at least 1 or null``."""
     options = alternatives(node)
     if any(option.get("type") in ("array", "object") for option in options):
@@ -121,7 +121,7 @@ def _describe_type(node: Node) -> str:
         if "properties" in node:
             return "a section (a mapping of settings)"
         values = node.get("additionalProperties", True)
-        return "a mapping by name" + ("" if values is True else f", each value {rule_of(values)}")
+        return "a mapping by name" + ("" if values is True else f", each value {describe_values(values)}")
     return _SCALARS[kind] + (" that is not empty" if node.get("minLength") else "")
 
 
@@ -129,10 +129,10 @@ def _describe_list(node: Node) -> str:
     min_items = node.get("minItems")
     max_items = node.get("maxItems")
     if "prefixItems" in node:  # a tuple of fixed length
-        rules = [rule_of(entry) for entry in node["prefixItems"]]
+        rules = [describe_values(entry) for entry in node["prefixItems"]]
         entries = f", each entry {rules[0]}" if len(set(rules)) == 1 else f" ({'; '.join(rules)})"
     else:
-        entries = f", each entry {rule_of(node['items'])}" if node.get("items") else ""
+        entries = f", each entry {describe_values(node['items'])}" if node.get("items") else ""
     if max_items is not None and min_items == max_items:
         return f"a list of {max_items}{entries}"
     if max_items is not None:
@@ -168,7 +168,7 @@ def step_into(node: Node, key: int | str) -> Node | None:
 @cache
 def settings(kind: type[Section] = Config) -> dict[str, Node]:
     """Return the schema node of every setting by path; a section precedes its contents."""
-    return dict(_walk(tree_of(kind), ""))
+    return dict(_walk(inlined_schema(kind), ""))
 
 
 def _walk(node: Node, prefix: str) -> Iterator[tuple[str, Node]]:
@@ -183,7 +183,7 @@ def settings_page() -> str:
     fixed = ["## Fixed by model.type\n\nThese model types override other settings.\n"]
     for kind, values in NEEDED.items():
         fixed.append(f"- {kind}: " + ", ".join(f"`{path}: {inline_yaml(values[path])}`" for path in values))
-    return "\n".join([PAGE, *_tables(tree_of(Config), ""), *fixed])
+    return "\n".join([PAGE, *_tables(inlined_schema(Config), ""), *fixed])
 
 
 def _tables(node: Node, path: str) -> Iterator[str]:
@@ -197,7 +197,7 @@ def _tables(node: Node, path: str) -> Iterator[str]:
         if "default" in child or section is None:
             default = f"`{inline_yaml(child['default'])}`" if "default" in child else "must be given"
             resume = "can change" if child.get("resumable") else ""
-            yield f"| `{name}` | {default} | {rule_of(child)} | {child['description']} | {resume} |"
+            yield f"| `{name}` | {default} | {describe_values(child)} | {child['description']} | {resume} |"
     yield ""
     for section, name in below:
         yield from _tables(section, name)
@@ -220,4 +220,4 @@ def nearest(path: str, kind: type[Section] = Config) -> str:
         near = difflib.get_close_matches(name, candidates, n=1, cutoff=cutoff)
         if near:
             return f" Did you mean {candidates[near[0]]!r}?"
-    return f" Known here: {', '.join(siblings)}." if 0 < len(siblings) <= MOST_LISTED else ""
+    return f" Known here: {', '.join(siblings)}." if 0 < len(siblings) <= MAX_LISTED else ""

@@ -10,7 +10,7 @@ import yaml
 
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.catalog import Node, alternatives, step_into, tree_of
+from camac_dra.utils.schema.catalog import Node, alternatives, step_into, inlined_schema
 from camac_dra.utils.schema.traces import KINDS, DynamicsConfig
 from camac_dra.utils.schema.yaml_format import TEXT, parse_yaml, plain_tag
 
@@ -55,7 +55,7 @@ def read_value(path: str, text: str) -> Any:
 
 
 def _node_at(path: str) -> Node | None:
-    node = tree_of(Config)
+    node = inlined_schema(Config)
     rest = path.split(".")
     if f"{path}.".startswith("environment.dynamics.options."):
         node = _scenario_options_schema()
@@ -75,7 +75,7 @@ def _scenario_options_schema() -> Node:
     options: dict[str, Node] = {}
     for kind in KINDS.keys() - DynamicsConfig.model_fields.keys():
         scenario = dynamics_class(EnvironmentConfig(dynamics=DynamicsConfig(kind=kind)))
-        tree = tree_of(scenario.Settings)
+        tree = inlined_schema(scenario.Settings)
         for option, node in tree["properties"].items():
             options.setdefault(option, {"anyOf": []})["anyOf"] += alternatives(node)
     return {

@@ -15,7 +15,7 @@ OTHER = {",": ".", ".": ","}
 _SAMPLE = 20  # numbers sampled to detect a column's decimal separator
 
 
-def sign_shown_by(text: str) -> str:
+def detect_decimal_sign(text: str) -> str:
     """Return a number's decimal separator, or ``""`` if it has none (12) or is ambiguous (1,234)."""
     signs: list[str] = re.findall(r"[.,]", text)
     if len(signs) > 1:
@@ -23,7 +23,7 @@ def sign_shown_by(text: str) -> str:
     return signs[0] if signs and not re.search(r"(?<!\d)[1-9]\d{0,2}[.,]\d{3}(?!\d)", text) else ""
 
 
-def signs_shown_by(cells: pd.Series, separator: str) -> set[str]:
+def detect_decimal_signs(cells: pd.Series, separator: str) -> set[str]:
     """Return the decimal separators used by the unambiguous numbers in some cells."""
     signs = set()
     for sign in OTHER:
@@ -31,7 +31,7 @@ def signs_shown_by(cells: pd.Series, separator: str) -> set[str]:
         numbers = marked[marked.str.fullmatch(NUMBER)] if len(marked) else marked
         if len(numbers):
             clear = numbers[~numbers.str.fullmatch(AMBIGUOUS)]
-            signs |= set(map(sign_shown_by, clear.iloc[:_SAMPLE]))
+            signs |= set(map(detect_decimal_sign, clear.iloc[:_SAMPLE]))
             if sign == "." and separator == "," and len(clear) < len(numbers):
                 signs.add(".")  # in a comma-separated file, 1.234 is always a decimal
     return signs - {""}

@@ -49,7 +49,7 @@ def read_frame(path: Path) -> pd.DataFrame:
 def _use_decimal_points(name: str, cells: pd.DataFrame, header: Header) -> None:
     """Rewrite the numeric columns in place, with decimal points."""
     numeric = [column for column in range(len(header.names)) if _has_numbers(cells[column])]
-    shown = [decimals.signs_shown_by(cells[column], header.separator) for column in numeric]
+    shown = [decimals.detect_decimal_signs(cells[column], header.separator) for column in numeric]
     for column, sign in zip(numeric, decimals.decimal_signs(shown, header.separator), strict=True):
         unclear = cells[column][cells[column].str.fullmatch(decimals.AMBIGUOUS)]
         if len(unclear) and not sign:

@@ -30,7 +30,7 @@ def folded(heading: str) -> str:
     return re.sub(r"[\s_-]+", "_", unicodedata.normalize("NFKC", heading).strip().casefold())
 
 
-def header_with(head: str, names: Sequence[str]) -> Header | None:
+def find_header_with(head: str, names: Sequence[str]) -> Header | None:
     """Return the first row that matches the most ``names``, or None if the text is empty."""
     wanted = set(map(folded, names))
     rows = [header for separator in SEPARATORS for header in _filled_rows(head, separator)]

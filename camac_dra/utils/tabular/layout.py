@@ -29,7 +29,7 @@ class Layout:
     names: list[str]
     header: int  # the line of the names, from 1; 0: there is none
     line: int  # of the first row, from 1
-    several_lines: bool  # whether cells have line breaks
+    multiline_cells: bool  # whether cells have line breaks
     notes: list[str]
     fit: int  # 0: there are no headings, 1: their number is off by one, 2: each column has one
 

@@ -5,14 +5,14 @@ from __future__ import annotations
 from camac_dra.utils.errors import TraceError
 
 MOST_BYTES = 2**28  # of a file, unpacked; about ten million rows
-MOST_COLUMNS = 10_000
+MAX_COLUMNS = 10_000
 MOST_CELLS = 100_000_000
 
 
 def check_size(name: str, rows: int, columns: int) -> None:
     """Raise `TraceError` if a table has too many columns, or cells."""
-    if columns > MOST_COLUMNS:
-        raise TraceError(f"{name}: must have at most {MOST_COLUMNS:,} columns, got {columns:,}")
+    if columns > MAX_COLUMNS:
+        raise TraceError(f"{name}: must have at most {MAX_COLUMNS:,} columns, got {columns:,}")
     if rows * columns > MOST_CELLS:
         size = f"{rows:,} rows x {columns:,} columns"
         raise TraceError(f"{name}: must have at most {MOST_CELLS:,} cells, got {size}")
