@@ -106,7 +106,7 @@ def migrated(settings: Mapping[str, Any]) -> tuple[dict[str, Any], Retired]:
     return result, retired
 
 
-def judged(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], Retired]:
+def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], Retired]:
     """Drop the retired settings that can be ignored from dotted overrides; also return the messages."""
     retired = Retired()
     for path in RETIRED.keys() & overrides.keys():

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from camac_dra.migrations.settings import judged
+from camac_dra.migrations.settings import filter_retired_overrides
 from camac_dra.utils import shell
 from camac_dra.utils.config.validation import say_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
@@ -231,7 +231,7 @@ def parse_arguments(
     for name in names:
         if names.count(name) > 1:
             raise ConfigurationError(f"--{name}: is given twice, possibly once through its shorthand option")
-    overrides, retired = judged(dict(pairs))
+    overrides, retired = filter_retired_overrides(dict(pairs))
     for name, reason in retired.ignored.items():
         say_once(f"--{name}: {reason}")
     return args, overrides
