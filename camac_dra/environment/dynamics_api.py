@@ -17,7 +17,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.state import EnvironmentState, Offer, Outcome, World
 from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.validation import checked, say_once
+from camac_dra.utils.config.validation import checked, warn_once
 from camac_dra.utils.errors import ConfigurationError, find_case_duplicates
 from camac_dra.utils.schema.base import Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -67,7 +67,7 @@ class Dynamics(ABC):
             ("resource_limits", problem.resource_ids),
         ):
             if twins := find_case_duplicates(names or ()):
-                say_once(f"environment.{setting}: {twins[0]!r} and {twins[1]!r} differ only in case")
+                warn_once(f"environment.{setting}: {twins[0]!r} and {twins[1]!r} differ only in case")
         self.problem = problem
         self.constraints = constraints
         self.num_envs = num_envs

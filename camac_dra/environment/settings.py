@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.validation import say_once, settled, shown
+from camac_dra.utils.config.validation import warn_once, settled, shown
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 
@@ -35,7 +35,7 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
         config, ignored = settled(config if "environment" in config else {"environment": config})
         for path, reason in ignored.items():
             if path.startswith(("environment.", "coordination.")):  # other sections are reported elsewhere
-                say_once(f"{path}: {reason}")
+                warn_once(f"{path}: {reason}")
     section: EnvironmentConfig = config.environment if isinstance(config, Config) else config
     section = section.with_value("agreement", config.agreement)
     if section.factory is not None:

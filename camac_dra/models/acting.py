@@ -19,7 +19,7 @@ from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versio
     ReturnScaler,
 )
 from camac_dra.models.team import Team
-from camac_dra.utils.config.validation import say_once, shown
+from camac_dra.utils.config.validation import warn_once, shown
 from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,
@@ -299,7 +299,7 @@ class JointPolicy:
         spaces = None if self.team is None else self.team.own_spaces
         if spaces is None or agent_id is not None or spaces.same_actions:
             return spaces
-        say_once(
+        warn_once(
             "act: the agents' action spaces differ; without agent_id, an action may not be the agent's own"
         )
         return None

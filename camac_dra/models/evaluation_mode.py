@@ -16,7 +16,7 @@ from torch import nn
 from torch.nn.modules.batchnorm import _BatchNorm
 from torch.nn.modules.dropout import _DropoutNd
 
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 
 Forward = Callable[[torch.Tensor], torch.Tensor]
 
@@ -60,7 +60,7 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
     ]
     with torch.no_grad(), torch.random.fork_rng(devices=[]):
         if not _is_repeatable(forward, rows):
-            say_once(
+            warn_once(
                 f"{name} gives different outputs for the same observation even in evaluation mode, so it "
                 "learns from other probabilities than it sampled with. Give functional dropout "
                 "training=self.training, use LayerNorm in place of batch statistics, and draw no noise"
@@ -68,7 +68,7 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
         elif not effects and _depends_on_mode(model, forward, rows):
             effects = ["code that depends on self.training, such as functional dropout, sees False"]
     if effects:
-        say_once(
+        warn_once(
             f"{name} samples and learns in evaluation mode, so that both use the same probabilities: "
             f"{'; '.join(effects)}. Use LayerNorm to normalise, and training.optimizer adamw to regularise"
         )

@@ -45,7 +45,7 @@ from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.scaling import EntityScaler, ObservationScaler
 from camac_dra.models.team import Team
 from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, ModelConfig
 from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
@@ -261,7 +261,7 @@ def mention_unused(config: Config) -> None:
         path = f"model.{name}"
         taken = name in known and name not in model.options
         if not taken and config.value_at(path) != config.default_at(path):
-            say_once(f"{path}: {config.without_effect(path, 'model.network')}")
+            warn_once(f"{path}: {config.without_effect(path, 'model.network')}")
 
 
 def _class_of(model: ModelConfig, setting: str = "model.type") -> type[BaseModel]:

@@ -45,7 +45,7 @@ from camac_dra.rllib.distributions import Categorical
 from camac_dra.rllib.episodes import MASK, unmasked
 from camac_dra.rllib.scaling import scaler_for
 from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import SCRIPT
@@ -89,7 +89,7 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     try:
         as_portable_dict(config)
     except ConfigurationError as error:  # RLlib's own checkpoints can hold it
-        say_once(f"save_policies will refuse this network: {error}")
+        warn_once(f"save_policies will refuse this network: {error}")
     return NetworkSpec(model_config={NETWORK: model, "max_seq_len": max_seq_len})
 
 
@@ -160,7 +160,7 @@ def _actor_of(module: TorchRLModule, config: Config) -> Actor:
     actor = make_actor(config, _team_of(module))
     kind = config.model.type
     if kind in ENTITY_MODELS and len(actor.input_shape) == 1:
-        say_once(
+        warn_once(
             f"model.type: {kind!r} sees others row by row, but the environment shows one row of numbers: "
             "observation_type 'graph' in env_config shows a row for each neighbour"
         )

@@ -16,7 +16,7 @@ from typing import Any
 import numpy as np
 import pandas as pd
 
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import TraceError, find_case_duplicates, check_one_of, did_you_mean
 from camac_dra.utils.schema.base import BUILTIN, shown
 from camac_dra.utils.shipped_data import local_copy
@@ -77,7 +77,7 @@ class Trace:
         if rows is not None:
             lines = np.concatenate([cells.index for cells in self._read_chunks([0])])
             place += f", line {lines[np.argmax(rows)]}"
-        say_once(f"{place}: {message}")
+        warn_once(f"{place}: {message}")
 
     def refuse(self, wrong: Any, column: str, rule: str, known: Sequence[str] = ()) -> None:
         """Raise ``TraceError`` for the first row in the mask ``wrong`` (J,), citing its line and cell.

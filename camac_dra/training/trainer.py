@@ -41,7 +41,7 @@ from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.config.requirements import check_requirements, sampled, estimate_episode, estimate_training
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.reporting.progress import Display
@@ -123,7 +123,7 @@ class Trainer:
         config = sync_config(self.config, self.env)
         change = find_environment_change(self.env) if self.env.core is self._core else "core"
         if change is not None:
-            say_once(
+            warn_once(
                 f"{type(self.env).__name__} has its own {change}, so the Trainer runs it directly, one "
                 "episode at a time and without workers. This is slower than running parallel environments"
             )
@@ -200,9 +200,9 @@ class Trainer:
         name = type(self).__name__
         overrides = overridden_methods(self, Trainer, ["train_episode", "evaluate", "score"])
         if "train_episode" in overrides:
-            say_once(f"train does not call {name}.train_episode. To use it, call it in your own loop")
+            warn_once(f"train does not call {name}.train_episode. To use it, call it in your own loop")
         if "evaluate" in overrides and "score" not in overrides and self.config.training.early_stopping:
-            say_once(f"training.early_stopping uses score, not {name}.evaluate. Override score too")
+            warn_once(f"training.early_stopping uses score, not {name}.evaluate. Override score too")
 
     def train_episode(self) -> dict[str, float]:
         """Train on one episode, and return its reward, loss and metrics by name.
@@ -399,7 +399,7 @@ class Trainer:
         )
         write_checkpoint(path, checkpoint, replace=True)
         if self._sequential:
-            say_once(
+            warn_once(
                 f"A checkpoint holds the settings of {type(self.env).__name__}, but not its code: the "
                 "commands evaluate and deploy would run without it. Use Trainer.evaluate instead"
             )

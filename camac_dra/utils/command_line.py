@@ -21,7 +21,7 @@ from typing import Any
 
 from camac_dra.migrations.settings import filter_retired_overrides
 from camac_dra.utils import shell
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, OutputError, did_you_mean
 from camac_dra.utils.schema.catalog import nearest, settings
 from camac_dra.utils.schema.reading import read_value
@@ -233,7 +233,7 @@ def parse_arguments(
             raise ConfigurationError(f"--{name}: is given twice, possibly once through its shorthand option")
     overrides, retired = filter_retired_overrides(dict(pairs))
     for name, reason in retired.ignored.items():
-        say_once(f"--{name}: {reason}")
+        warn_once(f"--{name}: {reason}")
     return args, overrides
 
 

@@ -14,7 +14,7 @@ from gymnasium import spaces
 
 from camac_dra.environment import ForeignVectorEnvironment
 from camac_dra.environment.foreign.spaces import CommonSpaces
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 LINE = spaces.Box(-np.inf, np.inf, (2,), np.float64)
@@ -76,7 +76,7 @@ def play(script: dict[int, dict[str, Any]], space: spaces.Space = LINE) -> list[
 @pytest.fixture
 def warnings(caplog: pytest.LogCaptureFixture) -> Callable[[], list[str]]:
     """Return a function that lists the warnings of this test."""
-    say_once.cache_clear()
+    warn_once.cache_clear()
     return lambda: caplog.messages
 
 

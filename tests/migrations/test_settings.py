@@ -12,7 +12,7 @@ import pytest
 from camac_dra.environment import Environment
 from camac_dra.migrations.settings import RENAMED_CHOICES, REPLACED, RETIRED, migrated
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import settings
@@ -74,7 +74,7 @@ def test_rejected_settings_are_listed_with_other_errors(tmp_path: Path) -> None:
 def test_settings_without_effect_are_accepted_with_a_warning(
     path: str, value: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
     assert build_config(nested(path, value)) == Config()
     assert build_config(None, {path: value}) == Config()
     assert [message.partition(" (")[0] for message in caplog.messages] == 2 * [

@@ -20,7 +20,7 @@ from camac_dra.models.spaces import describe_observation_space, describe_space, 
 from camac_dra.models.team import Team
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ModelError
 from camac_dra.utils.file_handler import json_bytes
 from tests.training.test_networks_of_all_kinds import assert_learning_sees_what_sampling_saw
@@ -233,7 +233,7 @@ def test_without_a_name_or_stored_spaces_the_action_is_the_networks(caplog):
     old, _ = policy_and_environment([UNIT] * 2, own_actions, own_spaces=None)
     common = policy.act([0.2, 0.9], 1)
     assert old.act([0.2, 0.9], 0) == common
-    say_once.cache_clear()
+    warn_once.cache_clear()
     with caplog.at_level(logging.WARNING):
         assert policy.act([0.2, 0.9]) == common
     assert "without agent_id" in caplog.text

@@ -14,7 +14,7 @@ from camac_dra.models.layers import MLP
 from camac_dra.models.team import Team
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError
 from camac_dra.utils.schema import Config
 from tests.training.custom_model import CustomModel
@@ -144,7 +144,7 @@ def test_settings_that_a_class_does_not_take_are_named_once(
     settings: dict[str, Any], ignored: list[Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     config = build_config({}, settings)
-    say_once.cache_clear()
+    warn_once.cache_clear()
     caplog.clear()
     mention_unused(config)
     mention_unused(config)

@@ -12,7 +12,7 @@ from camac_dra.models.team import Team
 from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.environments import vector_factory
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from tests.training.mode_dependent import LAYERS, ModeDependent
 from tests.training.small_algorithms import Make
 from tests.training.toy_environment import ToyVectorEnvironment
@@ -24,7 +24,7 @@ IN_TRAINING_MODE = [name for name in LAYERS if name not in ("LayerNorm", *IN_EVE
 
 @pytest.fixture(autouse=True)
 def _nothing_was_said() -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
 
 
 def with_layer(make: Make, layer: str) -> ArrayAlgorithm:

@@ -13,7 +13,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.run import main
 from camac_dra.training.evaluation.foreign import RandomActions, run_baseline
 from camac_dra.training.training_loop import Status
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ActionError, ConfigurationError
 from tests.training.foreign_environments import HERE
 from tests.training.small_runs import SignalAfter, resume, train
@@ -77,7 +77,7 @@ def run_constant(space: spaces.Space, actions: Any) -> Any:
 def test_baseline_actions_are_cast_and_clipped(
     space: spaces.Space, action: Any, expected: Any, warned: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
     assert np.asarray(run_constant(space, {"agent_0": action})).tolist() == expected
     assert ("clipped" in caplog.text) == warned
 

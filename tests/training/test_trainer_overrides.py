@@ -21,7 +21,7 @@ from camac_dra.training import Trainer
 from camac_dra.training.algorithms.learner import Fragment
 from camac_dra.training.environments import vector_environment
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
 AGENTS = 3
@@ -34,7 +34,7 @@ PENALTY = -1000.0
 
 @pytest.fixture(autouse=True)
 def _warn_again() -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
 
 
 def policy(features: int = FEATURES) -> PolicyNetwork:

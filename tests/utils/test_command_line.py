@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from camac_dra.utils.command_line import parse_arguments
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides, build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 PARSER = argparse.ArgumentParser()
@@ -207,7 +207,7 @@ def test_overrides_are_separated_from_command_arguments() -> None:
 
 
 def test_retired_settings_without_effect_are_dropped_with_a_warning(caplog: pytest.LogCaptureFixture) -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
     tokens = ["--training.learner_threads", "2", "--training.value_clip=null", "--training.slow", "1"]
     assert parse_overrides(tokens) == {"training.slow": 1}
     assert caplog.messages == ["--training.learner_threads: 2 has no effect any more"]

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from camac_dra.utils.config.config_loader import as_dict, as_yaml, build_config
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
@@ -68,7 +68,7 @@ def test_invalid_factory_settings_are_rejected(section: dict[str, Any], message:
 def test_allocation_settings_are_ignored_with_a_factory(
     sections: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
     assert foreign(**sections) == foreign()
     assert caplog.messages
     assert all("has no effect with environment.factory 'package.module.make'" in m for m in caplog.messages)

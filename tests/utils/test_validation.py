@@ -13,7 +13,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides
-from camac_dra.utils.config.validation import Origin, invalid, plain, say_once, shown, validated
+from camac_dra.utils.config.validation import Origin, invalid, plain, warn_once, shown, validated
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import KNOWN_MODELS, Config
 from camac_dra.utils.schema.catalog import settings
@@ -149,7 +149,7 @@ def test_settings_that_contradict_each_other_are_refused(data: dict[str, Any], m
 def test_setting_without_effect_is_ignored_with_one_warning(
     path: str, value: Any, beside: dict[str, Any], caplog: pytest.LogCaptureFixture
 ) -> None:
-    say_once.cache_clear()
+    warn_once.cache_clear()
     data = apply_overrides(nested(path, value), beside)
     config = validated(data, Origin("a.yaml", {path: "line 4"}))
     validated(data, Origin("a.yaml", {path: "line 4"}))

@@ -28,7 +28,7 @@ import numpy as np
 from camac_dra.coordination.plant import MeasuredPlant, Measurement
 from camac_dra.deployment.plants.capacity import UNLIMITED, Capacity
 from camac_dra.deployment.plants.guard import Guard
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -143,7 +143,7 @@ class CgroupPlant(MeasuredPlant):
         for row, column in np.argwhere(self._upper_bounds < UNLIMITED):
             path = self._groups[row] / self._files[column]
             amount = self._upper_bounds[row, column]
-            say_once(
+            warn_once(
                 f"{path} already limits {self._resources[column]} to {amount:g}: grants are capped at that"
             )
 
@@ -267,7 +267,7 @@ def _save_limits(group: Path, run: str, before: Mapping[str, str]) -> None:
     try:
         os.setxattr(group, XATTR, saved)  # type: ignore[attr-defined]  # Linux only
     except OSError as error:  # before Linux 5.7, or the folder belongs to another user
-        say_once(
+        warn_once(
             f"{group}: cannot save the original limits on the folder ({error.strerror}). They are restored "
             "when `deploy` exits, but `clean` cannot restore them"
         )

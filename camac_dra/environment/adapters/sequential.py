@@ -15,7 +15,7 @@ import numpy as np
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.vector_api import StepResult
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -170,7 +170,7 @@ class SequentialEnvironment:
                 raise self._error("a finite number as each reward", f"{reward!r} for {agent!r}")
             returned[self._index_of(agent, "rewards")] = number.item()
         for index in np.flatnonzero(returned * ~active)[:1]:
-            say_once(
+            warn_once(
                 f"{type(self._env).__name__}.step pays {self.agent_ids[index]!r} in a step in which it "
                 "does not act: no agent learns from that reward"
             )

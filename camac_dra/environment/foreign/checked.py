@@ -20,7 +20,7 @@ import numpy as np
 from camac_dra.environment.finite import FLOAT32_MAX, all_finite
 from camac_dra.environment.foreign.spaces import MASK, CommonSpaces
 from camac_dra.environment.foreign.values import described, not_finite, numbers_of
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 
 SETTING = "environment.factory"
@@ -373,7 +373,7 @@ class CheckedEnvironment:
         """Warn of the first case of a kind, and not of every agent."""
         if kind not in self._warned:
             self._warned.add(kind)
-            say_once(f"{SETTING}: {message}")
+            warn_once(f"{SETTING}: {message}")
 
     def _located(self, error: ConfigurationError) -> ConfigurationError:
         """Return the error with the step and the seed that reproduce it."""

@@ -19,7 +19,7 @@ from camac_dra.environment.foreign.checked import SETTING, CheckedEnvironment, T
 from camac_dra.environment.foreign.spaces import CommonSpaces, bounds_of
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.utils.config.config_loader import import_callable
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import (
     ActionError,
     CheckpointError,
@@ -334,7 +334,7 @@ class ForeignVectorEnvironment:
             space = self.spaces.own_actions[self._index[name]]
             fitted[name], clipped = fit_action(name, space, action)
             if clipped:
-                say_once(f"environment.baselines: actions outside {space} are clipped to it")
+                warn_once(f"environment.baselines: actions outside {space} are clipped to it")
         return fitted
 
 

@@ -23,7 +23,7 @@ from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.scenarios import shop_floor
 from camac_dra.environment.scenarios.shop_floor import entries
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -146,7 +146,7 @@ class Manufacturing(Dynamics):
         path = self.settings.orders
         names = self.settings.instances
         if path is None and names:
-            say_once("environment.dynamics.options.instances: has no effect without a file of orders")
+            warn_once("environment.dynamics.options.instances: has no effect without a file of orders")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
         self._first: World  # the floor in the beginning
         self._starts: np.ndarray | None = None  # (B, N, L + 1) of all operations in an optimal schedule

@@ -21,7 +21,7 @@ from camac_dra.training.algorithm import ArrayAlgorithm
 from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.custom.overrides import find_core_change
 from camac_dra.training.evaluation.episodes import EvaluationResult
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import check_time_left
 
@@ -130,7 +130,7 @@ def held_out_data(core: VectorEnvironment) -> Iterator[None]:
     if held_out == core.config:
         yield
     elif change := find_core_change(core):
-        say_once(
+        warn_once(
             f"evaluate uses the training data, because held-out episodes would lack the modified {change}"
         )
         yield

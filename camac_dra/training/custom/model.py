@@ -25,7 +25,7 @@ from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.algorithms.ppo import ActorCritic
 from camac_dra.training.custom.overrides import changes_outputs
 from camac_dra.utils.config.config_loader import as_dict, build_config, import_path
-from camac_dra.utils.config.validation import plain, say_once, shown
+from camac_dra.utils.config.validation import plain, warn_once, shown
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
 from camac_dra.utils.schema.topology import EdgeConfig
@@ -118,7 +118,7 @@ def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, 
         return {}
     if requested.get("learning_rate", default) in (default, rate):
         return {"learning_rate": rate}
-    say_once(f"model.learning_rate: {requested['learning_rate']} overrides the DQNAgent's own rate of {rate}")
+    warn_once(f"model.learning_rate: {requested['learning_rate']} overrides the DQNAgent's own rate of {rate}")
     return {}
 
 
@@ -128,7 +128,7 @@ def _warn_of_ignored_layers(model: BaseModel, requested: Mapping[str, Any]) -> N
     defaults = ModelConfig()
     for name, value in plain(requested).items():
         if value not in (model_config[name], defaults.default_at(name)):
-            say_once(
+            warn_once(
                 f"model.{name}: {shown(value)} has no effect on a {type(model).__name__} that was made with "
                 f"{shown(model_config[name])}. Pass {name} to its constructor too"
             )
@@ -190,7 +190,7 @@ def upgrade_checkpoint(checkpoint: Checkpoint, model: BaseModel, learner: Learne
         return checkpoint
     assert isinstance(model, PolicyNetwork)
     ActorCritic(model.actor, model.value, model.return_scaler).load_state_dict(checkpoint.weights[SHARED])
-    say_once(
+    warn_once(
         f"The checkpoint was trained without {type(model).__name__}.forward, which is used from now on: "
         "its weights are loaded, but not its optimiser's state"
     )

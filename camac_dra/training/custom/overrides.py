@@ -20,7 +20,7 @@ from camac_dra.models.devices import device_of
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.value_networks import QNetwork
-from camac_dra.utils.config.validation import plain, say_once, shown
+from camac_dra.utils.config.validation import plain, warn_once, shown
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
 # The methods that an episode calls. They are captured at import time, to detect patches of the class too.
@@ -111,7 +111,7 @@ def warn_of_unused_changes(env: Environment) -> None:
     if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(
         env, Environment, ["step"]
     ):
-        say_once(f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step")
+        warn_once(f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step")
     problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
     records = {
         "env.config": (env.config, problem.model_dump()),
@@ -122,7 +122,7 @@ def warn_of_unused_changes(env: Environment) -> None:
             continue
         for key, value in settings.items():
             if plain(record.get(key, value)) != plain(value):
-                say_once(
+                warn_once(
                     f"{path}[{key!r}] was changed to {shown(record[key])}, which has no effect on env or on "
                     "training: make a new environment with that setting"
                 )
@@ -171,7 +171,7 @@ def check_model(model: BaseModel) -> None:
             "whose forward is trained by PPO"
         )
     if methods := overridden_methods(model, base, skipped):
-        say_once(
+        warn_once(
             f"{name} overrides {', '.join(methods)}, which a Trainer does not call: it uses the model's "
             "layers directly. To run your code, write your own loop around env.step"
         )

@@ -11,7 +11,7 @@ from typing import Any
 from yaml.representer import Representer, SafeRepresenter
 
 from camac_dra.migrations.settings import migrated
-from camac_dra.utils.config.validation import plain, say_once, settled
+from camac_dra.utils.config.validation import plain, warn_once, settled
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, Config, EnvironmentConfig
 
@@ -187,7 +187,7 @@ class LoadedConfig(_ObservedDict):
         with suppress(ConfigurationError):
             config, ignored = self._derive()
             for path in self._write_back(config, ignored):
-                say_once(f"{path}: {ignored[path]}")
+                warn_once(f"{path}: {ignored[path]}")
 
     def __missing__(self, name: str) -> Any:
         if name == AGENTS:

@@ -44,7 +44,7 @@ def validated(data: Any, origin: Origin | None = None) -> Config:
         return data
     config, ignored = settled(data, origin)
     for path, reason in ignored.items():
-        say_once(f"{path}: {reason}{(origin or Origin()).place_of(path)}")
+        warn_once(f"{path}: {reason}{(origin or Origin()).place_of(path)}")
     return config
 
 
@@ -86,7 +86,7 @@ def checked(
 
 
 @cache
-def say_once(message: str) -> None:
+def warn_once(message: str) -> None:
     """Log a warning once per process."""
     logger.warning(message)
 

@@ -13,7 +13,7 @@ from camac_dra.deployment.plants.kubernetes.nodes import Supply
 from camac_dra.deployment.plants.kubernetes.quotas import NAME, has_other_limits
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, Resources
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError, did_you_mean
 
 _log = logging.getLogger(__name__)
@@ -105,12 +105,12 @@ def check_start(url: str, snapshot: Snapshot) -> None:
         for namespace in snapshot.namespaces
         if namespace.quota or namespace.has_old_limit_range
     ]:
-        say_once(
+        warn_once(
             f"Another `deploy` has set limits in {_format_namespaces(limited)}; "
             "this run takes them over unless --shadow is set"
         )
     if snapshot.stray_namespaces:
-        say_once(
+        warn_once(
             f"Another `deploy` has set limits in {_format_namespaces(snapshot.stray_namespaces)}; "
             "if it is no longer running, run `clean`"
         )
@@ -136,7 +136,7 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
         if {*resources.compute} - {*namespace.defaults, *namespace.binding_quotas}
     ]
     if stricter:
-        say_once(
+        warn_once(
             f"In {_format_namespaces(stricter)}, quotas will refuse a pod that requests any cpu or memory "
             f"unless each of its containers requests {required}"
         )
@@ -146,7 +146,7 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
         if any(map(has_other_limits, namespace.quota.objects.values()))
     ]
     if shared and required:
-        say_once(
+        warn_once(
             f"In {_format_namespaces(shared)}, the quota {NAME} has limits that `deploy` did not set, so it "
             "may also refuse pods without any requests. Move those limits to a separate quota"
         )
@@ -156,17 +156,17 @@ def check_namespace(url: str, namespace: Namespace, resources: Resources, *, stu
     """Warn if a namespace cannot use its grant. ``stuck`` means that its quota is not taking effect."""
     subject = f"The namespace {namespace.name!r} of {url}"
     if not namespace.active:
-        say_once(f"{subject} is being deleted or no longer exists: its agent is treated as absent")
+        warn_once(f"{subject} is being deleted or no longer exists: its agent is treated as absent")
     if namespace.has_kueue:
-        say_once(
+        warn_once(
             f"{subject} uses Kueue, which admits work that quotas then refuse: "
             "remove it from environment.agent_names"
         )
     if stuck:
-        say_once(f"{subject} has a quota that does not take effect: is kube-controller-manager running?")
+        warn_once(f"{subject} has a quota that does not take effect: is kube-controller-manager running?")
     for column in np.flatnonzero(namespace.wanted > np.maximum(namespace.external_limit, namespace.held)):
         name = resources.names[column]
-        say_once(f"{subject} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
+        warn_once(f"{subject} wants more {name} than its own quota {namespace.binding_quotas[name]!r} allows")
 
 
 def _limits_compute(namespace: Namespace, resources: Resources) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 from camac_dra.deployment.plants.kubernetes.api import Api, ForbiddenError, Object, in_parallel, path_of
 from camac_dra.deployment.plants.kubernetes.snapshot import EVICT, Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import parse_timestamp
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError
 
 MAX_POD_AGE = 10.0  # seconds: an older pod is never evicted
@@ -31,7 +31,7 @@ class Evictor:
         if not self._enabled:
             return
         in_parallel(self._dry_run, [namespace for namespace in namespaces if not namespace.eviction_disabled])
-        say_once(
+        warn_once(
             "A new pod that Kubernetes admits above its quota by mistake may be evicted, except in "
             f"namespaces with the label {EVICT}=false"
         )

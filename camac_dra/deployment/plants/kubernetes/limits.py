@@ -34,7 +34,7 @@ from camac_dra.deployment.plants.kubernetes.quotas import (
 )
 from camac_dra.deployment.plants.kubernetes.snapshot import WOKEN, Namespace
 from camac_dra.deployment.plants.kubernetes.workloads import CONTROLLERS, Resources, wanted_pods
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError
 
 ABOUT = "camac-dra/about"
@@ -123,7 +123,7 @@ def wake(api: Api, controller: str, mark: bool) -> None:
         api.request("PATCH", f"{controller}/status", body, (404, 409))
     except ForbiddenError:
         kind = controller.split("/")[-2]
-        say_once(f"{api.url}: patching {kind}/status is forbidden, so their pods may start minutes late")
+        warn_once(f"{api.url}: patching {kind}/status is forbidden, so their pods may start minutes late")
 
 
 def clean(target: str, names: Collection[str] | None = None, run: str = "") -> list[str]:

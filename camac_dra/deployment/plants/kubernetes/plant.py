@@ -25,7 +25,7 @@ from camac_dra.deployment.plants.kubernetes.quotas import read_managed_quotas
 from camac_dra.deployment.plants.kubernetes.snapshot import Namespace, Snapshot, WaitingPods
 from camac_dra.deployment.plants.kubernetes.whole_pods import compute_quotas, rotate
 from camac_dra.deployment.plants.kubernetes.workloads import ROUNDING, UNFINISHED, Resources, is_charged
-from camac_dra.utils.config.validation import say_once
+from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -111,7 +111,7 @@ class KubernetesPlant(MeasuredPlant):
             in_parallel(self._writer.dry_run, namespaces)
         checks.check_requests(self._api.url, namespaces, self._resources)
         self._monitor.dry_run()
-        say_once(f"Quotas will be set in the cluster at {self._api.url}")
+        warn_once(f"Quotas will be set in the cluster at {self._api.url}")
         self._checked = True
 
     def actuate(self, grants: np.ndarray) -> None:
@@ -229,7 +229,7 @@ class KubernetesPlant(MeasuredPlant):
             if namespace.quota:
                 raise
             namespace.is_forbidden = True
-            say_once(
+            warn_once(
                 f"The namespace {namespace.name!r} is not limited until its quota can be created: {error}"
             )
 
