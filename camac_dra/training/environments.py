@@ -60,7 +60,9 @@ def prove(config: Config, team: Team | None = None, *, gpu_elsewhere: bool = Fal
     """
     if team is None:
         mention_unused(config)
-    check_requirements(config, partial(estimate_training, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere))
+    check_requirements(
+        config, partial(estimate_training, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere)
+    )
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
     if gpu_elsewhere:

@@ -40,7 +40,12 @@ from camac_dra.training.metrics import LEARNER_METRICS, RECENT_EPISODES, Metrics
 from camac_dra.training.training_loop import Status, TrainingLoop
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import as_yaml
-from camac_dra.utils.config.requirements import check_requirements, sampled, estimate_episode, estimate_training
+from camac_dra.utils.config.requirements import (
+    check_requirements,
+    estimate_episode,
+    estimate_training,
+    sampled,
+)
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath

@@ -25,7 +25,7 @@ from camac_dra.training.algorithms.learner import Learner
 from camac_dra.training.algorithms.ppo import ActorCritic
 from camac_dra.training.custom.overrides import changes_outputs
 from camac_dra.utils.config.config_loader import as_dict, build_config, import_path
-from camac_dra.utils.config.validation import plain, warn_once, shown
+from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
 from camac_dra.utils.schema import Config, EnvironmentConfig, ModelConfig
 from camac_dra.utils.schema.topology import EdgeConfig
@@ -118,7 +118,9 @@ def _learning_rate(model: BaseModel, requested: Mapping[str, Any]) -> dict[str, 
         return {}
     if requested.get("learning_rate", default) in (default, rate):
         return {"learning_rate": rate}
-    warn_once(f"model.learning_rate: {requested['learning_rate']} overrides the DQNAgent's own rate of {rate}")
+    warn_once(
+        f"model.learning_rate: {requested['learning_rate']} overrides the DQNAgent's own rate of {rate}"
+    )
     return {}
 
 

@@ -20,7 +20,7 @@ from camac_dra.models.devices import device_of
 from camac_dra.models.dqn_agent import DQNAgent
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.value_networks import QNetwork
-from camac_dra.utils.config.validation import plain, warn_once, shown
+from camac_dra.utils.config.validation import plain, shown, warn_once
 from camac_dra.utils.errors import ConfigurationError, ModelError
 
 # The methods that an episode calls. They are captured at import time, to detect patches of the class too.
@@ -111,7 +111,9 @@ def warn_of_unused_changes(env: Environment) -> None:
     if overridden_methods(env, Environment, ["step_requests"]) and not overridden_methods(
         env, Environment, ["step"]
     ):
-        warn_once(f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step")
+        warn_once(
+            f"{name}.step_requests is not called by a Trainer, whose agents take actions: override step"
+        )
     problem = getattr(env.core.dynamics, "problem", env.core.config)  # as it was before set_mechanism
     records = {
         "env.config": (env.config, problem.model_dump()),
