@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from camac_dra.coordination import make_agreement
-from camac_dra.coordination.agreement import Channel, Exchange, MessageFaults, Toll, play_together
+from camac_dra.coordination.agreement import Channel, Exchange, MessageFaults, CommunicationCost, play_together
 from camac_dra.coordination.agreement.exchange import TOPIC
 from camac_dra.coordination.agreement.protocols import Partners
 from camac_dra.coordination.message_bus import MessageBus
@@ -27,7 +27,7 @@ class Decision:
 
     seconds: float
     totals: dict[int, float]
-    costs: dict[int, Toll]
+    costs: dict[int, CommunicationCost]
 
     def knows_all(self) -> bool:
         return all(cost.residual == 0.0 for cost in self.costs.values())
@@ -74,7 +74,7 @@ class Parties:
         start_time = self.time.now
         step = self.step
 
-        def run(party: int) -> tuple[np.ndarray, Toll]:
+        def run(party: int) -> tuple[np.ndarray, CommunicationCost]:
             own = np.full((1, 1, 1), party + 1.0 + 10.0 * step)
             deadline = start_time + seconds(party)
             play = self.exchanges[party].play(step, own, deadline, gone=names[0], cut=names[1])

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from camac_dra.coordination.agreement import Toll
+from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import PlantState
 from camac_dra.deployment.runtime.decision import Answer, assemble
 from camac_dra.environment.allocation.groups import Groups
@@ -52,14 +52,14 @@ def test_everybody_is_told_what_concerns_it() -> None:
 def test_sound_answers_are_taken_as_they_are() -> None:
     decided = put(
         {
-            0: answer([3.0, 4.0], toll=Toll(5, 10, 99)),
-            1: answer([1.0], toll=Toll(6, 5)),
+            0: answer([3.0, 4.0], toll=CommunicationCost(5, 10, 99)),
+            1: answer([1.0], toll=CommunicationCost(6, 5)),
             2: answer([9.0]),
         }
     )
     assert decided.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is cut to what may be asked for
     assert not decided.fallbacks
-    assert decided.toll == Toll(6, 15, 99)
+    assert decided.toll == CommunicationCost(6, 15, 99)
 
 
 def test_the_dead_and_the_late_ask_for_their_fair_share() -> None:
@@ -114,7 +114,7 @@ def test_where_anybody_fell_back_all_requests_are_made_to_fit() -> None:
 
 
 def test_where_agents_did_not_hear_of_all_others_their_requests_are_made_to_fit() -> None:
-    decided = put({0: answer([4.0, 4.0], toll=Toll(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])})
+    decided = put({0: answer([4.0, 4.0], toll=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])})
     assert decided.toll.residual == 0.3
     assert not decided.fallbacks
     np.testing.assert_allclose(decided.requests[:, 0], 2.0)

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.coordination.agreement import Channel, MessageFaults, Toll
+from camac_dra.coordination.agreement import Channel, MessageFaults, CommunicationCost
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
@@ -82,12 +82,12 @@ def make_hosts(config: Any, policy: Any, bus: MessageBus, per_actor: int) -> lis
     ]
 
 
-def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, Toll]:
+def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, CommunicationCost]:
     """Let all decide at the same time, as processes do: what they have to wait for comes meanwhile."""
     state = plant.observe()
     with ThreadPoolExecutor(len(hosts)) as pool:
         answers = list(pool.map(lambda host: host.decide(Inputs(state.of(host.numbers), 20.0)), hosts))
-    return np.concatenate([a.requests for a in answers]), sum((a.toll for a in answers), Toll())
+    return np.concatenate([a.requests for a in answers]), sum((a.toll for a in answers), CommunicationCost())
 
 
 class Ring:
@@ -133,7 +133,7 @@ def test_what_does_not_come_leaves_what_was_heard_before_and_is_waited_for_once(
     ring = Ring()
     _, first = ring.decide()
     assert values(first[0]) == [1.0, 2.0]
-    assert first[0].toll == Toll(learned_messages=2, learned_bytes=16)
+    assert first[0].toll == CommunicationCost(learned_messages=2, learned_bytes=16)
     late, second = ring.decide(silent=[2])
     assert values(second[0]) == [11.0, 2.0]
     assert second[0].toll.missed_messages == 1

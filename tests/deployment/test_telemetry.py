@@ -8,7 +8,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from camac_dra.coordination.agreement import Toll
+from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime import telemetry as module
 from camac_dra.deployment.runtime.decision import Decided
@@ -27,8 +27,8 @@ def summary_of(telemetry: Telemetry):
 
 def test_figures_are_those_of_the_decisions() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=True)
-    decided = Decided(np.zeros((2, 1)), Counter(late=1), toll=Toll(4, 10, 80, 0.5))
-    decided.toll += Toll(learned_messages=8, learned_bytes=4096, missed_messages=1)
+    decided = Decided(np.zeros((2, 1)), Counter(late=1), toll=CommunicationCost(4, 10, 80, 0.5))
+    decided.toll += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
     grants = np.array([[1.0], [2.0]])
     figures = telemetry.add(decided, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
     assert (figures["granted/cpu"], figures["applied/cpu"]) == (3.0, 6.0)

@@ -6,7 +6,7 @@ from camac_dra.coordination.agreement.exchange import (
     Exchange,
     MessageFaults,
     Negotiator,
-    Toll,
+    CommunicationCost,
     play_together,
 )
 from camac_dra.coordination.agreement.protocols import (

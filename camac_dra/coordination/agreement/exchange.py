@@ -177,7 +177,7 @@ class Channel:
 
 
 @dataclass(frozen=True, slots=True)
-class Toll:
+class CommunicationCost:
     """The communication cost of one decision, for both the agreement and the agents' learned messages."""
 
     rounds: int = 0
@@ -188,9 +188,9 @@ class Toll:
     learned_bytes: int = 0
     missed_messages: int = 0  # learned messages that were late, so that the previous one was used
 
-    def __add__(self, other: Toll) -> Toll:
+    def __add__(self, other: CommunicationCost) -> CommunicationCost:
         """Combine two concurrent costs: take the maximum of rounds and residuals, and sum the rest."""
-        return Toll(
+        return CommunicationCost(
             max(self.rounds, other.rounds),
             self.messages + other.messages,
             self.message_bytes + other.message_bytes,
@@ -225,7 +225,7 @@ class Exchange:
         *,
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
-    ) -> Play[tuple[FloatArray, Toll]]:
+    ) -> Play[tuple[FloatArray, CommunicationCost]]:
         """Exchange demand with the other parties for one decision.
 
         This is a generator; run it with `play_together`. A silent party is waited for in only one decision,
@@ -268,7 +268,7 @@ class Exchange:
             yield
         self._merge(channel.look(np.flatnonzero(alive & (channel.steps < step)).tolist()))
         missing = float((channel.steps[alive] < step).mean())
-        return self._demand[alive].sum(axis=0), Toll(rounds, self._messages, self._bytes, missing)
+        return self._demand[alive].sum(axis=0), CommunicationCost(rounds, self._messages, self._bytes, missing)
 
     def _publish(self, version: int) -> None:
         """Publish the entries of the demand table that are current for this decision."""
@@ -356,7 +356,7 @@ class Negotiator:
         *,
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
-    ) -> Play[tuple[FloatArray, Toll]]:
+    ) -> Play[tuple[FloatArray, CommunicationCost]]:
         """Agree on the requests for one decision. This is a generator; run it with `play_together`.
 
         Args:

@@ -24,7 +24,7 @@ from camac_dra.coordination.agreement import (
     Channel,
     MessageFaults,
     Negotiator,
-    Toll,
+    CommunicationCost,
     play_together,
 )
 from camac_dra.coordination.message_bus import MessageBus
@@ -189,7 +189,7 @@ class AgentHost:
             "neighbor_states": states,
         }
 
-    def _act(self, inputs: Inputs, deadline: float) -> tuple[np.ndarray, Toll]:
+    def _act(self, inputs: Inputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
         """Return actions (n, *action_shape), after an exchange of learned messages where there are any."""
         state = inputs.state
         seen = inputs.state.observations
@@ -198,8 +198,8 @@ class AgentHost:
                 needed = 1.0 if state.pending is None else per_served(state.askable, state.pending)
                 seen = show_paid(seen, price_at(self._negotiator.level) * needed)
             if self._learner is not None:
-                return self._learner.act(state.step, seen), Toll()
-            return self._policy.actions(seen[None], self.numbers)[0], Toll()
+                return self._learner.act(state.step, seen), CommunicationCost()
+            return self._policy.actions(seen[None], self.numbers)[0], CommunicationCost()
         rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): of others, agents know what they hear
         said = self._listener.speak(rows)
         heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)

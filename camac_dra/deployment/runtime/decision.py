@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from camac_dra.coordination.agreement import Toll
+from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import PlantState
 from camac_dra.deployment.learning.background import Progress
 from camac_dra.environment.allocation import get_mechanism
@@ -51,7 +51,7 @@ class Answer:
 
     step: int
     requests: np.ndarray  # (n, R)
-    toll: Toll = field(default_factory=Toll)
+    toll: CommunicationCost = field(default_factory=CommunicationCost)
     prices: np.ndarray | float = np.nan  # (n or 1, R) that they found, where they trade
     progress: Progress | None = None  # of an update that ended since the last answer
     updating: bool = False  # whether another one is running
@@ -63,7 +63,7 @@ class Decided:
 
     requests: np.ndarray  # (N, R), finite, from 0 to what each may ask for
     fallbacks: Counter[str] = field(default_factory=Counter)  # agents without an answer of use, by reason
-    toll: Toll = field(default_factory=Toll)
+    toll: CommunicationCost = field(default_factory=CommunicationCost)
     by: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) who decided for each
     prices: np.ndarray | float = np.nan  # (N or 1, R) over the tariff, in mean weights; NaN: none
 
@@ -131,7 +131,7 @@ def assemble(
     if coordinate is not None:
         told = decided.requests.nbytes
         decided.requests = coordinate(decided.requests)
-        decided.toll += Toll(2, 2 * len(answers), told + decided.requests.nbytes)  # there and back
+        decided.toll += CommunicationCost(2, 2 * len(answers), told + decided.requests.nbytes)  # there and back
     elif decided.fallbacks or decided.toll.residual:
         fit = get_mechanism("proportional")
         decided.requests = fit(decided.requests[None], state.capacity[None], groups)[0]

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.coordination.agreement import Channel, Toll
+from camac_dra.coordination.agreement import Channel, CommunicationCost
 from camac_dra.environment.observations.neighbourhood import edge_delays
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -25,7 +25,7 @@ class Heard:
 
     messages: np.ndarray  # (n, M, C)
     mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding
-    toll: Toll
+    toll: CommunicationCost
 
 
 class MessageExchange:
@@ -98,7 +98,7 @@ class MessageExchange:
         messages = np.where(mask[..., None], self._said[places, self._senders], 0)  # (n, M, C)
         missed = int(((self._senders >= 0) & (step >= self._delay) & (newest < step - self._delay)).sum())
         size = self._listeners * said[0].nbytes
-        toll = Toll(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
+        toll = CommunicationCost(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
         return Heard(messages, mask, toll)
 
     def _take(self, party: int, version: int, said: object) -> None:
