@@ -38,12 +38,12 @@ class PlantState:
     step: int  # number of decisions so far
     observations: np.ndarray  # (N, *shape) float32, one observation per agent
     present: np.ndarray  # (N,) bool
-    askable: np.ndarray  # (N, R) the largest request that each agent may make in this step
+    max_request: np.ndarray  # (N, R) the largest request that each agent may make in this step
     fair_share: np.ndarray  # (N, R) the unit in which actions express requests
     capacity: np.ndarray  # (K, R) capacity of each group; infinite if unlimited
     weights: np.ndarray  # (N,) value of a served unit
     menu: np.ndarray | None = None  # (N, L, R) the request for each action level, if levels select plans
-    pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `askable`
+    pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `max_request`
     price_known: bool = True  # if False, the price is stale and agents should not defer work for it
 
     def __post_init__(self) -> None:
@@ -132,7 +132,7 @@ class Plant(ABC):
             step=self._step,
             observations=env.observations[0].copy(),
             present=env.present[0].copy(),
-            askable=env.state.offer.most[0].copy(),
+            max_request=env.state.offer.most[0].copy(),
             fair_share=np.broadcast_to(state.fair_share[0], shape).copy(),
             capacity=state.capacity[0].copy(),
             weights=state.weights[0].copy(),

@@ -276,15 +276,15 @@ def test_real_processes_are_limited_to_their_grants() -> None:
 def test_real_memory_counts_as_demand_but_page_cache_does_not(tmp_path: Path) -> None:
     with Groups(["search", "ads"]) as real_groups:
         plant = CgroupPlant(str(real_groups.folder), problem(memory=2.0), 1.0)
-        plant.apply(plant.allocate(plant.observe().askable))
+        plant.apply(plant.allocate(plant.observe().max_request))
         real_groups.start("search", f"while :; do dd if=/dev/zero of={tmp_path}/file bs=1M count=400; done")
         real_groups.start("ads", "dd if=/dev/zero bs=200M count=1 | sleep 600")
         peak_demand = 0.0
 
         def has_its_memory() -> bool:
             nonlocal peak_demand
-            plant.apply(plant.allocate(plant.observe().askable))
-            peak_demand = max(peak_demand, plant.observe().askable[0, 0])
+            plant.apply(plant.allocate(plant.observe().max_request))
+            peak_demand = max(peak_demand, plant.observe().max_request[0, 0])
             return plant.observe().step > 15 and plant._measurement.used[1, 0] > 0.19
 
         eventually(has_its_memory, 200.0)

@@ -20,13 +20,13 @@ R = 2
 MEMBERS = [np.array([0, 1]), np.array([2]), np.array([3])]
 
 
-def state(askable: float = 5.0, capacity: float = 8.0, present: list[bool] | None = None) -> PlantState:
+def state(max_request: float = 5.0, capacity: float = 8.0, present: list[bool] | None = None) -> PlantState:
     here = np.array(present or [True] * N)
     return PlantState(
         step=7,
         observations=np.arange(N * 3, dtype=np.float32).reshape(N, 3),
         present=here,
-        askable=np.full((N, R), askable) * here[:, None],
+        max_request=np.full((N, R), max_request) * here[:, None],
         fair_share=np.full((N, R), capacity / N),
         capacity=np.full((1, R), capacity),
         weights=np.array([1.0, 2.0, 4.0, 1.0]),
@@ -146,6 +146,6 @@ def test_whatever_comes_what_is_asked_for_makes_sense(answers, dead, quorum, pre
     decided = put(answers, quorum, dead, present=present)
     assert np.isfinite(decided.requests).all()
     assert (decided.requests >= 0.0).all()
-    assert (decided.requests <= given_state.askable).all()
+    assert (decided.requests <= given_state.max_request).all()
     if decided.fallbacks:
         assert (decided.requests.sum(axis=0) <= 8.0 * (1 + 1e-9)).all()

@@ -142,7 +142,7 @@ def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start
     plant = start(cpu=4.0)
     decide_until(plant, lambda: search.quota() and ads.quota())
     search.run("deployments", "web", 1, replicas=2)
-    decide_until(plant, lambda: plant.observe().askable[0, 0] == 2.0)
+    decide_until(plant, lambda: plant.observe().max_request[0, 0] == 2.0)
     with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
         worst = deployment.run(3).got_least[0]
     assert (worst.agent, worst.resource, worst.share) == (search.name, "cpu", 0.0)
@@ -210,7 +210,7 @@ def test_bare_pods_are_admitted_one_at_a_time_next_to_a_greedy_team(teams: list[
     search, ads = teams
     assert ads.try_pod("first", 1)
     plant = start(cpu=4.0)
-    assert plant.observe().askable[1, 0] == 2.0
+    assert plant.observe().max_request[1, 0] == 2.0
     decide_until(plant, lambda: cpu_quota(search) <= 2.0 <= cpu_quota(ads) <= 4.0)
     search.run("deployments", "web", 1, replicas=2)
     decide_until(plant, lambda: search.held() == 2.0)
@@ -224,7 +224,7 @@ def test_tighter_external_quota_caps_demand(teams: list[Team], start: Start, cap
     eventually(lambda: search.quota("theirs"))
     search.run("replicasets", "web", 1, replicas=4)
     plant = start(cpu=4.0)
-    assert plant.observe().askable[0, 0] == 1.0
+    assert plant.observe().max_request[0, 0] == 1.0
     assert "wants more cpu than its own quota 'theirs' allows" in caplog.text
     decide_until(plant, lambda: search.quota() and ads.quota())
     ads.run("replicasets", "web", 1, replicas=4)

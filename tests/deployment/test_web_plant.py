@@ -42,14 +42,14 @@ def test_state_is_fetched_and_grants_are_posted() -> None:
     with serving(respond) as url:
         plant = WebPlant(f"{url}/plant/", problem(cpu=8.0, gpu=4.0), 0.0)
         now = plant.observe()
-        assert now.askable.tolist() == [[3.0, 1.0], [0.0, 0.0]]
+        assert now.max_request.tolist() == [[3.0, 1.0], [0.0, 0.0]]
         assert now.capacity.tolist() == [[8.0, 2.0]]
         state["demand"] = {"ads": {"cpu": 1}}
-        outcome = plant.apply(plant.allocate(now.askable))
+        outcome = plant.apply(plant.allocate(now.max_request))
         grants = {"search": {"cpu": 3.0, "gpu": 1.0}, "ads": {"cpu": 0.0, "gpu": 0.0}}
         assert seen == [("POST", "/plant/grants", {"grants": grants})]
         assert outcome.served.tolist() == [[3.0, 1.0], [0.0, 0.0]]
-        assert plant.observe().askable.tolist() == [[0.0, 0.0], [1.0, 0.0]]
+        assert plant.observe().max_request.tolist() == [[0.0, 0.0], [1.0, 0.0]]
         state["demand"] = {"sales": {"cpu": 1}}
         with pytest.raises(PlantError, match=r"demand must name only known agents .*, got 'sales'"):
             plant.watch()
