@@ -44,7 +44,7 @@ import matplotlib.pyplot as plt
 sys.path.insert(0, str(Path(__file__).resolve().parent))
 from trade_offs import CONDITIONED, SWEEP, Box, ParetoStudy, Point
 
-from camac_dra.environment.rewards.reward import checked_weights
+from camac_dra.environment.rewards.reward import check_objective_weights
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.utils.cluster.ray_session import quiet_ray
 from camac_dra.utils.command_line import parse_arguments, path_option, run_command
@@ -247,7 +247,7 @@ def main() -> int:
     weights = (
         lattice_of(len(OBJECTIVES), options.weights)
         if options.weight is None
-        else np.array([checked_weights(weight, "--weight") for weight in options.weight])
+        else np.array([check_objective_weights(weight, "--weight") for weight in options.weight])
     )
     study = ParetoStudy(config, options.output, lambda text: print(text, flush=True))
     both = not (options.sweep or options.conditioned)

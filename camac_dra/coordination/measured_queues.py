@@ -12,7 +12,7 @@ import numpy as np
 
 from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import with_new, young
+from camac_dra.environment.allocation.deadlines import add_arrivals, young
 from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.utils.schema.base import SECONDS
@@ -76,7 +76,7 @@ class MeasuredQueues(Queues):
             return super().settle(world, draw, grants)
         served = self._served(pending, grants if self.served is None else self.served, None)
         waiting = np.maximum(pending - served, 0.0)
-        recent = with_new(world["recent"], draw.arrivals)
+        recent = add_arrivals(world["recent"], draw.arrivals)
         overdue = np.maximum(waiting - young(recent, self.patience), 0.0)
         # Work that was already reported as lost in an earlier step.
         already_counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)

@@ -11,7 +11,7 @@ from camac_dra.utils.errors import OracleError
 from camac_dra.utils.time_limit import check_time_left, seconds_left
 
 
-def best_within(
+def solve_lp(
     gain: np.ndarray,
     matrix: Any,
     limits: np.ndarray,

@@ -45,7 +45,7 @@ def environment_section(config: EnvironmentConfig | Config | Mapping[str, Any]) 
     return section
 
 
-def stakes(config: EnvironmentConfig) -> str | None:
+def describe_trace_costs(config: EnvironmentConfig) -> str | None:
     """Describe the prices and agent weights of the user's trace, or return None if there is no trace."""
     trace = config.dynamics.replay or config.dynamics.sessions
     if trace is None:

@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.contention import Contest
+from camac_dra.environment.allocation.contention import ContentionModel
 from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import EnvironmentState, Offer, Played, World, repeated
@@ -83,7 +83,7 @@ class Step:
     """All inputs that determine the outcome of a step, except for the requests."""
 
     dynamics: Dynamics
-    contention_model: Contest
+    contention_model: ContentionModel
     state: EnvironmentState  # before the step
     order: np.ndarray | None  # (B, N) service order, lowest first
     agree: Agree | None  # the agreement, None without one

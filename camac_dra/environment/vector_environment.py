@@ -21,7 +21,7 @@ from gymnasium import spaces
 
 from camac_dra.environment.agreement import AGREEMENTS, Agreement, AgreementContext, apply_agreement
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.contention import Contest
+from camac_dra.environment.allocation.contention import ContentionModel
 from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.episode_log import CONNECT, EpisodeLog, logged_calls
 from camac_dra.environment.finite import check_finite
@@ -125,7 +125,7 @@ class VectorEnvironment:
             observer_config, self.constraints, self.topology, self.dynamics, num_envs, extra
         )
         self._reader = RequestReader(self.config, self.constraints, num_envs)
-        self._contention_model = Contest(self.config, self.constraints)
+        self._contention_model = ContentionModel(self.config, self.constraints)
         self.rewarder = Rewarder(self.config, self.constraints, self._preferences)
         self._all_present = np.ones((num_envs, self.num_agents), bool)
         self._seed_generators(seed)
@@ -265,7 +265,7 @@ class VectorEnvironment:
     def set_mechanism(self, mechanism: str | Callable[..., Any]) -> None:
         """Switch to another allocation mechanism, given by name or as a function; call between episodes."""
         config = self.config.with_value("mechanism", mechanism)
-        self._contention_model = Contest(config, self.constraints)
+        self._contention_model = ContentionModel(config, self.constraints)
         self.config = config
 
     def set_deferral_price(self, price: float | None) -> None:
@@ -297,7 +297,7 @@ class VectorEnvironment:
         None resumes sampling.
 
         Raises:
-            ConfigurationError: objective_weights is not `sampled`, or `checked_weights` rejects the weights.
+            ConfigurationError: objective_weights is not `sampled`, or `check_objective_weights` rejects the weights.
                 The environment is left unchanged.
         """
         self._preferences.fix(weights)

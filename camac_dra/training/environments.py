@@ -9,7 +9,7 @@ from functools import partial
 import numpy as np
 
 from camac_dra.coordination.agreement import make_agreement
-from camac_dra.environment.allocation.constraints import pool_of
+from camac_dra.environment.allocation.constraints import pool_capacities
 from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.rewards.reward import load_reward_fn, user_rewards
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
@@ -92,7 +92,7 @@ def _check_reward_fn(problem: EnvironmentConfig) -> None:
     """
     reward_fn = load_reward_fn(problem.reward_fn)
     assert reward_fn is not None
-    pool = pool_of(problem)  # (R,)
+    pool = pool_capacities(problem)  # (R,)
     agents = problem.agent_ids
     shares = np.tile(pool / len(agents), (1, len(agents), 1))  # (1, N, R)
     user_rewards(reward_fn, agents, shares, pool)

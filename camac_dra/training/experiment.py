@@ -10,7 +10,7 @@ from types import TracebackType
 from typing import Any
 
 from camac_dra.environment.heuristic import RequestPolicy
-from camac_dra.environment.settings import stakes
+from camac_dra.environment.settings import describe_trace_costs
 from camac_dra.models.checkpoints import (
     FOLDER,
     Checkpoint,
@@ -117,7 +117,7 @@ class Experiment:
         try:
             run.write_config(config)
             run.add_provenance(_provenance(config))
-            if (message := stakes(config.environment)) is not None:
+            if (message := describe_trace_costs(config.environment)) is not None:
                 options.display.say(message)
             return cls(config, run, options)
         except BaseException:

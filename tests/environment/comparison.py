@@ -61,7 +61,7 @@ def assert_matches_reference(
     assert result.done.all()
 
 
-def play_alike(config: EnvironmentConfig) -> None:
+def assert_batches_match(config: EnvironmentConfig) -> None:
     """Check that two batches with identical episodes each match a single batch."""
     single = VectorEnvironment(config, 3, 5)
     both = VectorEnvironment(config, 6, 5, alike=2)

@@ -10,7 +10,7 @@ import pytest
 
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.contention import Contest, Resolution
+from camac_dra.environment.allocation.contention import ContentionModel, Resolution
 from tests.environment.problems import problem
 
 NUM_ENVS = 3
@@ -34,7 +34,7 @@ def resolved(
     members = np.array(membership, float)
     nominal = np.array(capacity, float)
     constraints = Constraints.build(members, nominal, np.full((AGENTS, 2), 9.0))
-    model = Contest(problem(num_agents=AGENTS, contention=contention), constraints)
+    model = ContentionModel(problem(num_agents=AGENTS, contention=contention), constraints)
     requests = np.random.default_rng(0).uniform(0.0, 4.0, (NUM_ENVS, AGENTS, 2))
     in_force = None if now is None else np.array(now, float)[None]
     return model.resolve(requests, in_force, np.ones((NUM_ENVS, AGENTS)), None), requests

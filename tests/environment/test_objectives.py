@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.agreement import PerfectAgreement
 from camac_dra.environment.allocation import is_deterministic
-from camac_dra.environment.rewards.reward import checked_weights
+from camac_dra.environment.rewards.reward import check_objective_weights
 from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
@@ -319,7 +319,7 @@ def test_preferences_survive_a_snapshot() -> None:
 )
 def test_invalid_preferences_are_rejected(weights: Any, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
-        checked_weights(weights)
+        check_objective_weights(weights)
     env = VectorEnvironment(problem(**SAMPLED), 1)
     with pytest.raises(ConfigurationError, match=message):
         env.set_preference(weights)

@@ -9,13 +9,13 @@ import numpy as np
 import pytest
 
 from camac_dra.environment.dynamics.replay import ReplayDynamics
-from camac_dra.environment.settings import stakes
+from camac_dra.environment.settings import describe_trace_costs
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema import EnvironmentConfig
-from tests.environment.comparison import play_alike
+from tests.environment.comparison import assert_batches_match
 
 HEADER = "timestamp,agent_id,resource_type,amount,utilization"
 # Five steps of 10; agent_1 asks for nothing at 20.
@@ -341,7 +341,7 @@ def test_a_trace_alone_is_free_and_counts_its_agents_alike(demand: str) -> None:
     env = begun(config, num_envs=3)
     np.testing.assert_array_equal(env.state.weights, np.ones((3, 2)))
     np.testing.assert_array_equal(env.state.draw.price, np.zeros((3, 2)))
-    said = stakes(env.config)
+    said = describe_trace_costs(env.config)
     assert said is not None
     assert said.startswith(
         "In this trace a unit costs 0, and all agents count the same. Evaluation uses the same"
@@ -353,4 +353,4 @@ def test_a_trace_alone_is_free_and_counts_its_agents_alike(demand: str) -> None:
 
 def test_batches_of_copies_can_meet_the_same_stretches(demand: str) -> None:
     config = problem(demand, replay={"order": "random", "day_length": 4})
-    play_alike(EnvironmentConfig.model_validate(config))
+    assert_batches_match(EnvironmentConfig.model_validate(config))

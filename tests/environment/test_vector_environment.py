@@ -15,7 +15,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from tests.environment.comparison import assert_matches_reference, play_alike
+from tests.environment.comparison import assert_matches_reference, assert_batches_match
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, random_actions, sections
 
 ANY_REWARD = [
@@ -300,4 +300,4 @@ def test_whole_units_and_agent_names_are_applied_and_validated() -> None:
 
 
 def test_batches_can_share_identical_episodes() -> None:
-    play_alike(problem(EVENTFUL))
+    assert_batches_match(problem(EVENTFUL))

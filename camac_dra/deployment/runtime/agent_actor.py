@@ -34,8 +34,8 @@ from camac_dra.deployment.runtime.decision import Answer, Inputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import per_served, price_at
-from camac_dra.environment.observations.observer import show_paid
+from camac_dra.environment.allocation.market import capacity_per_served_unit, price_at
+from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
@@ -195,8 +195,8 @@ class AgentHost:
         seen = inputs.state.observations
         if self._listener is None:
             if self._bids and self._negotiator is not None:
-                needed = 1.0 if state.pending is None else per_served(state.max_request, state.pending)
-                seen = show_paid(seen, price_at(self._negotiator.level) * needed)
+                needed = 1.0 if state.pending is None else capacity_per_served_unit(state.max_request, state.pending)
+                seen = with_premium(seen, price_at(self._negotiator.level) * needed)
             if self._learner is not None:
                 return self._learner.act(state.step, seen), CommunicationCost()
             return self._policy.actions(seen[None], self.numbers)[0], CommunicationCost()

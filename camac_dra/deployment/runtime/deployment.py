@@ -33,7 +33,7 @@ from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation.market import PRICES, cleared
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.observations.observer import show_paid
+from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.observations.slack import hide_price
 from camac_dra.models.heuristics import PRICE_HEURISTICS
 from camac_dra.training.evaluation.rivals import at_once_rule
@@ -357,7 +357,7 @@ class Deployment:
         if not state.price_known and env.config.observation_type == "slack":
             state = replace(state, observations=hide_price(state.observations, env.num_resources))
         if self._paid is not None:
-            state = replace(state, observations=show_paid(state.observations, self._paid[0]))
+            state = replace(state, observations=with_premium(state.observations, self._paid[0]))
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])
         inputs = {
             process: Inputs(state.of(self._members[process]), seconds, gone, self._cut, self._episode_start)

@@ -66,7 +66,7 @@ class Constraints:
         Raises:
             ConfigurationError: there are both racks and explicit groups.
         """
-        pool = pool_of(config)  # (R,)
+        pool = pool_capacities(config)  # (R,)
         section = config.constraints
         binding = [group for group in section.groups or () if not group.lent]
         if binding and section.num_groups > 1:
@@ -91,7 +91,7 @@ class Constraints:
         return len(self.membership)
 
 
-def pool_of(config: EnvironmentConfig) -> np.ndarray:
+def pool_capacities(config: EnvironmentConfig) -> np.ndarray:
     """Return the pool's nominal capacities (R,)."""
     return np.array(list(config.capacities.values()))
 
@@ -121,7 +121,7 @@ def _explicit_groups(
     return membership, capacity, [group.name for group in groups]
 
 
-def own_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
+def lending_shares(config: EnvironmentConfig) -> tuple[Groups, np.ndarray]:
     """Return the K' groups that lend unused quota, and each group's share of the pool (K', R).
 
     Agents outside these groups form one extra group with a share of zero.

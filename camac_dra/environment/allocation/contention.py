@@ -27,7 +27,7 @@ class Resolution:
     grants: np.ndarray  # (B, N, R)
 
 
-class Contest:
+class ContentionModel:
     """Resolves requests into grants, under the configured contention and allocation mechanism.
 
     Attributes:

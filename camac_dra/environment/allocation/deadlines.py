@@ -18,7 +18,7 @@ from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST, Groups
 
 
-def with_new(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
+def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
     """Advance the cumulative arrivals of the last 0, 1, ... P steps (..., P + 1) by one step."""
     now = np.zeros_like(recent)
     np.add(recent[..., :-1], np.maximum(arrivals, 0.0)[..., None], out=now[..., 1:])
@@ -63,7 +63,7 @@ def most_waiting(
     recent = np.zeros((*arrivals[0].shape, int(patience.max()) + 1))
     limits = []
     for new, gone in zip(arrivals, leaving, strict=True):
-        recent = with_new(recent, new)
+        recent = add_arrivals(recent, new)
         limits.append(young(recent, patience))
         if gone is not None:
             recent[gone] = 0.0

@@ -153,7 +153,7 @@ def demand_of(shares: FloatArray, max_request: FloatArray, pending: FloatArray) 
     Demand is clipped to ``max_request`` (B, N, R). If serving one unit takes several units of capacity, its
     price is multiplied accordingly.
     """
-    needed = per_served(max_request, pending)
+    needed = capacity_per_served_unit(max_request, pending)
     if shares.shape[2] > 1 and (needed > 1.0).any():
         levels = np.interp(PRICES[:, None] * needed[:, :, None], PRICES, np.arange(len(PRICES)))
         shares = demand_at(shares[:, :, None], levels)
@@ -162,7 +162,7 @@ def demand_of(shares: FloatArray, max_request: FloatArray, pending: FloatArray) 
     )
 
 
-def per_served(max_request: FloatArray, pending: FloatArray) -> FloatArray:
+def capacity_per_served_unit(max_request: FloatArray, pending: FloatArray) -> FloatArray:
     """Return the units of capacity (..., R) needed to serve one unit of demand, at least 1."""
     if max_request is pending:
         return np.ones(max_request.shape)
@@ -197,7 +197,7 @@ def price_at(level: FloatArray) -> FloatArray:
     return np.interp(level, np.arange(len(PRICES)), PRICES)
 
 
-def at_length(values: FloatArray, length: FloatArray) -> FloatArray:
+def interpolate_at_length(values: FloatArray, length: FloatArray) -> FloatArray:
     """Interpolate values (..., L) for queue lengths 0, 1, 2, ... linearly at any ``length`` (..., M).
 
     Lengths beyond the table get its last value.

@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
-from camac_dra.environment.allocation.constraints import own_shares
+from camac_dra.environment.allocation.constraints import lending_shares
 from camac_dra.environment.allocation.deadlines import Order, Pools, least_slack, oldest_first, worth_first
 from camac_dra.environment.allocation.groups import SMALLEST
 from camac_dra.environment.heuristic import Heuristic
@@ -97,7 +97,7 @@ class FixedQuotas(LeastSlack):
     def begin(self, env: VectorEnvironment) -> None:
         """Look up who has what."""
         super().begin(env)
-        teams, self._parts = own_shares(env.config)  # (K', R)
+        teams, self._parts = lending_shares(env.config)  # (K', R)
         self._teams = Pools(teams)
 
     def _shared(self, env: VectorEnvironment, first: np.ndarray, resource: int) -> np.ndarray:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 import numpy as np
 from scipy import sparse
 
-from camac_dra.environment.linear_programme import best_within
+from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.time_limit import check_time_left
 
@@ -147,7 +147,7 @@ def _minimise(
     bounded = right[touched]
     check_time_left(SECONDS * len(free))
     # Presolving takes longer than it saves here.
-    found = best_within(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")
+    found = solve_lp(-cost[free], narrow, bounded, upper[free], presolve=False, method="highs-ds")
     multipliers = np.maximum(-found.ineqlin.marginals, 0.0)
     reduced = cost[free] + narrow.T @ multipliers
     bound = float(np.minimum(reduced, 0.0) @ upper[free] - multipliers @ bounded)

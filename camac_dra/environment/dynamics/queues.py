@@ -13,7 +13,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import most_waiting, with_new, young
+from camac_dra.environment.allocation.deadlines import most_waiting, add_arrivals, young
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
@@ -101,7 +101,7 @@ class Queues(Dynamics):
             most = np.minimum(most, self._agent_limit)
         offer = Offer(most, pending, draw.capacity, draw.price[:, None], draw.present)
         if self.patience is not None:
-            offer.recent = with_new(world["recent"], draw.arrivals)
+            offer.recent = add_arrivals(world["recent"], draw.arrivals)
         return offer
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
@@ -119,7 +119,7 @@ class Queues(Dynamics):
             lost = rest - waiting
         after = {}
         if self.patience is not None:
-            recent = after["recent"] = with_new(world["recent"], draw.arrivals)
+            recent = after["recent"] = add_arrivals(world["recent"], draw.arrivals)
             waiting = np.minimum(waiting, young(recent, self.patience))
             lost = rest - waiting
             if draw.leaving is not None:

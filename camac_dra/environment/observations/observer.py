@@ -32,7 +32,7 @@ import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within, slacks
-from camac_dra.environment.allocation.market import per_served
+from camac_dra.environment.allocation.market import capacity_per_served_unit
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.observations.neighbourhood import Mailbox, NeighbourDemand
 from camac_dra.environment.observations.slack import SlackObserver
@@ -56,7 +56,7 @@ _MAX_LOAD = 100.0
 _MIN_FEATURE = 1e-12
 
 
-def show_paid(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
+def with_premium(observations: np.ndarray, paid: np.ndarray) -> np.ndarray:
     """Return a copy of bidders' observations (n, F) with the premium per served unit (n or 1, R) filled in.
 
     Agents that clear the market by exchanging messages know this price, but the environment does not.
@@ -183,7 +183,7 @@ class OwnRow:
         arrivals, backlog, request, grant, load, overload, price, capacity = self._columns
         np.subtract(state.pending, state.backlog, out=arrivals, casting="same_kind")
         backlog[...] = state.backlog
-        needed = 1.0 if offer.most is state.pending else per_served(offer.most, state.pending)  # or (B, N, R)
+        needed = 1.0 if offer.most is state.pending else capacity_per_served_unit(offer.most, state.pending)  # or (B, N, R)
         request[...] = state.last_paid * needed if self._bids else state.last_request
         grant[...] = state.last_grant
         np.minimum(groups.highest(state.last_load), _MAX_LOAD, out=load)

@@ -17,7 +17,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.deadlines import due_within
 from camac_dra.environment.allocation.groups import SMALLEST
-from camac_dra.environment.allocation.market import per_served
+from camac_dra.environment.allocation.market import capacity_per_served_unit
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.utils.errors import ConfigurationError
@@ -36,7 +36,7 @@ class Column(IntEnum):
 
     PRICE_KNOWN = 0  # 0 if the plant has no current price
     PATIENCE = 1  # in steps
-    PREMIUM = 2  # the last clearing price above the tariff; `show_paid` writes to this row
+    PREMIUM = 2  # the last clearing price above the tariff; `with_premium` writes to this row
     TARIFF = 3
     RECENT_TARIFF = 4  # averaged over an eighth of a day
     DAILY_TARIFF = 5  # averaged over a day
@@ -148,7 +148,7 @@ class SlackObserver:
         ahead = self._profile.take(slot + 1 + np.arange(self._lookaheads[-1] + 1), axis=0, mode="wrap")
         lowest = np.minimum.accumulate(ahead)[self._lookaheads]
         history = np.concatenate([self._averages, usual[None], lowest]).swapaxes(0, 1)  # (B, 8, R)
-        needed = per_served(state.offer.most, state.pending)  # (B, N, R) granted units per served one
+        needed = capacity_per_served_unit(state.offer.most, state.pending)  # (B, N, R) granted units per served one
         self._table[:, :, Column.PREMIUM] = state.last_paid * needed
         self._table[:, :, Column.TARIFF] = tariff * needed
         self._table[:, :, Column.RECENT_TARIFF : Column.LATE_COST] = history[:, None] * needed[:, :, None]

@@ -24,7 +24,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.environment.allocation.constraints import Constraints, pool_of
+from camac_dra.environment.allocation.constraints import Constraints, pool_capacities
 from camac_dra.environment.rewards.credit import others_gain, sample_others_gain
 from camac_dra.environment.rewards.metrics import Totals, fair_service
 from camac_dra.environment.rewards.objective import Objective
@@ -166,7 +166,7 @@ class Preferences:
         if weights is None:
             self.fixed = None
             return
-        values = np.array(checked_weights(weights, "preference"))  # (O,)
+        values = np.array(check_objective_weights(weights, "preference"))  # (O,)
         self.fixed = values / values.sum()
 
     def begin(self, rng: np.random.Generator) -> None:
@@ -187,7 +187,7 @@ def _configured_weights(config: EnvironmentConfig) -> np.ndarray | None:
     return None if fairness is None else np.array([1.0 - fairness, 1.0 - fairness, fairness])
 
 
-def checked_weights(weights: Mapping[str, float] | Sequence[float], name: str = "weights") -> list[float]:
+def check_objective_weights(weights: Mapping[str, float] | Sequence[float], name: str = "weights") -> list[float]:
     """Validate objective weights and return them in the order of `OBJECTIVES`; missing names get 0.
 
     Raises:
@@ -221,7 +221,7 @@ class Rewarder:
         """
         self._reward_fn = load_reward_fn(config.reward_fn)
         self._agent_ids = config.agent_ids
-        self._pool = pool_of(config)
+        self._pool = pool_capacities(config)
         self._unit = constraints.unit
         self.credit: Credit = config.credit or "marginal"
         self._preferences = preferences

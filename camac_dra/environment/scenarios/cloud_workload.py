@@ -13,7 +13,7 @@ from dataclasses import dataclass
 import numpy as np
 from scipy import sparse
 
-from camac_dra.environment.linear_programme import best_within
+from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.tables.strict_csv import Trace
 from camac_dra.utils.errors import did_you_mean
 
@@ -151,7 +151,7 @@ def most_gpus(cards: int, pods: np.ndarray) -> float:
     balance -= sparse.coo_array((np.ones(len(arcs)), (first + size, number)), balance.shape).tocsr()
     some = k >= 0
     used = sparse.coo_array((np.ones(some.sum()), (k[some], number[some])), (len(parts), len(arcs))).tocsr()
-    solved = best_within(
+    solved = solve_lp(
         np.where(some, size / PARTS, 0.0),
         sparse.vstack([balance[[0]], used]),
         np.append(cards, np.bincount(kind, pods[:, NUMBER])),

@@ -24,7 +24,7 @@ from scipy.spatial import KDTree
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import best_within
+from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
@@ -302,7 +302,7 @@ def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarra
     rows = np.concatenate([user, users + server])
     limits = sparse.csr_array((np.ones(2 * number), (rows, np.tile(np.arange(number), 2))))
     most = np.concatenate([city["demand"], city["capacity"]])[: limits.shape[0]]
-    solved = best_within(gain[user, choice], limits, most, method="highs-ipm")
+    solved = solve_lp(gain[user, choice], limits, most, method="highs-ipm")
     grants = np.zeros((users, len(city["capacity"])))
     grants[user, server] = solved.x
     return grants, -solved.fun

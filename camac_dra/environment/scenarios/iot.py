@@ -23,7 +23,7 @@ from scipy import sparse
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import best_within
+from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.environment.state import EnvironmentState
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.tables.strict_csv import Trace
@@ -294,7 +294,7 @@ class Iot(Dynamics):
             np.zeros(cells),
         ]
         highest = [limit, settings.buffer * mean, np.inf, settings.battery * mean]
-        solved = best_within(
+        solved = solve_lp(
             np.concatenate(gain),
             sparse.block_array([left for left, _ in left_and_right]),
             np.concatenate([right.ravel() for _, right in left_and_right]),

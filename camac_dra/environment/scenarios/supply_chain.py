@@ -28,7 +28,7 @@ from scipy.optimize import differential_evolution
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World, repeated
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import best_within
+from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Section
@@ -307,7 +307,7 @@ class SupplyChain(Dynamics):
         most = np.repeat([np.inf, *settings.capacity], steps)
         transport = np.repeat(self.constraints.capacity[:, 0], steps)
         limits = np.concatenate([after[0], *before[1:], wanted, transport])
-        found = best_within(gain, uses, limits, most)
+        found = solve_lp(gain, uses, limits, most)
         fixed = worth @ (settings.shortage_cost * wanted + settings.holding_cost @ after)
         return found.x.reshape(-1, steps)[1:].T, -found.fun - fixed
 

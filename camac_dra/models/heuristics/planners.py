@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from camac_dra.environment.allocation.deadlines import with_new, young
+from camac_dra.environment.allocation.deadlines import add_arrivals, young
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_plan import CALL_CELLS, Outlook, Planner, independent_parts
 from camac_dra.environment.dynamics.queues import Queues
@@ -180,7 +180,7 @@ class RecedingHorizon(Heuristic):
             return None
         found = [young(recent, patience)]
         for arrivals in expected[1:]:
-            recent = with_new(recent, arrivals)
+            recent = add_arrivals(recent, arrivals)
             found.append(young(recent, patience))
         return np.stack(found)[self._starts + self._lengths - 1]
 

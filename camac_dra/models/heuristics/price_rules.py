@@ -12,7 +12,7 @@ from itertools import product
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
-from camac_dra.environment.allocation.deadlines import with_new, young
+from camac_dra.environment.allocation.deadlines import add_arrivals, young
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
@@ -81,7 +81,7 @@ class PriceRule(Heuristic):
         for step, price in enumerate(history.price):
             check_time_left()
             pending = waiting + arrivals[step]
-            recent = with_new(recent, arrivals[step][None])
+            recent = add_arrivals(recent, arrivals[step][None])
             window = signal[max(step + 1 - _WINDOW_DAYS * history.day, 0) : step + 1]
             due = service.due(pending, recent)
             wanted = _up_to(due, self.max_slack(grid, window, service.num_slacks))

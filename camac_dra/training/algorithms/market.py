@@ -24,7 +24,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import at_length, cleared, demand_of, per_served
+from camac_dra.environment.allocation.market import interpolate_at_length, cleared, demand_of, capacity_per_served_unit
 from camac_dra.environment.dynamics import make_dynamics, repeated
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.rewards.objective import Objective
@@ -239,7 +239,7 @@ class Market(Learner[Bidder]):
             offer = self._dynamics.offer(world, draw)
             assert offer.pending is not None  # queue dynamics always set it
             pending = (offer.pending / size).reshape(shape)
-            unit_price = premium * per_served(offer.most, offer.pending).reshape(shape)
+            unit_price = premium * capacity_per_served_unit(offer.most, offer.pending).reshape(shape)
             taken = served(
                 *(torch.from_numpy(np.ascontiguousarray(a)) for a in (gain, unit_price, pending))
             ).numpy()
@@ -255,7 +255,7 @@ class Market(Learner[Bidder]):
         rest = after["waiting"] / size
         lower_value, upper_value = value.reshape(2, -1, *shape[1:])
         lower_rest, upper_rest = rest.reshape(2, -1, *shape[1:])
-        future_value = np.moveaxis(at_length(future, np.moveaxis(upper_rest, 0, -1)), -1, 0)
+        future_value = np.moveaxis(interpolate_at_length(future, np.moveaxis(upper_rest, 0, -1)), -1, 0)
         slope = ((upper_value - lower_value) + (upper_rest - lower_rest) * future_value) / _DELTA
         return np.moveaxis(slope, 0, -1)
 

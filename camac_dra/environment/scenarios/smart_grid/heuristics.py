@@ -17,7 +17,7 @@ from scipy import sparse
 
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.heuristic import Heuristic
-from camac_dra.environment.linear_programme import best_within
+from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
@@ -161,7 +161,7 @@ class RollingPlan(Heuristic):
             limits.append(np.repeat(limit, horizon)[: rows[-1].shape[0]])
         gain = self._stay**step * (worth - price)
         most = np.minimum(sessions.full_rate[agent, 0], need)[job]
-        plan = best_within(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
+        plan = solve_lp(gain, sparse.vstack(rows, format="csr"), np.concatenate(limits), most).x
         requests[copy, agent, 0] = np.maximum(plan[step == 0], 0.0)
         return requests
 
