@@ -89,7 +89,7 @@ class EnvironmentState:
 
 
 @dataclass(slots=True)
-class Played:
+class StepOutcome:
     """The requests of one step, their resolution and their effect on the scenario."""
 
     intended: np.ndarray  # (B, N, R)

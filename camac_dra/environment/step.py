@@ -12,7 +12,7 @@ from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import ContentionModel
 from camac_dra.environment.allocation.market import cleared
 from camac_dra.environment.dynamics_api import Dynamics
-from camac_dra.environment.state import EnvironmentState, Offer, Played, World, repeated
+from camac_dra.environment.state import EnvironmentState, Offer, StepOutcome, World, repeated
 
 ZERO_PRICE = np.zeros((1, 1, 1))  # a zero price that broadcasts to (B, N, R)
 
@@ -23,7 +23,7 @@ def build_state(
     time: int,
     weights: np.ndarray,
     world: World,
-    previous: Played | None = None,
+    previous: StepOutcome | None = None,
 ) -> EnvironmentState:
     """Build the state of step ``time`` from the ``previous`` step's outcome (None in the first step)."""
     offer = dynamics.offer(world, draw)
@@ -88,7 +88,7 @@ class Step:
     order: np.ndarray | None  # (B, N) service order, lowest first
     agree: Agree | None  # the agreement, None without one
 
-    def simulate(self, requests: np.ndarray, repeats: int = 1) -> Played:
+    def simulate(self, requests: np.ndarray, repeats: int = 1) -> StepOutcome:
         """Simulate the step for stacked batches of requests (repeats * B, N, R), without side effects.
 
         Bids (repeats * B, N, P, R) are cleared by the market. The result fits the capacities, so the
@@ -114,4 +114,4 @@ class Step:
             agreed = requests if self.agree is None else self.agree(requests, repeats)
         resolution = self.contention_model.resolve(agreed, capacity, weights, order, max_request)
         settled = self.dynamics.settle(world, draw, resolution.grants)
-        return Played(requests, agreed, resolution, *settled, paid)
+        return StepOutcome(requests, agreed, resolution, *settled, paid)

@@ -16,7 +16,7 @@ import numpy as np
 from camac_dra.environment.allocation.contention import Resolution
 from camac_dra.environment.allocation.groups import SMALLEST, Groups
 from camac_dra.environment.rewards.objective import Objective
-from camac_dra.environment.state import Played, repeated
+from camac_dra.environment.state import StepOutcome, repeated
 from camac_dra.environment.step import Step
 
 # Up to this many agents in one group every pair is computed; above, kinks are sorted.
@@ -31,7 +31,7 @@ _GRANT_TOLERANCE = 1e-9  # relative tolerance within which two grants count as e
 RewardQuery = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
-def others_gain(step: Step, step_outcome: Played, objective: Objective, values: np.ndarray) -> np.ndarray:
+def others_gain(step: Step, step_outcome: StepOutcome, objective: Objective, values: np.ndarray) -> np.ndarray:
     """Return, for each agent (B, N), the total gain of the other agents if it requested nothing.
 
     ``values`` (B, N) are the step's actual values under ``objective``. If they are per resource (B, N, R), so
@@ -69,7 +69,7 @@ def others_gain(step: Step, step_outcome: Played, objective: Objective, values: 
 
 
 def sample_others_gain(
-    step: Step, step_outcome: Played, rewards: np.ndarray, query: RewardQuery
+    step: Step, step_outcome: StepOutcome, rewards: np.ndarray, query: RewardQuery
 ) -> np.ndarray:
     """Estimate `others_gain` (B, N) for a reward function that evaluates one agent at a time.
 
@@ -115,7 +115,7 @@ def _counterfactual_requests(requests: np.ndarray) -> Iterator[tuple[np.ndarray,
 
 
 def _closed_form(
-    step: Step, step_outcome: Played, useful: np.ndarray, objective: Objective, by_resource: bool
+    step: Step, step_outcome: StepOutcome, useful: np.ndarray, objective: Objective, by_resource: bool
 ) -> np.ndarray:
     """Return `others_gain` in closed form, for proportional sharing, disjoint groups and linear dynamics.
 

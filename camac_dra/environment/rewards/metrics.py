@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.state import EnvironmentState, Played
+from camac_dra.environment.state import EnvironmentState, StepOutcome
 
 SERVED = 0.9  # share of its demand in an episode that an agent must get to count as served
 CONFLICT_TOLERANCE = 1e-9
@@ -79,7 +79,7 @@ class Totals:
         self.reward = np.zeros(num_envs)  # rewards, summed over agents
         self.earned = np.zeros(num_envs)  # the sum of a custom reward function, before credit assignment
 
-    def add(self, state: EnvironmentState, step_outcome: Played, values: np.ndarray) -> None:
+    def add(self, state: EnvironmentState, step_outcome: StepOutcome, values: np.ndarray) -> None:
         """Add one step and its ``values`` (B, N) to the sums."""
         outcome = step_outcome.outcome
         resolution = step_outcome.resolution

@@ -28,7 +28,7 @@ from camac_dra.environment.allocation.constraints import Constraints, pool_capac
 from camac_dra.environment.rewards.credit import others_gain, sample_others_gain
 from camac_dra.environment.rewards.metrics import Totals, fair_service
 from camac_dra.environment.rewards.objective import Objective
-from camac_dra.environment.state import Outcome, Played
+from camac_dra.environment.state import Outcome, StepOutcome
 from camac_dra.environment.step import Step
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import checked
@@ -227,7 +227,7 @@ class Rewarder:
         self._preferences = preferences
 
     def rewards(
-        self, step: Step, step_outcome: Played, objective: Objective, earned: np.ndarray, totals: Totals
+        self, step: Step, step_outcome: StepOutcome, objective: Objective, earned: np.ndarray, totals: Totals
     ) -> tuple[np.ndarray, np.ndarray | None, dict[str, np.ndarray]]:
         """Return the rewards (B, N), the per-resource rewards (B, N, R) or None, and extra ``info`` arrays.
 
@@ -249,7 +249,7 @@ class Rewarder:
         return (credited, None, info) if credited.ndim == 2 else (credited.sum(axis=2), credited, info)
 
     def _assign_credit(
-        self, step: Step, step_outcome: Played, objective: Objective, earned: np.ndarray
+        self, step: Step, step_outcome: StepOutcome, objective: Objective, earned: np.ndarray
     ) -> np.ndarray:
         """Apply credit assignment to the values ``earned`` under one objective, (B, N) or (B, N, R)."""
         if self.credit == "marginal" and self._reward_fn is not None:
@@ -263,7 +263,7 @@ class Rewarder:
         return earned.copy()
 
     def _weighted_rewards(
-        self, step: Step, step_outcome: Played, objective: Objective, totals: Totals, by_resource: bool
+        self, step: Step, step_outcome: StepOutcome, objective: Objective, totals: Totals, by_resource: bool
     ) -> tuple[np.ndarray, dict[str, np.ndarray]]:
         """Return the weighted rewards (B, N) or (B, N, R), and the per-objective ``info`` arrays."""
         inputs = (step.state.price, step_outcome.resolution.grants, step_outcome.outcome)

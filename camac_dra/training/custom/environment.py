@@ -13,7 +13,7 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.environment.adapters.sequential import SequentialEnvironment
 from camac_dra.environment.rewards.metrics import Totals
 from camac_dra.environment.rewards.objective import Objective
-from camac_dra.environment.state import Played
+from camac_dra.environment.state import StepOutcome
 from camac_dra.environment.step import Step
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
@@ -79,7 +79,7 @@ class _TrainingCredit:
         return returned if self._changed else self._credited
 
     def _rewards(
-        self, step: Step, played: Played, objective: Objective, earned: np.ndarray, totals: Totals
+        self, step: Step, played: StepOutcome, objective: Objective, earned: np.ndarray, totals: Totals
     ) -> Any:
         result = self._rewarder.rewards(step, played, objective, earned, totals)
         self._core_rewards = result[0][0].copy()
