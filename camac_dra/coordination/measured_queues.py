@@ -12,7 +12,7 @@ import numpy as np
 
 from camac_dra.coordination.training_clock import TrainingClock
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import add_arrivals, young
+from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog
 from camac_dra.environment.dynamics import Offer, Outcome, World
 from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.utils.schema.base import SECONDS
@@ -77,9 +77,9 @@ class MeasuredQueues(Queues):
         served = self._served(pending, grants if self.served is None else self.served, None)
         waiting = np.maximum(pending - served, 0.0)
         recent = add_arrivals(world["recent"], draw.arrivals)
-        overdue = np.maximum(waiting - young(recent, self.patience), 0.0)
+        overdue = np.maximum(waiting - deferrable_backlog(recent, self.patience), 0.0)
         # Work that was already reported as lost in an earlier step.
-        already_counted = np.maximum(waiting - young(recent, self.patience + 1), 0.0)
+        already_counted = np.maximum(waiting - deferrable_backlog(recent, self.patience + 1), 0.0)
         outcome = Outcome(draw.arrivals, served, waiting, overdue - already_counted)
         return {"waiting": waiting, "recent": recent}, outcome
 

@@ -18,7 +18,7 @@ import numpy as np
 from camac_dra.coordination.live_price import LivePrice, PriceSource
 from camac_dra.coordination.measured_queues import MeasuredQueues
 from camac_dra.coordination.training_clock import TrainingClock
-from camac_dra.environment.allocation.deadlines import young
+from camac_dra.environment.allocation.deadlines import deferrable_backlog
 from camac_dra.environment.dynamics import make_dynamics
 from camac_dra.environment.dynamics.queues import Draw
 from camac_dra.environment.settings import environment_section
@@ -225,7 +225,7 @@ class Plant(ABC):
         patience = getattr(self.env.dynamics, "patience", None)
         if patience is None or before.offer.recent is None:
             return None, None
-        overdue = np.maximum(before.pending - young(before.offer.recent, patience + 1), 0.0)
+        overdue = np.maximum(before.pending - deferrable_backlog(before.offer.recent, patience + 1), 0.0)
         unit = self.env.constraints.unit
         return np.maximum(info["served"] - overdue, 0.0)[0] / unit, info["lost"][0] / unit
 

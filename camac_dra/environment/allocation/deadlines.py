@@ -25,7 +25,7 @@ def add_arrivals(recent: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
     return now
 
 
-def young(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
+def deferrable_backlog(recent: np.ndarray, patience: np.ndarray) -> np.ndarray:
     """Return the largest backlog (B, N, R) that can wait another step without missing its deadline.
 
     ``recent`` holds the cumulative recent arrivals, and ``patience`` (N,) each agent's deadline in steps.
@@ -64,7 +64,7 @@ def most_waiting(
     limits = []
     for new, gone in zip(arrivals, leaving, strict=True):
         recent = add_arrivals(recent, new)
-        limits.append(young(recent, patience))
+        limits.append(deferrable_backlog(recent, patience))
         if gone is not None:
             recent[gone] = 0.0
     return np.stack(limits)

@@ -13,7 +13,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import most_waiting, add_arrivals, young
+from camac_dra.environment.allocation.deadlines import most_waiting, add_arrivals, deferrable_backlog
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS
@@ -120,7 +120,7 @@ class Queues(Dynamics):
         after = {}
         if self.patience is not None:
             recent = after["recent"] = add_arrivals(world["recent"], draw.arrivals)
-            waiting = np.minimum(waiting, young(recent, self.patience))
+            waiting = np.minimum(waiting, deferrable_backlog(recent, self.patience))
             lost = rest - waiting
             if draw.leaving is not None:
                 recent[draw.leaving] = 0.0

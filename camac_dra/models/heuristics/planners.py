@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 import numpy as np
 
-from camac_dra.environment.allocation.deadlines import add_arrivals, young
+from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog
 from camac_dra.environment.dynamics import dynamics_class
 from camac_dra.environment.dynamics.queue_plan import CALL_CELLS, Outlook, Planner, independent_parts
 from camac_dra.environment.dynamics.queues import Queues
@@ -178,10 +178,10 @@ class RecedingHorizon(Heuristic):
         recent, patience = env.state.offer.recent, env.dynamics.patience  # type: ignore[attr-defined]  # queues
         if recent is None:
             return None
-        found = [young(recent, patience)]
+        found = [deferrable_backlog(recent, patience)]
         for arrivals in expected[1:]:
             recent = add_arrivals(recent, arrivals)
-            found.append(young(recent, patience))
+            found.append(deferrable_backlog(recent, patience))
         return np.stack(found)[self._starts + self._lengths - 1]
 
     def _mean_prices(self, env: VectorEnvironment) -> np.ndarray:

@@ -12,7 +12,7 @@ from itertools import product
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
-from camac_dra.environment.allocation.deadlines import add_arrivals, young
+from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
@@ -88,7 +88,7 @@ class PriceRule(Heuristic):
             grants = service.grants(due, wanted, history.capacity[step][None])
             waiting = np.minimum(pending - grants, service.backlog_limit)
             if classes.patience is not None:
-                waiting = np.minimum(waiting, young(recent, classes.patience))
+                waiting = np.minimum(waiting, deferrable_backlog(recent, classes.patience))
             served += grants
             paid += price * grants
             waited += waiting
