@@ -13,7 +13,7 @@ import numpy as np
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.filling import proportional
 from camac_dra.environment.allocation.groups import SMALLEST, FloatArray, Groups
-from camac_dra.environment.allocation.market import cleared
+from camac_dra.environment.allocation.market import clear_market
 from camac_dra.environment.state import repeated
 
 _MIN_QUEUE = 0.01  # in fair shares; gives every non-zero request a positive value
@@ -113,7 +113,7 @@ class PriceAgreement:
     def __call__(self, requests: FloatArray, context: AgreementContext) -> FloatArray:
         """Return the quantities (B, N, R) that clear the market for the requests (B, N, R)."""
         demand = self.demand(requests, context.weights, context.queues)
-        return cleared(demand, context.capacity, context.groups, np.array(self.prices))[0]
+        return clear_market(demand, context.capacity, context.groups, np.array(self.prices))[0]
 
 
 _PRICES = (0.0, *np.geomspace(0.02, 80.0, 13).tolist())

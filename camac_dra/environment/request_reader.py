@@ -11,7 +11,7 @@ import numpy as np
 from gymnasium import spaces
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import PRICES, demand_of, non_increasing
+from camac_dra.environment.allocation.market import PRICES, demand_curves, non_increasing
 from camac_dra.environment.state import EnvironmentState, Offer
 from camac_dra.utils.errors import ActionError, check_array, check_each
 from camac_dra.utils.schema.environment import EnvironmentConfig
@@ -98,7 +98,7 @@ class RequestReader:
         """Convert actions of the expected ``shape`` to requests (B, n, R) or bids (B, n, P, R)."""
         if len(shape) == 4:
             part = self._check_numbers("actions", actions, shape, offer.present, 1.0)
-            return demand_of(part, offer.most, pending)
+            return demand_curves(part, offer.most, pending)
         if offer.menu is not None:
             return _look_up_menu(offer.menu, self._check_levels(actions, shape, offer.present), offer.most)
         unit = fair_share if self._in_shares else np.where(np.isfinite(limit), limit, offer.most)

@@ -10,7 +10,7 @@ import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
 from camac_dra.environment.allocation.contention import ContentionModel
-from camac_dra.environment.allocation.market import cleared
+from camac_dra.environment.allocation.market import clear_market
 from camac_dra.environment.dynamics_api import Dynamics
 from camac_dra.environment.state import EnvironmentState, Offer, StepOutcome, World, repeated
 
@@ -109,7 +109,7 @@ class Step:
         paid = ZERO_PRICE
         if requests.ndim == 4:
             available = self.dynamics.constraints.capacity[None] if capacity is None else capacity
-            agreed, paid = cleared(requests, available, self.contention_model.groups)
+            agreed, paid = clear_market(requests, available, self.contention_model.groups)
         else:
             agreed = requests if self.agree is None else self.agree(requests, repeats)
         resolution = self.contention_model.resolve(agreed, capacity, weights, order, max_request)

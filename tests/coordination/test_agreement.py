@@ -12,7 +12,7 @@ from camac_dra.coordination import make_agreement
 from camac_dra.coordination.agreement import OBJECTIVES
 from camac_dra.coordination.agreement.protocols import Partners
 from camac_dra.environment.allocation.groups import Groups
-from camac_dra.environment.allocation.market import cleared
+from camac_dra.environment.allocation.market import clear_market
 from camac_dra.environment.topology import Topology
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
@@ -26,7 +26,7 @@ def agreed(name, requests, weights=1.0, queues=None, capacity=np.inf, groups=Non
     demand = OBJECTIVES[name].demand(requests, weights, np.ones_like(requests) if queues is None else queues)
     groups = groups or Groups.from_membership(np.ones((1, requests.shape[1])))
     shape = (1, groups.num_groups, requests.shape[2])
-    return cleared(demand, np.broadcast_to(capacity, shape), groups, np.array(OBJECTIVES[name].prices))[0]
+    return clear_market(demand, np.broadcast_to(capacity, shape), groups, np.array(OBJECTIVES[name].prices))[0]
 
 
 class TestObjectives:

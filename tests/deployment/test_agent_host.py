@@ -13,7 +13,7 @@ from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
 from camac_dra.deployment.runtime.decision import Inputs
-from camac_dra.environment.allocation.market import PRICES, cleared
+from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.models import AttentionNetwork, as_policy
 from tests.deployment.small_deployments import Fixed, config_of
 
@@ -115,7 +115,7 @@ def test_agents_find_the_price_that_an_environment_would_find() -> None:
             requests = np.concatenate([answer.requests for answer in answers])
     env = plant.env
     bids = Bidder().actions(state.observations[None], np.arange(4))
-    taken, paid = cleared(env.requests_from_actions(bids), env.state.capacity, env.constraints.groups)
+    taken, paid = clear_market(env.requests_from_actions(bids), env.state.capacity, env.constraints.groups)
     assert paid.min() > 0.0
     np.testing.assert_allclose(requests, taken[0])
     for policy in policies:

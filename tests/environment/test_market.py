@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from scipy.optimize import LinearConstraint, linprog, minimize
 
 from camac_dra.environment.allocation.groups import Groups
-from camac_dra.environment.allocation.market import PRICES, cleared, demand_of
+from camac_dra.environment.allocation.market import PRICES, clear_market, demand_curves
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ActionError
 
@@ -28,7 +28,7 @@ def test_cleared_quantities_fit_and_fill_scarce_capacity(seed: int, members: np.
     groups = Groups.from_membership(members)
     demand = falling_demand(rng, members.shape[1])
     capacity = np.full((1, len(members), 2), room)
-    taken, paid = cleared(demand, capacity, groups)
+    taken, paid = clear_market(demand, capacity, groups)
     load = groups.load(taken)
     assert (load <= capacity + 1e-9).all()
     assert (taken <= demand[:, :, 0] + 1e-12).all()
@@ -44,7 +44,7 @@ def test_clearing_price_matches_bisection() -> None:
     rng = np.random.default_rng(3)
     demand = falling_demand(rng, 5, 1)
     indices = np.arange(len(PRICES))
-    _, paid = cleared(demand, np.array([[[2.0]]]), Groups.from_membership(np.ones((1, 5))))
+    _, paid = clear_market(demand, np.array([[[2.0]]]), Groups.from_membership(np.ones((1, 5))))
 
     def load(level: float) -> float:
         return sum(np.interp(level, indices, demand[0, i, :, 0]) for i in range(5))
@@ -62,7 +62,7 @@ def test_units_go_to_the_agents_that_value_them_most() -> None:
     rng = np.random.default_rng(8)
     values = PRICES[rng.integers(2, len(PRICES) - 1, 12)]  # of one unit of each agent
     demand = (values[:, None] >= PRICES).astype(float)[None, :, :, None]  # (1, N, P, 1)
-    taken, _ = cleared(demand, np.array([[[5.0]]]), Groups.from_membership(np.ones((1, 12))))
+    taken, _ = clear_market(demand, np.array([[[5.0]]]), Groups.from_membership(np.ones((1, 12))))
     best = linprog(-values, A_ub=np.ones((1, 12)), b_ub=[5.0], bounds=(0, 1))
     assert (taken[0, :, 0] * values).sum() == pytest.approx(-best.fun)
 
@@ -72,7 +72,7 @@ def test_nested_groups_have_separate_prices() -> None:
     values = np.array([6.0, 4.0, 1.0])
     demand = 2.0 * (values[:, None] > PRICES)[None, :, :, None]  # (1, N, P, 1)
     groups = Groups.from_membership([[1, 1, 1], [1, 1, 0]])
-    taken, paid = cleared(demand, np.array([[[3.0], [2.0]]]), groups)
+    taken, paid = clear_market(demand, np.array([[[3.0], [2.0]]]), groups)
     assert taken[0, :, 0] == pytest.approx([2.0, 0.0, 1.0], abs=0.15)  # the price grid is coarse
     assert (groups.load(taken)[0, :, 0] <= [3.0 + 1e-9, 2.0 + 1e-9]).all()
     a, b, c = np.broadcast_to(paid, taken.shape)[0, :, 0]
@@ -92,7 +92,7 @@ def test_agent_in_two_groups_pays_both_prices(seed: int) -> None:
     values = rng.uniform(0.3, 5.0, 30)
     # Each agent's demand falls linearly from two units to zero at its value.
     demand = 2.0 * np.clip(1.0 - PRICES / values[:, None], 0.0, 1.0)[None, :, :, None]  # (1, N, P, 1)
-    taken, paid = cleared(demand, room[None, :, None], Groups.from_membership(members))
+    taken, paid = clear_market(demand, room[None, :, None], Groups.from_membership(members))
     assert (members @ taken[0, :, 0] <= room + 1e-9).all()
     gain = minimize(
         lambda x: -(values * (x - x**2 / 4.0)).sum(),
@@ -113,7 +113,7 @@ def test_bids_are_clipped_to_the_maximum_request() -> None:
     shares = np.ones((1, 1, 3, 1)) * np.array([1.0, 0.5, 0.0])[:, None]
     most = np.array([[[4.0]]])
     pending = np.array([[[10.0]]])
-    assert demand_of(shares, most, pending)[0, 0, :, 0].tolist() == [4.0, 4.0, 0.0]
+    assert demand_curves(shares, most, pending)[0, 0, :, 0].tolist() == [4.0, 4.0, 0.0]
 
 
 def test_an_environment_clears_bids_and_shows_the_price() -> None:
@@ -132,7 +132,7 @@ def test_an_environment_clears_bids_and_shows_the_price() -> None:
 
 def test_rising_bids_are_made_non_increasing() -> None:
     shares = np.linspace(0.1, 1.0, len(PRICES))[None, None, :, None]  # rising
-    demand = demand_of(shares, np.array([[[4.0]]]), np.array([[[4.0]]]))
+    demand = demand_curves(shares, np.array([[[4.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand, 0.4)
     env = VectorEnvironment({"action_type": "bids"}, 1)
     env.reset(1)
@@ -150,5 +150,5 @@ def test_bids_above_pending_demand_are_rejected() -> None:
 
 def test_half_yield_doubles_the_price_per_served_unit() -> None:
     shares = np.exp(-PRICES)  # share of pending demand, by the price per served unit
-    demand = demand_of(shares[None, None, :, None], np.array([[[8.0]]]), np.array([[[4.0]]]))
+    demand = demand_curves(shares[None, None, :, None], np.array([[[8.0]]]), np.array([[[4.0]]]))
     np.testing.assert_allclose(demand[0, 0, :, 0], 8.0 * np.interp(2.0 * PRICES, PRICES, shares))

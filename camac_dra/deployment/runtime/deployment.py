@@ -31,7 +31,7 @@ from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, note
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
-from camac_dra.environment.allocation.market import PRICES, cleared
+from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.observations.slack import hide_price
@@ -395,7 +395,7 @@ class Deployment:
         if self._prices is None:
             context = AgreementContext.build(constraints, capacity, state.weights[None], state.max_request[None])
             return self._objective(requests[None], context)[0]
-        taken, self._paid = cleared(requests[None], capacity, constraints.groups)
+        taken, self._paid = clear_market(requests[None], capacity, constraints.groups)
         return taken[0]
 
     def _play_chaos(self) -> None:

@@ -147,7 +147,7 @@ def _level_of_sums(
     return np.interp(members.T @ price, scale, levels)
 
 
-def demand_of(shares: FloatArray, max_request: FloatArray, pending: FloatArray) -> FloatArray:
+def demand_curves(shares: FloatArray, max_request: FloatArray, pending: FloatArray) -> FloatArray:
     """Convert bids in ``shares`` of the ``pending`` demand (B, N, R) to demand curves (B, N, P, R).
 
     Demand is clipped to ``max_request`` (B, N, R). If serving one unit takes several units of capacity, its
@@ -174,7 +174,7 @@ def non_increasing(demand: FloatArray) -> FloatArray:
     return np.minimum.accumulate(demand, axis=2)
 
 
-def cleared(
+def clear_market(
     demand: FloatArray, capacity: FloatArray, groups: Groups, prices: FloatArray = PRICES
 ) -> tuple[FloatArray, FloatArray]:
     """Clear the market; return the quantities (B, N, R) and the premium per unit (B, N or 1, R).

@@ -24,7 +24,7 @@ import numpy as np
 import torch
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import interpolate_at_length, cleared, demand_of, capacity_per_served_unit
+from camac_dra.environment.allocation.market import interpolate_at_length, clear_market, demand_curves, capacity_per_served_unit
 from camac_dra.environment.dynamics import make_dynamics, repeated
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.rewards.objective import Objective
@@ -206,8 +206,8 @@ class Market(Learner[Bidder]):
     def _premium(self, fragment: Fragment, t: int) -> np.ndarray:
         """Return the unit price above the tariff in step ``t``, (B, N or 1, R), in mean weights."""
         state: EnvironmentState = fragment.seen[t]
-        demand = demand_of(fragment.actions[t], state.offer.most, state.pending)
-        return cleared(demand, state.capacity, self._constraints.groups)[1]
+        demand = demand_curves(fragment.actions[t], state.offer.most, state.pending)
+        return clear_market(demand, state.capacity, self._constraints.groups)[1]
 
     def _marginal_values(
         self, state: EnvironmentState, premium: np.ndarray, gain: np.ndarray | None, future: np.ndarray
@@ -244,7 +244,7 @@ class Market(Learner[Bidder]):
                 *(torch.from_numpy(np.ascontiguousarray(a)) for a in (gain, unit_price, pending))
             ).numpy()
             shares = (taken / np.maximum(pending, 1e-9)).reshape(-1, *size.shape)
-            grants = demand_of(shares[:, :, None], offer.most, offer.pending)[:, :, 0]
+            grants = demand_curves(shares[:, :, None], offer.most, offer.pending)[:, :, 0]
         after, outcome = self._dynamics.settle(world, draw, grants)
         objective = Objective.of(state.weights, self._constraints, problem)
         price = repeated(
