@@ -221,7 +221,7 @@ class Protocol:
                     late += 1
                     raise TimeoutError(f"no turn within {self._settings.message_timeout:g} s")
                 action = np.asarray(by_id[name].act(observations[name]))[None]
-                intended[index] = reader.of_agents(
+                intended[index] = reader.from_agent_actions(
                     action, index, max_request[index], share[index], agent_menu
                 )
             except Exception as error:  # noqa: BLE001 - one failing model must not stop the others

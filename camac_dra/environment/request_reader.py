@@ -58,7 +58,7 @@ class RequestReader:
         """
         return self._read(actions, self._shape, state.offer, state.pending, state.fair_share, self._limit)
 
-    def of_agents(
+    def from_agent_actions(
         self,
         actions: np.ndarray,
         agents: np.ndarray,

@@ -161,7 +161,7 @@ def test_subset_of_agents_gets_the_same_requests_as_the_full_batch(
     agents = np.array([3, 1])
     share = np.broadcast_to(env.state.fair_share, CELLS)
     for env_index in range(2):
-        requests = reader.of_agents(
+        requests = reader.from_agent_actions(
             actions[env_index][agents],
             agents,
             env.state.offer.most[env_index][agents],
@@ -169,7 +169,7 @@ def test_subset_of_agents_gets_the_same_requests_as_the_full_batch(
         )
         np.testing.assert_array_equal(requests, expected[env_index][agents])
     with pytest.raises(ActionError, match="must have the shape"):
-        reader.of_agents(actions[0][:3], agents, env.state.offer.most[0][agents], share[0][agents])
+        reader.from_agent_actions(actions[0][:3], agents, env.state.offer.most[0][agents], share[0][agents])
 
 
 def test_menu_of_resource_indices_requests_the_maximum() -> None:
@@ -180,6 +180,6 @@ def test_menu_of_resource_indices_requests_the_maximum() -> None:
     actions = np.array([0, 1, 2, 1])
     named = np.array([[0, 1, 1], [1, 0, 0], [0, 0, 1], [0, 1, 0]])  # (n, L)
     amounts = np.where(np.arange(2) == named[..., None], np.inf, 0.0)  # (n, L, R)
-    asked = [reader.of_agents(actions, agents, most, most, menu) for menu in (named, amounts)]
+    asked = [reader.from_agent_actions(actions, agents, most, most, menu) for menu in (named, amounts)]
     np.testing.assert_array_equal(*asked)
     np.testing.assert_array_equal(asked[0] > 0.0, np.eye(2)[[0, 0, 1, 1]] > 0.0)

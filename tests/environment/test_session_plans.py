@@ -129,7 +129,7 @@ def test_choices_are_read_the_same_for_a_subset_of_agents(tmp_path: Path) -> Non
         env.state.offer.most[0][agents],
         np.broadcast_to(share, (1, 2, 1))[0][agents],
     )
-    assert np.array_equal(reader.of_agents(*arguments, menu[0][agents]), together[agents])
+    assert np.array_equal(reader.from_agent_actions(*arguments, menu[0][agents]), together[agents])
 
 
 @pytest.mark.parametrize("changes", [{"action_size": 3}, {"action_type": "continuous"}])

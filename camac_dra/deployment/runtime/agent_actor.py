@@ -150,7 +150,7 @@ class AgentHost:
             self._sync.tick(self._decisions)
         self._decisions += 1
         actions, learned = self._act(inputs, begun + _TALKING * inputs.seconds)
-        intended = self._reader.of_agents(
+        intended = self._reader.from_agent_actions(
             actions, self.numbers, state.max_request, state.fair_share, state.menu, state.pending
         )  # (n, R) or (n, P, R)
         intended[~state.present] = 0.0
