@@ -11,7 +11,7 @@ import pytest
 
 from camac_dra.coordination.plant import Effect, SimulatedPlant
 from camac_dra.environment.allocation.deadlines import due_within
-from camac_dra.environment.observations.observer import OVER, PARTIAL_PER_RESOURCE
+from camac_dra.environment.observations.observer import ELAPSED, PARTIAL_PER_RESOURCE
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ActionError
 from tests.coordination.priced_plants import HOUR, Service, traced
@@ -85,7 +85,7 @@ def test_a_real_plant_has_no_episodes_and_keeps_no_log(tmp_path: Path) -> None:
     plant = Service(traced(tmp_path), pending=1.0)
     for _ in range(10):
         assert plant.step().episodes == []
-        assert plant.observe().observations[0, PARTIAL_PER_RESOURCE + OVER] == 0.5
+        assert plant.observe().observations[0, PARTIAL_PER_RESOURCE + ELAPSED] == 0.5
     assert plant.env.state.time == 10
     assert plant.env._log.to_dict()["calls"] == {}
     with pytest.raises(ActionError, match="get_state: an endless"):

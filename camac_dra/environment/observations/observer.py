@@ -44,11 +44,11 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 logger = logging.getLogger(__name__)
 
 # Indices of the per-resource features. The last three, the neighbours' demand, exist only with `partial`.
-NEW, WAITING, LAST_REQUEST, LAST_GRANT, LOAD, OVERLOAD, PRICE, CAPACITY, ABOVE, ALIKE, BELOW = range(11)
-_PER_RESOURCE = ABOVE
-PARTIAL_PER_RESOURCE = BELOW + 1
+NEW, WAITING, LAST_REQUEST, LAST_GRANT, LOAD, OVERLOAD, PRICE, CAPACITY, HIGHER_WEIGHT, EQUAL_WEIGHT, LOWER_WEIGHT = range(11)
+_PER_RESOURCE = HIGHER_WEIGHT
+PARTIAL_PER_RESOURCE = LOWER_WEIGHT + 1
 # Indices of the scalar features that follow.
-SINE, COSINE, OVER, WEIGHT, PRESENT = range(5)
+SINE, COSINE, ELAPSED, WEIGHT, PRESENT = range(5)
 _SCALARS = PRESENT + 1
 # A group with zero capacity has a practically infinite load, which a network cannot handle.
 _MAX_LOAD = 100.0

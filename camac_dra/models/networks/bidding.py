@@ -19,13 +19,13 @@ from torch import nn
 
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.observer import (
-    ABOVE,
-    ALIKE,
-    BELOW,
+    HIGHER_WEIGHT,
+    EQUAL_WEIGHT,
+    LOWER_WEIGHT,
     CAPACITY,
     LAST_REQUEST,
     NEW,
-    OVER,
+    ELAPSED,
     PARTIAL_PER_RESOURCE,
     PRICE,
     WAITING,
@@ -36,7 +36,7 @@ from camac_dra.models.scaling import ObservationScaler
 
 LENGTHS = 9  # of a queue at which waiting is valued: 0 to 8 units, and above
 # What is seen of a resource; the last request is the price paid.
-_SEEN = (NEW, WAITING, LAST_REQUEST, PRICE, CAPACITY, ABOVE, ALIKE, BELOW)
+_SEEN = (NEW, WAITING, LAST_REQUEST, PRICE, CAPACITY, HIGHER_WEIGHT, EQUAL_WEIGHT, LOWER_WEIGHT)
 _REMEMBERED = (0, 2, 3, 4, 5, 6, 7)  # of these: all but the queue
 _MEMORIES = (3.0, 12.0, 50.0)  # steps over which is averaged
 _ENDS = (20.0, 66.0)  # how many times shorter than an episode its end is felt
@@ -104,7 +104,7 @@ class BiddingNetwork(nn.Module):
         past = past + rate * (resources[:, :, _REMEMBERED, None] - past)
         remembered = past.flatten(2)  # (n, R, C * memories)
         rest = x[:, PARTIAL_PER_RESOURCE * self.num_resources :]
-        over = rest[:, OVER, None]
+        over = rest[:, ELAPSED, None]
         weight = rest[:, WEIGHT, None]
         ends = torch.exp((over - 1.0) * x.new_tensor(_ENDS))
         own = torch.cat([rest, 1.0 / weight.clamp(min=1e-3), ends], 1)
