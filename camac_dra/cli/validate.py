@@ -19,9 +19,9 @@ OPTIONS = {
 
 def _validate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     config = build_config(args.config, overrides, args.size)
-    from camac_dra.training.environments import prove
+    from camac_dra.training.environments import check_training_setup
 
-    prove(config)
+    check_training_setup(config)
     print(f"{args.config}: valid")
     return 0
 

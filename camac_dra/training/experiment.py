@@ -21,7 +21,7 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
 from camac_dra.models.team import Team
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import Comparison, best_rule, judge, selection_seed
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
@@ -254,8 +254,8 @@ class Experiment:
 
 
 def _check_setup(config: Config, options: SessionOptions, team: Team | None = None) -> Team:
-    """Validate the configuration with `prove`; on a cluster, the GPU may be on another machine."""
-    return prove(config, team, gpu_elsewhere=options.address is not None)
+    """Validate the configuration with `check_training_setup`; on a cluster, the GPU may be on another machine."""
+    return check_training_setup(config, team, gpu_elsewhere=options.address is not None)
 
 
 def _provenance(config: Config) -> dict[str, Any]:

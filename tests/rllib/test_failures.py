@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from camac_dra.rllib.runs import RLlibTraining
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
 
@@ -25,7 +25,7 @@ def test_a_value_that_is_not_finite_ends_the_training(
 ) -> None:
     training = {"trainer": "rllib", "algorithm": algorithm, "num_workers": 1, "num_envs": 2, "batch_size": 8}
     config = build_config({"environment": environment | {"max_episode_length": 5}, "training": training})
-    run = RLlibTraining(config, prove(config))
+    run = RLlibTraining(config, check_training_setup(config))
     try:
         with pytest.raises(ConfigurationError, match=r"'agent_1'.* step 2"):
             run.train()

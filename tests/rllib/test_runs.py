@@ -14,7 +14,7 @@ from camac_dra.models import load_policy
 from camac_dra.rllib.env_runner import ArrayEnvRunner
 from camac_dra.rllib.runs import algorithm_config
 from camac_dra.run import main
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import build_config
@@ -76,7 +76,7 @@ def test_it_trains_stops_and_goes_on(
 
 def test_a_resumed_run_plays_other_episodes(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "test.yaml", {"training.trainer": "rllib"})
-    team = prove(config)
+    team = check_training_setup(config)
     runners = [ArrayEnvRunner(config=algorithm_config(config, team, done)) for done in (0, 0, 80)]
     first, again, resumed = (runner.env.core.reset().tolist() for runner in runners)
     assert first == again != resumed
@@ -86,7 +86,7 @@ def test_more_learners_than_copies_are_refused() -> None:
     given = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
     config = build_config({"training": given, "model": {"recurrent_size": 4}})
     with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* 1 .* got 2"):
-        algorithm_config(config, prove(config))
+        algorithm_config(config, check_training_setup(config))
 
 
 def test_the_commands_are_the_same(

@@ -17,7 +17,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.checkpoints import read_checkpoint
 from camac_dra.training import training_loop
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
 from camac_dra.utils import file_handler
@@ -243,7 +243,7 @@ def test_reward_that_fails_on_a_zero_grant_causes_only_a_warning(
     small: Any, caplog: pytest.LogCaptureFixture, reward_fn: Any, pattern: str
 ) -> None:
     config = rewarded_by(small(environment__credit="team"), reward_fn)
-    prove(config)
+    check_training_setup(config)
     [warning] = [record.getMessage() for record in caplog.records]
     assert re.search(f"environment.reward_fn: {pattern}", warning)
     assert "training will stop if an agent is granted nothing" in warning
@@ -257,7 +257,7 @@ def test_reward_that_fails_on_a_zero_grant_causes_only_a_warning(
 def test_reward_that_handles_a_zero_grant_causes_no_warning(
     small: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    prove(rewarded_by(small(environment__credit="team"), Failing(10**9)))
+    check_training_setup(rewarded_by(small(environment__credit="team"), Failing(10**9)))
     assert not caplog.records
 
 

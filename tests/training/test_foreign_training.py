@@ -19,7 +19,7 @@ from camac_dra.run import main
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.ppo import columns_of
 from camac_dra.training.algorithms.replay_learner import transitions
-from camac_dra.training.environments import prove, vector_factory
+from camac_dra.training.environments import check_training_setup, vector_factory
 from camac_dra.training.evaluation.foreign import RandomActions, run_baseline, run_policy
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
@@ -339,7 +339,7 @@ def test_old_checkpoints_without_a_rows_key_read_grids_as_rows(
     halfway = shutil.copytree(run / "checkpoints" / "iteration_000002", tmp_path / "halfway")
     assert_same_training(run, resume(halfway, training__name="rest")[1])
     with pytest.raises(ModelError, match=r"observations of shape \(2, 5, 5\) or \(2, 25\) to \(2, 5\), but"):
-        prove(config)
+        check_training_setup(config)
 
 
 # Evaluation
@@ -507,7 +507,7 @@ def test_factory_import_error_names_the_setting(
         r"^environment\.factory: must be .* got 'broken_factories\.make' \((SyntaxError|RuntimeError: no)"
     )
     with pytest.raises(ConfigurationError, match=message):
-        prove(foreign(tmp_path, "broken_factories.make"))
+        check_training_setup(foreign(tmp_path, "broken_factories.make"))
 
 
 def test_allocation_and_third_party_configurations_are_not_interchangeable(tmp_path: Path) -> None:

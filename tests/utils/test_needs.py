@@ -10,7 +10,7 @@ import pytest
 from gymnasium import spaces
 
 from camac_dra.environment.adapters.dicts import Environment
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.utils.config import requirements as needs
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.requirements import check_requirements, sampled, estimate_evaluation, estimate_training
@@ -24,7 +24,7 @@ def rejection_message(monkeypatch: pytest.MonkeyPatch, memory: int | None, **set
     """Return the error for training with these settings and this much memory, or an empty string."""
     monkeypatch.setattr(needs, "memory_bytes", lambda: memory)
     try:
-        prove(build_config(None, {name.replace("__", "."): value for name, value in settings.items()}))
+        check_training_setup(build_config(None, {name.replace("__", "."): value for name, value in settings.items()}))
     except ConfigurationError as error:
         return str(error)
     return ""
@@ -131,7 +131,7 @@ def test_pictures_are_refused_with_their_size_and_the_settings_to_lower(
     monkeypatch.setattr(needs, "memory_bytes", lambda: 8 * GIB)
     sizes = r"20 agents that observe 30,000 numbers each: would need about 1\d\.\d GiB"
     with pytest.raises(ConfigurationError, match=rf"{sizes}.*lower: training.num_envs, training.fragment_l"):
-        prove(pictures({}, agents=20, nested=nested))
+        check_training_setup(pictures({}, agents=20, nested=nested))
     check_requirements(pictures({"training.num_envs": 4}, agents=20), estimate_training)
 
 

@@ -27,7 +27,7 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_and_score, heuristics_for, judge
 from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment
@@ -138,12 +138,12 @@ def grid(
         place = {"training.output_dir": str((folder / RUNS).resolve())}
         base = build_config(scenario, {**overrides, **place}, size)
         name = Path(scenario).stem
-        prove(base, gpu_elsewhere=on_cluster)
+        check_training_setup(base, gpu_elsewhere=on_cluster)
         compatible = []
         for algorithm in algorithms:
             try:
                 config = _with_algorithm(base, algorithm, scenario, {**overrides, **place}, size)
-                prove(config, gpu_elsewhere=on_cluster)
+                check_training_setup(config, gpu_elsewhere=on_cluster)
             except CamacError as error:
                 incompatible.append(f"{algorithm} does not fit {name}: {error}")
                 continue

@@ -27,7 +27,7 @@ from ray.tune.schedulers import ASHAScheduler
 from ray.tune.search import BasicVariantGenerator
 
 from camac_dra.training.algorithms.learner import total_env_steps
-from camac_dra.training.environments import prove
+from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.runs.run_directory import CONFIG, METRICS, kept_settings, refuse_other_settings
 from camac_dra.training.studies.tuning import run_tuner
@@ -318,7 +318,7 @@ def _check_combinations(values: Mapping[str, list[Any]], config: Config, file: s
         try:
             combined = build_config(config, settings)
             if problem not in checked:  # third-party environments may be slow to create
-                prove(combined)
+                check_training_setup(combined)
         except CamacError as error:
             drawn = ", ".join(f"{name} {shown(value)}" for name, value in settings.items())
             raise ConfigurationError(
