@@ -36,7 +36,7 @@ from camac_dra.rllib.strict import (
     raise_learner_failure,
     raise_without_env_runners,
 )
-from camac_dra.training.algorithms.learner import FINAL_SHARE, total_env_steps
+from camac_dra.training.algorithms.learner import FINAL_RATE_FRACTION, total_env_steps
 from camac_dra.training.algorithms.optimization import LearningScheduler
 from camac_dra.training.algorithms.ppo import VALUE_WEIGHT
 from camac_dra.training.environments import vector_factory
@@ -264,7 +264,7 @@ def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
 
     kind = training.learning_rate_schedule
     rate = model.learning_rate
-    rates = _schedule(run, done, kind, rate, FINAL_SHARE * rate if kind == "exponential" else 0.0)
+    rates = _schedule(run, done, kind, rate, FINAL_RATE_FRACTION * rate if kind == "exponential" else 0.0)
     if training.algorithm in ("DQN", "SAC"):
         _replay(config, run, rates, done)
         return config

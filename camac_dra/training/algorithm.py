@@ -341,7 +341,7 @@ def _probe_team(config: Config, factory: EnvironmentFactory) -> Team:
         return Team.of(env, config.training.policies)
 
 
-def other_processes(config: Config) -> int:
+def count_extra_processes(config: Config) -> int:
     """Return the number of processes besides the main one; at least 1 for RLlib, which always needs Ray."""
     training = config.training
     return training.num_workers + (training.num_learners or 1) * (training.trainer == "rllib")

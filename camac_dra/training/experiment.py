@@ -36,7 +36,7 @@ from camac_dra.training.runs.run_directory import (
     has_only_startup_files,
     run_of,
 )
-from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm, other_processes
+from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm, count_extra_processes
 from camac_dra.training.training_loop import Status, TrainingLoop, seed_global_generators
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -83,7 +83,7 @@ class Experiment:
         self.run = run
         training = config.training
         with ExitStack() as stack:
-            stack.enter_context(ray_session(other_processes(config), options.address, data_files(config)))
+            stack.enter_context(ray_session(count_extra_processes(config), options.address, data_files(config)))
             if options.address is not None:
                 from camac_dra.training.remote_algorithm import RemoteAlgorithm
                 from camac_dra.utils.cluster.nodes import room_to_train  # these two load Ray

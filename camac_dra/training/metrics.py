@@ -311,7 +311,7 @@ def learner_metrics_by_policy(result: Mapping[str, Any]) -> Breakdown:
     return {name: values for name, values in by_metric.items() if values}
 
 
-def policies_apart(result: Mapping[str, Any]) -> Breakdown:
+def policy_breakdown(result: Mapping[str, Any]) -> Breakdown:
     """Return the finite per-policy metrics, without the scheduled ones that all policies share."""
     learned = learner_metrics_by_policy(result).items()
     finite = {
@@ -321,7 +321,7 @@ def policies_apart(result: Mapping[str, Any]) -> Breakdown:
     return {name: values for name, values in finite.items() if values and name not in SCHEDULED}
 
 
-def agents_apart(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
+def agent_breakdown(agent_ids: Sequence[str], returns: np.ndarray) -> Breakdown:
     """Return each agent's mean of ``returns`` (episodes, N), ignoring episodes with unknown returns."""
     known = returns[np.isfinite(returns).all(axis=1)]
     return {"reward": dict(zip(agent_ids, known.mean(axis=0).tolist(), strict=True))} if len(known) else {}
@@ -336,7 +336,7 @@ def extremes(values: Row) -> Row:
     return dict([*ranked[:half], *ranked[-half:]])
 
 
-def curves_apart(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
+def breakdown_scalars(kind: str, names: Sequence[str], metrics: Breakdown) -> Row:
     """Return one scalar per policy or agent (``kind``), with tags such as ``loss_by_policy/agent_3``.
 
     Beyond `MAX_BREAKDOWN_SIZE` names, only the minimum (``least``) and maximum (``most``) are returned.

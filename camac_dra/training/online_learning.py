@@ -276,7 +276,7 @@ def learns_online(policy: object) -> bool:
     return isinstance(policy, JointPolicy) and isinstance(policy.actors[0].torso, SlackNetwork)
 
 
-def networks_of(policy: JointPolicy, agents: Sequence[int]) -> list[SlackNetwork]:
+def agent_networks(policy: JointPolicy, agents: Sequence[int]) -> list[SlackNetwork]:
     """Return the network that bids for each of these agents."""
     assert policy.team is not None
     return [policy.actors[policy.team.assignment[agent]].torso for agent in agents]
@@ -310,7 +310,7 @@ class LearningPolicy:
         """Give every agent of every environment its own copy of the trained network."""
         agents = [*range(env.num_agents)] * env.num_envs
         settings = settings_of(self._policy, env, self._learning_rate)
-        self.learner = OnlineLearner(networks_of(self._policy, agents), agents, settings)
+        self.learner = OnlineLearner(agent_networks(self._policy, agents), agents, settings)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return bids (B, N, P, R), then learn if an update is due."""

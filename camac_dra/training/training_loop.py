@@ -20,10 +20,10 @@ from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_sca
 from camac_dra.training.metrics import (
     History,
     Row,
-    agents_apart,
-    curves_apart,
+    agent_breakdown,
+    breakdown_scalars,
     iteration_row,
-    policies_apart,
+    policy_breakdown,
     training_score,
 )
 from camac_dra.training.runs.run_directory import RunDirectory
@@ -282,13 +282,13 @@ class TrainingLoop:
         team = self.algorithm.team
         curves = Row()
         if len(team.policies) > 1:
-            self.history.by_policy = policy_metrics = policies_apart(result)
-            curves |= curves_apart("policy", team.policies, policy_metrics)
+            self.history.by_policy = policy_metrics = policy_breakdown(result)
+            curves |= breakdown_scalars("policy", team.policies, policy_metrics)
         if len(team.agent_ids) > 1 and (
-            agent_metrics := agents_apart(team.agent_ids, self.algorithm.returns)
+            agent_metrics := agent_breakdown(team.agent_ids, self.algorithm.returns)
         ):
             self.history.by_agent = agent_metrics
-            curves |= curves_apart("agent", team.agent_ids, agent_metrics)
+            curves |= breakdown_scalars("agent", team.agent_ids, agent_metrics)
         return curves
 
     def _try_evaluate(self) -> bool:

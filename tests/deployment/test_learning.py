@@ -22,7 +22,7 @@ from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import judge
-from camac_dra.training.online_learning import OnlineLearner, OnlineSettings, Update, networks_of
+from camac_dra.training.online_learning import OnlineLearner, OnlineSettings, Update, agent_networks
 from camac_dra.utils.errors import CheckpointError, OutputError
 from tests.deadlines import HELD_OUT_HOURS, trained_run
 
@@ -43,7 +43,7 @@ def seen(trained: Path) -> np.ndarray:
 
 
 def learner_of(trained: Path) -> OnlineLearner:
-    return OnlineLearner(networks_of(load_policy(trained), EVERYONE), EVERYONE, SETTINGS)
+    return OnlineLearner(agent_networks(load_policy(trained), EVERYONE), EVERYONE, SETTINGS)
 
 
 def store_of(checkpoint: Path, folder: Path | None) -> LearningStore:

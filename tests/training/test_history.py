@@ -14,10 +14,10 @@ from camac_dra.training.metrics import (
     MAX_BREAKDOWN_SIZE,
     RECENT_EPISODES,
     History,
-    agents_apart,
-    curves_apart,
+    agent_breakdown,
+    breakdown_scalars,
     iteration_row,
-    policies_apart,
+    policy_breakdown,
 )
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import json_bytes
@@ -102,25 +102,25 @@ def result_with(losses: list[float]) -> dict[str, Any]:
 
 
 def test_each_policy_and_each_agent_has_a_curve() -> None:
-    breakdown = policies_apart(result_with([1.0, 3.0, float("nan")]))
+    breakdown = policy_breakdown(result_with([1.0, 3.0, float("nan")]))
     assert breakdown == {"loss": {"agent_0": 1.0, "agent_1": 3.0}}
-    assert curves_apart("policy", ["agent_0", "agent_1", "agent_2"], breakdown) == {
+    assert breakdown_scalars("policy", ["agent_0", "agent_1", "agent_2"], breakdown) == {
         "loss_by_policy/agent_0": 1.0,
         "loss_by_policy/agent_1": 3.0,
     }
     returns = np.array(
         [[1.0, 2.0], [3.0, 4.0], [np.nan, 9.0]]
     )  # the last episode was not seen from its start
-    assert agents_apart(["a", "b"], returns) == {"reward": {"a": 2.0, "b": 3.0}}
-    assert agents_apart(["a", "b"], returns[2:]) == {}
+    assert agent_breakdown(["a", "b"], returns) == {"reward": {"a": 2.0, "b": 3.0}}
+    assert agent_breakdown(["a", "b"], returns[2:]) == {}
 
 
 def test_one_diverging_policy_among_a_thousand_is_identified() -> None:
     losses = [1.0 + i / 1000 for i in range(1000)]
     losses[517] = 1e6
-    breakdown = policies_apart(result_with(losses))
+    breakdown = policy_breakdown(result_with(losses))
     names = [f"agent_{i}" for i in range(1000)]
-    assert curves_apart("policy", names, breakdown) == {
+    assert breakdown_scalars("policy", names, breakdown) == {
         "loss_by_policy/least": 1.0,
         "loss_by_policy/least_of": 0,
         "loss_by_policy/most": 1e6,

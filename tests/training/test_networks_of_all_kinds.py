@@ -147,7 +147,7 @@ def test_absent_agents_stay_out_of_batches(kind: str, tmp_path: Path) -> None:
 def batches_of(algorithm: Any, fragment: Any) -> dict[str, Any]:
     """Return what each policy learns from, before returns are normalised."""
     learner = algorithm.learner
-    return {name: learner.batch_of(name, [fragment]) for name in learner.policies}
+    return {name: learner.build_batch(name, [fragment]) for name in learner.policies}
 
 
 def assert_learning_sees_what_sampling_saw(algorithm: Any, fragment: Any) -> None:

@@ -13,7 +13,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.comparison import judge
-from camac_dra.training.online_learning import LearningPolicy, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.online_learning import LearningPolicy, OnlineLearner, OnlineSettings, agent_networks
 from tests.deadlines import trained_run
 
 
@@ -31,7 +31,7 @@ def observations(policy: JointPolicy) -> np.ndarray:
 
 
 def learner_of(policy: JointPolicy, agents: Sequence[int] = (0, 1, 2), rate: float = 0.01) -> OnlineLearner:
-    return OnlineLearner(networks_of(policy, agents), agents, OnlineSettings(24, rate, 0))
+    return OnlineLearner(agent_networks(policy, agents), agents, OnlineSettings(24, rate, 0))
 
 
 def train_on(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.ndarray]:
@@ -143,7 +143,7 @@ def test_updates_that_save_nothing_are_rejected(policy: JointPolicy, observation
 
 
 def test_updates_are_accepted_with_one_minute_steps(policy: JointPolicy, observations: np.ndarray) -> None:
-    learner = OnlineLearner(networks_of(policy, [0]), [0], OnlineSettings(1440, 0.03, 0))
+    learner = OnlineLearner(agent_networks(policy, [0]), [0], OnlineSettings(1440, 0.03, 0))
     assert train_on(learner, np.tile(observations[:, :1], (35, 1, 1)))["accepted"][0] > 0
 
 

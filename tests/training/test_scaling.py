@@ -69,7 +69,7 @@ def test_a_centralized_critic_sees_each_agent_scaled_by_its_own_policy(make: Mak
         observations = np.stack([algorithm.env_runner.env.step(actions).observations for _ in range(11)])
         fragment = replace(algorithm.env_runner.sample(), observations=observations)
         algorithm.learner.scale_observations([fragment])
-        joint_rows.append(algorithm.learner.batch_of(algorithm.team.policies[0], [fragment])["joint"])
+        joint_rows.append(algorithm.learner.build_batch(algorithm.team.policies[0], [fragment])["joint"])
     torch.testing.assert_close(*joint_rows)
 
 

@@ -28,7 +28,7 @@ from camac_dra.models.checkpoints import (
     read_part,
 )
 from camac_dra.models.files import arrays_of, fitting
-from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
 from camac_dra.training.runs.run_directory import CheckpointStore, hold
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
@@ -98,7 +98,7 @@ class LearningStore:
         self._lock = None if folder is None else hold(writable_directory(folder))
         self._checkpoints = None if folder is None else CheckpointStore(folder, _KEPT)
         try:
-            learner = OnlineLearner(networks_of(policy, agents), agents, settings)
+            learner = OnlineLearner(agent_networks(policy, agents), agents, settings)
             self._restore(learner, checkpoint)
         except BaseException:
             self._unlock()

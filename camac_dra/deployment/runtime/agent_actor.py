@@ -40,7 +40,7 @@ from camac_dra.environment.request_reader import RequestReader
 from camac_dra.environment.topology import Topology
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.networks.communication import Listener
-from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, networks_of
+from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
 from camac_dra.utils.errors import BusClosedError
 from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
@@ -211,7 +211,7 @@ def _learner_of(spec: HostSpec) -> BackgroundLearner | None:
     if spec.learning is None:
         return None
     assert isinstance(spec.policy, JointPolicy)
-    learner = OnlineLearner(networks_of(spec.policy, spec.agents), spec.agents, spec.learning)
+    learner = OnlineLearner(agent_networks(spec.policy, spec.agents), spec.agents, spec.learning)
     if spec.learned is not None:
         learner.set_state(spec.learned)
     return BackgroundLearner(learner)

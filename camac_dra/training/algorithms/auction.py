@@ -106,9 +106,9 @@ class Auction(PPO):
         price = highest[auction]
         return np.where(won & np.isfinite(price), price, 0.0)
 
-    def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
+    def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return the winner-loser pairs from `_sample_pairs`, plus a random sample of all rows."""
-        batch = super().batch_of(name, fragments)
+        batch = super().build_batch(name, fragments)
         agents = self.team.members(name)
         if len(batch["actions"]) < 2:
             return batch

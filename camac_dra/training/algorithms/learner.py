@@ -38,7 +38,7 @@ PolicyT = TypeVar("PolicyT", bound=Actor)
 
 RETURN_WINDOW = 20  # iterations of returns that the return scaler averages over
 TINY_REWARD = 0.1  # smaller rewards would be drowned out by the outputs of an untrained critic
-FINAL_SHARE = 0.01  # fraction of the initial learning rate at which exponential decay ends
+FINAL_RATE_FRACTION = 0.01  # fraction of the initial learning rate at which exponential decay ends
 
 
 @dataclass(slots=True)
@@ -197,7 +197,7 @@ class Learner(ABC, Generic[PolicyT]):
         self.env_steps = env_steps
         kind = self.config.training.learning_rate_schedule
         start = self.config.model.learning_rate
-        end = FINAL_SHARE * start if kind == "exponential" else 0.0
+        end = FINAL_RATE_FRACTION * start if kind == "exponential" else 0.0
         rate = LearningScheduler(kind, start, end, duration=total_env_steps(self.config)).value(env_steps)
         for optimizer in self.optimizers.values():
             optimizer.learning_rate = rate

@@ -120,7 +120,7 @@ class PPO(Learner[ActorCritic]):
         batches = {}
         for name in self.policies:
             with name_policy_in_errors(name):
-                batches[name] = self.batch_of(name, fragments)
+                batches[name] = self.build_batch(name, fragments)
         batches = {name: batch for name, batch in batches.items() if len(counted(batch, "actions")) > 1}
         metrics = {}
         if batches:
@@ -131,7 +131,7 @@ class PPO(Learner[ActorCritic]):
         self.scale_observations(fragments)
         return metrics
 
-    def batch_of(self, name: str, fragments: list[Fragment]) -> Batch:
+    def build_batch(self, name: str, fragments: list[Fragment]) -> Batch:
         """Return one policy's training batch: scaled observations, actions, advantages and value targets.
 
         See `ActorCritic.evaluate` for the layout. Advantages are standardised. With factored credit, each
