@@ -17,7 +17,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
-from camac_dra.training.algorithms.ppo import columns_of
+from camac_dra.training.algorithms.ppo import compute_targets
 from camac_dra.training.algorithms.replay_learner import transitions
 from camac_dra.training.environments import check_training_setup, vector_factory
 from camac_dra.training.evaluation.foreign import RandomActions, run_baseline, run_policy
@@ -133,7 +133,7 @@ def test_terminated_agents_are_excluded_from_the_batch() -> None:
     assert died.any()
     assert not fragment.active.all()
     assert fragment.agent_steps == fragment.active.sum()
-    columns = columns_of(fragment, policy_with_constant_value(algorithm, 0.0), slice(None), 0.9, 0.9)
+    columns = compute_targets(fragment, policy_with_constant_value(algorithm, 0.0), slice(None), 0.9, 0.9)
     assert len(columns["actions"]) == fragment.active.sum()
 
 
@@ -183,7 +183,7 @@ def test_targets_bootstrap_on_truncation_but_not_on_termination() -> None:
     algorithm.stop()
     assert fragment.active[:, 0].tolist() == [[True, True]] * 2 + [[True, False]] * 3
     for agent, after in ((0, [9.0] * 5), (1, [9.0, 0.0])):  # stayer is cut off at the end, leaver ends
-        columns = columns_of(
+        columns = compute_targets(
             fragment, policy_with_constant_value(algorithm, 10.0), np.array([agent]), 0.9, 0.0
         )
         earned = fragment.rewards[: len(after), 0, agent]

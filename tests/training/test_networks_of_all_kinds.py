@@ -12,7 +12,7 @@ import torch
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.algorithms.ppo import columns_of, counted
+from camac_dra.training.algorithms.ppo import compute_targets, counted
 from camac_dra.training.environments import vector_environment
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
@@ -191,7 +191,7 @@ def test_values_of_what_is_remembered_are_those_of_stepping(tmp_path: Path) -> N
         assert fragment.done.any()
         assert np.abs(fragment.memory).max() > 0
         module = algorithm.learner.policies["shared"]
-        columns = columns_of(fragment, module, slice(None), 0.95, 0.9)
+        columns = compute_targets(fragment, module, slice(None), 0.95, 0.9)
         values = (columns["targets"] - columns["advantages"]).t().unflatten(1, (4, 4))  # (T, B, N)
         with torch.no_grad():
             expected = naive_values(module, fragment)

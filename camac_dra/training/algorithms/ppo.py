@@ -144,7 +144,7 @@ class PPO(Learner[ActorCritic]):
         training = self.config.training
         self.initialize_return_scale(name, fragments)
         scaler = self._team_scaler() if policy.centralized_critic else None
-        parts = [columns_of(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments]
+        parts = [compute_targets(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
         advantages = counted(batch, "advantages")
         returns = counted(batch, "targets")
@@ -223,7 +223,7 @@ class PolicyGradient(PPO):
 # Advantages and value targets
 
 
-def columns_of(
+def compute_targets(
     fragment: Fragment,
     policy: ActorCritic,
     agents: slice | np.ndarray,
