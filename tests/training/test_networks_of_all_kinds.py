@@ -12,7 +12,7 @@ import torch
 
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.algorithms.ppo import compute_targets, counted
+from camac_dra.training.algorithms.ppo import compute_targets, masked_column
 from camac_dra.training.environments import vector_environment
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.training_loop import Status
@@ -137,7 +137,7 @@ def test_absent_agents_stay_out_of_batches(kind: str, tmp_path: Path) -> None:
         fragment = experiment.algorithm.env_runner.sample()
         columns = batches_of(experiment.algorithm, fragment)
         assert fragment.agent_steps < fragment.active.size
-        rows = [counted(found, "advantages") for found in columns.values()]
+        rows = [masked_column(found, "advantages") for found in columns.values()]
         assert sum(len(one) for one in rows) == fragment.agent_steps
         for one in rows:  # centred for each component, and scaled together
             assert one.mean(0).abs().max() < 1e-5
@@ -154,9 +154,9 @@ def assert_learning_sees_what_sampling_saw(algorithm: Any, fragment: Any) -> Non
     for name, batch in batches_of(algorithm, fragment).items():
         with torch.no_grad():
             distribution, values = algorithm.learner.policies[name].evaluate(batch)
-        found = distribution.log_prob(counted(batch, "actions"))
-        torch.testing.assert_close(found, counted(batch, "log_probs"), rtol=1e-4, atol=1e-5)
-        assert values.shape == found.shape == counted(batch, "advantages").shape
+        found = distribution.log_prob(masked_column(batch, "actions"))
+        torch.testing.assert_close(found, masked_column(batch, "log_probs"), rtol=1e-4, atol=1e-5)
+        assert values.shape == found.shape == masked_column(batch, "advantages").shape
 
 
 def naive_values(module: Any, fragment: Any) -> np.ndarray:

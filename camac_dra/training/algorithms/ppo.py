@@ -121,7 +121,7 @@ class PPO(Learner[ActorCritic]):
         for name in self.policies:
             with name_policy_in_errors(name):
                 batches[name] = self.build_batch(name, fragments)
-        batches = {name: batch for name, batch in batches.items() if len(counted(batch, "actions")) > 1}
+        batches = {name: batch for name, batch in batches.items() if len(masked_column(batch, "actions")) > 1}
         metrics = {}
         if batches:
             size = self.config.training.batch_size
@@ -146,8 +146,8 @@ class PPO(Learner[ActorCritic]):
         scaler = self._team_scaler() if policy.centralized_critic else None
         parts = [compute_targets(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
-        advantages = counted(batch, "advantages")
-        returns = counted(batch, "targets")
+        advantages = masked_column(batch, "advantages")
+        returns = masked_column(batch, "targets")
         if len(advantages) < 2:
             return batch
         mean = advantages.mean(0)  # () or (C,)
@@ -178,7 +178,7 @@ class PPO(Learner[ActorCritic]):
         training = self.config.training
         distribution, values = self.policies[name].evaluate(batch)
         actions, old_log_prob, advantages, targets = (
-            counted(batch, column) for column in ("actions", "log_probs", "advantages", "targets")
+            masked_column(batch, column) for column in ("actions", "log_probs", "advantages", "targets")
         )
         log_prob = distribution.log_prob(actions)
         log_ratio = log_prob - old_log_prob
@@ -288,7 +288,7 @@ def compute_targets(
     return {name: column.flatten(0, 2)[rows] for name, column in columns.items()}
 
 
-def counted(batch: Batch, name: str) -> torch.Tensor:
+def masked_column(batch: Batch, name: str) -> torch.Tensor:
     """Return a column as rows. For a batch of sequences, only the active steps are included."""
     return batch[name][batch["active"]] if "memory" in batch else batch[name]
 
