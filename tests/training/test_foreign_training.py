@@ -18,7 +18,7 @@ from camac_dra.models import load_policy
 from camac_dra.run import main
 from camac_dra.training.algorithm import ArrayAlgorithm, build_algorithm
 from camac_dra.training.algorithms.ppo import compute_targets
-from camac_dra.training.algorithms.replay_learner import transitions
+from camac_dra.training.algorithms.replay_learner import n_step_transitions
 from camac_dra.training.environments import check_training_setup, vector_factory
 from camac_dra.training.evaluation.foreign import RandomActions, run_baseline, run_policy
 from camac_dra.training.experiment import Experiment, SessionOptions
@@ -236,7 +236,7 @@ def test_truncated_transitions_keep_the_next_action_mask() -> None:
     fragment = algorithm.env_runner.sample()
     algorithm.stop()
     assert fragment.done.any()
-    following = transitions(fragment, slice(None), 2, 0.9).next_masks
+    following = n_step_transitions(fragment, slice(None), 2, 0.9).next_masks
     assert following is not None
     assert (following.sum(1) == 2).all()
 

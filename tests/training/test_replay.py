@@ -11,7 +11,7 @@ from gymnasium import spaces
 
 from camac_dra.models.scaling import RunningMoments
 from camac_dra.training.algorithms.learner import Fragment
-from camac_dra.training.algorithms.replay_learner import transitions
+from camac_dra.training.algorithms.replay_learner import n_step_transitions
 from tests.training.small_algorithms import Make, learner_of
 from tests.training.toy_environment import ToyVectorEnvironment
 
@@ -50,7 +50,7 @@ def test_n_step_transitions_match_the_reference(make: Make, n: int) -> None:
     for _ in range(2):
         fragment = algorithm.env_runner.sample()
         expected = transitions_by_hand(fragment, n, 0.9)
-        results = transitions(fragment, slice(None), n, 0.9)
+        results = n_step_transitions(fragment, slice(None), n, 0.9)
         assert len(results) == len(expected) == fragment.agent_steps
         for row, state in enumerate(results.states):
             total, discount, next_state = expected[state.tobytes()]
@@ -73,7 +73,7 @@ def test_masked_actions_are_not_taken_and_next_masks_are_stored(make: Make) -> N
     algorithm = make({"length": 9}, "dqn", factory=Masked, num_envs=3, fragment_length=20, epsilon_end=1.0)
     fragment = algorithm.env_runner.sample()
     assert ((fragment.actions == 2) <= fragment.masks[:-1, ..., 2]).all()
-    t = transitions(fragment, slice(None), 1, 0.9)
+    t = n_step_transitions(fragment, slice(None), 1, 0.9)
     lengths = 9 + t.next_states[:, 3]  # episode length of each row's environment
     step = np.round(t.next_states[:, 2] * lengths).astype(int)
     assert t.next_masks is not None

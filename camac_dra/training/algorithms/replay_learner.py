@@ -99,7 +99,7 @@ class ReplayLearner(Learner[NetworksT]):
         rows = 0
         for name, buffer in self.buffers.items():
             for fragment in fragments:
-                new = transitions(
+                new = n_step_transitions(
                     fragment, self.team.members(name), self.config.training.n_step, self.config.model.gamma
                 )
                 buffer.extend(new)
@@ -225,7 +225,7 @@ def _check_finite(fragment: Fragment, agents: slice | np.ndarray) -> None:
         )
 
 
-def transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, gamma: float) -> Transitions:
+def n_step_transitions(fragment: Fragment, agents: slice | np.ndarray, n: int, gamma: float) -> Transitions:
     """Return the active rows of ``agents`` as ``n``-step transitions (Sutton 1988).
 
     A transition that reaches the end of the episode or fragment is shorter, and bootstraps from there.
