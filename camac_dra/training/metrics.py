@@ -1,4 +1,4 @@
-"""Training metrics: `MetricsTracker`, `Counters`, and the `History` stored in ``metrics.json``."""
+"""Training metrics: `MetricsTracker`, `Counters`, and the `TrainingHistory` stored in ``metrics.json``."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ class Counters:
 
 
 @dataclass
-class History:
+class TrainingHistory:
     """A run's metrics, bounded in size because they are rewritten often. TensorBoard has the full record.
 
     ``curves`` has one list per metric, with one entry per iteration. In a long run, it is thinned to every
@@ -214,7 +214,7 @@ class History:
         }
 
     @classmethod
-    def from_metrics(cls, metrics: Mapping[str, Any]) -> History:
+    def from_metrics(cls, metrics: Mapping[str, Any]) -> TrainingHistory:
         """Rebuild a history from the result of `to_metrics`.
 
         Raises:

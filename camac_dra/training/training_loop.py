@@ -18,7 +18,7 @@ from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.metrics import (
-    History,
+    TrainingHistory,
     Row,
     agent_breakdown,
     breakdown_scalars,
@@ -66,7 +66,7 @@ class TrainingLoop:
     ) -> None:
         self.config = config
         self.algorithm = algorithm
-        self.history = History()
+        self.history = TrainingHistory()
         self.signal_number: int | None = None
         self.measure: Callable[[], dict[str, Any]] | None = None
         self.on_iteration: Callable[[Row], None] = lambda row: None
@@ -99,7 +99,7 @@ class TrainingLoop:
             self._display.say(f"Playing the last {len(state['begun'])} iterations again, to learn from them")
         parts = {"weights": checkpoint.weights, "optimizers": checkpoint.optimizers}
         self.algorithm.set_training_state({**state, "learner": {**state["learner"], **parts}})
-        self.history = History.from_metrics(checkpoint.metrics)
+        self.history = TrainingHistory.from_metrics(checkpoint.metrics)
         set_global_generators(checkpoint.state["global_generators"])
 
     def snapshot(self) -> Checkpoint:

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from camac_dra.training.metrics import (
     MAX_BREAKDOWN_SIZE,
     RECENT_EPISODES,
-    History,
+    TrainingHistory,
     agent_breakdown,
     breakdown_scalars,
     iteration_row,
@@ -27,7 +27,7 @@ Numbers = st.floats(allow_nan=False, allow_infinity=False)
 
 @given(st.lists(st.dictionaries(st.sampled_from(["loss", "jain", "reward"]), Numbers), max_size=8))
 def test_curves_have_one_entry_per_iteration(rows: list[dict[str, float]]) -> None:
-    history = History()
+    history = TrainingHistory()
     for i, row in enumerate(rows):
         history.add_iteration({"iteration": i + 1, **row}, [])
     assert history.iterations == len(rows)
@@ -37,12 +37,12 @@ def test_curves_have_one_entry_per_iteration(rows: list[dict[str, float]]) -> No
 
 def test_history_stays_bounded_and_spans_the_whole_run() -> None:
     """The history is written with every checkpoint, so unbounded growth would slow down long runs."""
-    history = History()
+    history = TrainingHistory()
     for iteration in range(1, 20_001):
         history.add_iteration({"iteration": iteration}, [{"reward": float(iteration)}])
         history.add_evaluation({"iteration": iteration, "score": 9.0 if iteration in (777, 888) else 1.0})
         if iteration == 5_000:
-            history = History.from_metrics(json.loads(json_bytes(history.to_metrics())))
+            history = TrainingHistory.from_metrics(json.loads(json_bytes(history.to_metrics())))
     kept = history.curves["iteration"]
     assert len(json_bytes(history.to_metrics())) < 500_000
     assert (history.iterations, kept[0]) == (20_000, 1)
@@ -60,14 +60,14 @@ def test_history_stays_bounded_and_spans_the_whole_run() -> None:
 
 @given(st.lists(st.tuples(Numbers, st.floats(0, 1)), max_size=5))
 def test_json_round_trip_is_exact(episodes: list[tuple[float, float]]) -> None:
-    history = History(evaluations=[{"score": 0.1 + 0.2}], seconds=1 / 3)
+    history = TrainingHistory(evaluations=[{"score": 0.1 + 0.2}], seconds=1 / 3)
     ended = [{"reward": reward, "success_rate": success} for reward, success in episodes]
     history.add_iteration({"iteration": 1, "loss": 1 / 7}, ended)
-    assert History.from_metrics(json.loads(json_bytes(history.to_metrics()))) == history
+    assert TrainingHistory.from_metrics(json.loads(json_bytes(history.to_metrics()))) == history
 
 
 def test_episodes_get_their_iteration_loss_and_success_rate_covers_recent_episodes() -> None:
-    history = History()
+    history = TrainingHistory()
     for loss in (2.0, 1.0):
         ended = [{"reward": 10.0 * loss, "success_rate": loss - 1.0}] * RECENT_EPISODES
         history.add_iteration({"iteration": 1, "loss": loss}, ended)
@@ -80,7 +80,7 @@ def test_episodes_get_their_iteration_loss_and_success_rate_covers_recent_episod
 @pytest.mark.parametrize("damage", [{"curves": None}, {"timing": {}}, {"training": []}])
 def test_damaged_metrics_are_rejected(damage: dict[str, Any]) -> None:
     with pytest.raises(CheckpointError, match=r"metrics.json of the checkpoint is damaged"):
-        History.from_metrics({**History().to_metrics(), **damage})
+        TrainingHistory.from_metrics({**TrainingHistory().to_metrics(), **damage})
 
 
 def test_iteration_row_averages_over_policies_and_omits_non_finite_metrics() -> None:
@@ -126,8 +126,8 @@ def test_one_diverging_policy_among_a_thousand_is_identified() -> None:
         "loss_by_policy/most": 1e6,
         "loss_by_policy/most_of": 517,
     }
-    history = History(by_policy=breakdown)
+    history = TrainingHistory(by_policy=breakdown)
     written = json.loads(json_bytes(history.to_metrics()))["by_policy"]["loss"]
     assert len(written) == MAX_BREAKDOWN_SIZE
     assert list(written.items())[-1] == ("agent_517", 1e6)
-    assert History.from_metrics(history.to_metrics()).to_metrics() == history.to_metrics()
+    assert TrainingHistory.from_metrics(history.to_metrics()).to_metrics() == history.to_metrics()
