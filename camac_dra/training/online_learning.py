@@ -282,7 +282,7 @@ def agent_networks(policy: JointPolicy, agents: Sequence[int]) -> list[SlackNetw
     return [policy.actors[policy.team.assignment[agent]].torso for agent in agents]
 
 
-def settings_of(
+def make_online_settings(
     policy: JointPolicy, env: VectorEnvironment, learning_rate: float | None = None
 ) -> OnlineSettings:
     """Return a policy's online learning settings. The learning rate defaults to the one used in training."""
@@ -309,7 +309,7 @@ class LearningPolicy:
     def begin(self, env: VectorEnvironment) -> None:
         """Give every agent of every environment its own copy of the trained network."""
         agents = [*range(env.num_agents)] * env.num_envs
-        settings = settings_of(self._policy, env, self._learning_rate)
+        settings = make_online_settings(self._policy, env, self._learning_rate)
         self.learner = OnlineLearner(agent_networks(self._policy, agents), agents, settings)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:

@@ -43,7 +43,7 @@ from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.online_learning import LearningPolicy, settings_of
+from camac_dra.training.online_learning import LearningPolicy, make_online_settings
 from camac_dra.utils.cluster.ray_settings import start_ray
 from camac_dra.utils.reporting.statistics import stratified_bootstrap_interval
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -138,7 +138,7 @@ class Trained:
 
     def store(self, plant: Plant, folder: Path | None = None) -> LearningStore:
         """Return the record of a deployment's learning."""
-        settings = settings_of(self.policy, plant.env)
+        settings = make_online_settings(self.policy, plant.env)
         return LearningStore(self.policy, self.config, settings, self.checkpoint, folder)
 
     def on_ray(self, per_actor: int | None, kills: int = 0) -> RecordedGrants:

@@ -25,7 +25,7 @@ from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.online_learning import learns_online, settings_of
+from camac_dra.training.online_learning import learns_online, make_online_settings
 from camac_dra.training.runs.run_directory import run_of
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned
@@ -217,7 +217,7 @@ def _open_store(
     folder = None if request.log_dir is None else Path(request.log_dir) / LEARNED
     checkpoint = find_checkpoint(request.checkpoint, prefer_best=True)
     store = LearningStore(
-        policy, config, settings_of(policy, plant.env, request.learning_rate), checkpoint, folder
+        policy, config, make_online_settings(policy, plant.env, request.learning_rate), checkpoint, folder
     )
     if store.resumed_from is not None:
         say(f"Resuming the agents' learning from {store.resumed_from}")
