@@ -16,7 +16,7 @@ from camac_dra.models.acting import JointPolicy
 from camac_dra.models.actor import Actor
 from camac_dra.models.devices import copy_to_cpu
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import Fragment, Learner, learner_of
+from camac_dra.training.algorithms.learner import Fragment, Learner, learner_class_for
 from camac_dra.training.environments import vector_factory
 from camac_dra.training.metrics import LAG, Counters
 from camac_dra.training.rollout.outage import OutageTimer
@@ -312,7 +312,7 @@ def build_algorithm(
         ConfigurationError: no sampling process started.
     """
     if learner is None:
-        learner = learner_of(config)(config, _probe_team(config, factory))
+        learner = learner_class_for(config)(config, _probe_team(config, factory))
     return ArrayAlgorithm(config, factory, learner)
 
 
@@ -328,7 +328,7 @@ def make_algorithm(config: Config, team: Team | None = None) -> TrainingAlgorith
     if team is None:
         team = _probe_team(config, factory)
     if config.training.trainer == "own":
-        return ArrayAlgorithm(config, factory, learner_of(config)(config, team))
+        return ArrayAlgorithm(config, factory, learner_class_for(config)(config, team))
     # An upward import, exempted in the layers contract: camac_dra.rllib is also used without runs.
     from camac_dra.rllib.runs import RLlibTraining
 

@@ -16,7 +16,7 @@ from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.factory import mention_unused
 from camac_dra.models.team import Team
-from camac_dra.training.algorithms.learner import learner_of
+from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.utils.config.requirements import check_requirements, estimate_training
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -61,7 +61,7 @@ def check_training_setup(config: Config, team: Team | None = None, *, gpu_elsewh
     if team is None:
         mention_unused(config)
     check_requirements(
-        config, partial(estimate_training, sizes=learner_of(config).sampled, on_cluster=gpu_elsewhere)
+        config, partial(estimate_training, sizes=learner_class_for(config).sampled, on_cluster=gpu_elsewhere)
     )
     if config.environment.reward_fn is not None:
         _check_reward_fn(config.environment)
@@ -72,7 +72,7 @@ def check_training_setup(config: Config, team: Team | None = None, *, gpu_elsewh
     for variant in [config, *([held_out] if held_out != config else [])]:
         env = vector_factory(variant)(1, config.training.seed)
         teams.append(Team.of(env, config.training.policies))
-        learner_of(config)(config, team or teams[-1])  # raises if the learner does not support the problem
+        learner_class_for(config)(config, team or teams[-1])  # raises if the learner does not support the problem
         if variant.environment.factory is not None:
             env.reset(config.training.seed)  # only third-party environments can fail here
         env.close()

@@ -15,7 +15,7 @@ from camac_dra.models import AttentionNetwork, DQNAgent, PolicyNetwork
 from camac_dra.models.base import BaseModel
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training import Trainer
-from camac_dra.training.algorithms.learner import learner_of
+from camac_dra.training.algorithms.learner import learner_class_for
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.experiment import Experiment, SessionOptions
 from camac_dra.training.training_loop import Status
@@ -87,7 +87,7 @@ def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(
     name: str, cuda: SimulatedCuda, tmp_path: Path
 ) -> None:
     config = config_of(name, tmp_path)
-    devices = {learner_of(config).on_gpu}
+    devices = {learner_class_for(config).on_gpu}
     assert devices == {config.model.type not in ("market", "evolution")}
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE

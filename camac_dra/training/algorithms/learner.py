@@ -368,7 +368,7 @@ def learner_class(kind: str, bidding: str | None = None) -> type[Learner]:
     return getattr(import_module(module), name)
 
 
-def learner_of(config: Config) -> type[Learner]:
+def learner_class_for(config: Config) -> type[Learner]:
     """Return the learner class that trains a configuration's model."""
     return learner_class(config.model.type, config.model.bidding)
 
