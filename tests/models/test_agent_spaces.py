@@ -180,7 +180,7 @@ def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
 def test_it_learns_from_the_hidden_state_with_which_it_sampled():
     algorithm = build_algorithm(build_config(RECURRENT), visiting)
     fragment = algorithm.env_runner.sample()
-    assert fragment.forgotten[:6, 0, 1].tolist() == [True, True, False, False, True, True]
+    assert fragment.hidden_resets[:6, 0, 1].tolist() == [True, True, False, False, True, True]
     assert_learning_sees_what_sampling_saw(algorithm, fragment)
 
 

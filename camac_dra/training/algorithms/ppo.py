@@ -327,9 +327,9 @@ def _predict_returns(policy: ActorCritic, x: torch.Tensor, joint: torch.Tensor |
 
 def _episode_starts(fragment: Fragment, agents: slice | np.ndarray) -> np.ndarray:
     """Return a mask (T + 1, B, n) of hidden-state resets. Step 0 continues from the fragment's own state."""
-    assert fragment.forgotten is not None
-    forgotten = fragment.forgotten[:, :, agents]
-    return np.concatenate([np.zeros_like(forgotten[:1]), forgotten])
+    assert fragment.hidden_resets is not None
+    hidden_resets = fragment.hidden_resets[:, :, agents]
+    return np.concatenate([np.zeros_like(hidden_resets[:1]), hidden_resets])
 
 
 @torch.no_grad()

@@ -89,15 +89,15 @@ class EpisodeManager:
         seen = []
         results: list[StepResult] = []
         returns = [self.earned[:0]]
-        forgotten: list[np.ndarray] = []
+        hidden_resets: list[np.ndarray] = []
         while len(results) < steps and (not results or seconds_left() > 0.0):
             samples.append(policy.sample(observations[-1], generator, masks[-1]))
             seen.append(watch(self.env))
             results.append(self.step(head.to_environment(samples[-1][0])))
             returns.append(self.returns)
             if recurrent:
-                forgotten.append(results[-1].done[:, None] | policy.to_forget(results[-1].active))
-                policy.forget(forgotten[-1])
+                hidden_resets.append(results[-1].done[:, None] | policy.to_forget(results[-1].active))
+                policy.forget(hidden_resets[-1])
             observations.append(self._copy_observations())
             masks.append(self._action_masks())
         actions, log_probs = (torch.stack(column).numpy() for column in zip(*samples, strict=True))
@@ -119,7 +119,7 @@ class EpisodeManager:
             masks=None if masks[0] is None else torch.stack(masks).numpy(),
             final_masks=np.concatenate(final_masks) if final_masks else None,
             memory=memory,
-            forgotten=np.stack(forgotten) if recurrent else None,
+            hidden_resets=np.stack(hidden_resets) if recurrent else None,
             seen=tuple(seen),
         )
 
