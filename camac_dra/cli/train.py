@@ -85,7 +85,7 @@ def train_and_evaluate(experiment: Experiment, display: Display, resume: str | N
     display.say(
         f"Comparing with {rivals_of(config, names)} on {episodes} held-out episode{'s' * (episodes > 1)}"
     )
-    show(experiment.judge(names).table())
+    show(experiment.evaluate_against_baselines(names).table())
     print(format_run_summary(experiment))
     return 0
 

@@ -15,7 +15,7 @@ from camac_dra.deployment.runtime.deploy import Request
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.comparison import Comparison, heuristics_for, judge
+from camac_dra.training.evaluation.comparison import Comparison, heuristics_for, evaluate_against_baselines
 from camac_dra.training.evaluation.report import page_of
 from camac_dra.training.evaluation.rivals import Rivals, play_rivals
 from camac_dra.training.online_learning import LearningPolicy
@@ -56,7 +56,7 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
     if request.seed is not None:
         config = config.with_value("training.evaluation_seed", request.seed)
     frozen = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
-    comparison = judge(
+    comparison = evaluate_against_baselines(
         frozen, config, heuristics_for(config), request.checkpoint, learning=RecordedGrants(grants)
     )
     assert isinstance(comparison, Comparison)

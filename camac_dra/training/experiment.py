@@ -22,7 +22,7 @@ from camac_dra.models.checkpoints import (
 from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
 from camac_dra.models.team import Team
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.comparison import Comparison, best_rule, judge, selection_seed
+from camac_dra.training.evaluation.comparison import Comparison, best_rule, evaluate_against_baselines, selection_seed
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
 from camac_dra.training.evaluation.rivals import Rivals
@@ -202,7 +202,7 @@ class Experiment:
         """Train to the end; see `TrainingLoop.run`."""
         return self.loop.run()
 
-    def judge(
+    def evaluate_against_baselines(
         self,
         heuristics: Sequence[str],
         *,
@@ -213,11 +213,11 @@ class Experiment:
 
         The baselines are the heuristics and the optimum, or random actions and ``environment.baselines`` in a
         third-party environment. The episodes come from ``evaluation_seed``, which neither training nor
-        checkpoint selection uses. ``learning`` and ``rivals`` are as in `comparison.judge`.
+        checkpoint selection uses. ``learning`` and ``rivals`` are as in `comparison.evaluate_against_baselines`.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
-        comparison = judge(policy, self.config, heuristics, self.run.path, learning=learning, rivals=rivals)
+        comparison = evaluate_against_baselines(policy, self.config, heuristics, self.run.path, learning=learning, rivals=rivals)
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(comparison.table()))
         if self.config.training.report:

@@ -21,7 +21,7 @@ from camac_dra.environment.observations.slack import Column
 from camac_dra.models.checkpoints import checkpoints_in, find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.evaluation.comparison import judge
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.online_learning import OnlineLearner, OnlineSettings, Update, agent_networks
 from camac_dra.utils.errors import CheckpointError, OutputError
 from tests.deadlines import HELD_OUT_HOURS, trained_run
@@ -274,7 +274,7 @@ def test_actors_learn_as_arrays_do_and_leave_a_checkpoint(
     shares = {row["name"]: row["share"] for row in figures["comparison"]["savings"]["rows"]}
     policy = load_policy(trained)
     assert shares["learning"] == pytest.approx(
-        judge(policy, policy.config, []).savings.subject.share, abs=0.01
+        evaluate_against_baselines(policy, policy.config, []).savings.subject.share, abs=0.01
     )
     assert figures["learning"]["updates"] == 3 * (HELD_OUT_HOURS // 12 - 1)
 

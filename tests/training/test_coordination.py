@@ -77,7 +77,7 @@ def test_runs_are_chosen_judged_and_resumed_under_the_protocol(agreed: Config) -
         agreement: Any = experiment.algorithm.env_runner.env.agreement
         assert isinstance(agreement, ProtocolAgreement)
         experiment.train()
-        rows = experiment.judge(["greedy", "fair_share", "myopic"]).rows
+        rows = experiment.evaluate_against_baselines(["greedy", "fair_share", "myopic"]).rows
         path = experiment.run.path
         live = experiment.algorithm.joint_policy()
     for name in ("trained", "greedy", "fair_share"):

@@ -103,7 +103,7 @@ def test_pettingzoo_environments_can_be_trained(
     config = foreign(tmp_path, factory, length, training__num_episodes=16, **given)
     with Experiment.start(config) as experiment:
         assert experiment.train() is Status.COMPLETE
-        result = experiment.judge([])
+        result = experiment.evaluate_against_baselines([])
         run = experiment.run.path
         policy = load_policy(run)
     assert [entry.name for entry in result.rows] == ["trained", "random"]
@@ -163,7 +163,7 @@ def test_heterogeneous_departing_agents_learn_a_near_optimal_policy(tmp_path: Pa
     )
     with Experiment.start(config) as experiment:
         experiment.train()
-        trained, drawn, truth = experiment.judge([]).rows
+        trained, drawn, truth = experiment.evaluate_against_baselines([]).rows
     assert truth.returns.tolist() == [[5.0, 2.0]] * 50
     assert truth.steps.tolist() == [5] * 50
     assert trained.per_agent.mean() > 3.3  # of 3.5

@@ -12,7 +12,7 @@ from camac_dra.environment.observations.slack import Column
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
-from camac_dra.training.evaluation.comparison import judge
+from camac_dra.training.evaluation.comparison import evaluate_against_baselines
 from camac_dra.training.online_learning import LearningPolicy, OnlineLearner, OnlineSettings, agent_networks
 from tests.deadlines import trained_run
 
@@ -44,7 +44,7 @@ def train_on(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.n
 
 def test_learning_agents_find_the_new_cheap_hours(policy: JointPolicy) -> None:
     before = {name: value.clone() for name, value in policy.actors[0].state_dict().items()}
-    rows = judge(policy, policy.config, []).savings.rows
+    rows = evaluate_against_baselines(policy, policy.config, []).savings.rows
     assert rows["trained"].share_by_period[-3:].max() < 0.1
     assert rows["learning"].share_by_period[-3:].min() > 0.8
     assert rows["learning"].ledger.on_time > 0.9999

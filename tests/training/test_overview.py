@@ -38,7 +38,7 @@ def test_previews_and_reference_line_do_not_change_training(
         run = experiment.run.path
         monkeypatch.setattr("camac_dra.training.training_loop.preview_due", lambda *_: False)
         assert_same_training(run, train(config)[1])
-        experiment.judge(["fair_share"])
+        experiment.evaluate_against_baselines(["fair_share"])
     steps = event_steps(run)
     assert min(steps) == SCORE
     assert len(set(steps[SCORE])) == len(steps[SCORE]) == 10

@@ -13,7 +13,7 @@ import pytest
 
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.training.evaluation.comparison import Comparison, best_rule, heuristics_for, judge
+from camac_dra.training.evaluation.comparison import Comparison, best_rule, heuristics_for, evaluate_against_baselines
 from camac_dra.training.evaluation.report import page_of
 from camac_dra.training.evaluation.rivals import play_rivals
 from camac_dra.training.experiment import Experiment
@@ -44,7 +44,7 @@ def config(tmp_path: Path) -> Config:
 
 
 def compared(config: Config, *amounts: float, names: str | None = "none", **options: Any) -> Comparison:
-    result = judge(Scripted("trained", *amounts), config, heuristics_for(config, names), **options)
+    result = evaluate_against_baselines(Scripted("trained", *amounts), config, heuristics_for(config, names), **options)
     assert isinstance(result, Comparison)
     return result
 
@@ -191,7 +191,7 @@ def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> N
     market = build_config({"environment": environment, "model": {"type": "market"}, "training": training})
     with Experiment.start(market) as experiment:
         experiment.train()
-        experiment.judge([])
+        experiment.evaluate_against_baselines([])
         saved = json.loads((experiment.run.path / "comparison.json").read_text())
     assert [row["name"] for row in saved["rows"]] == ["trained", "learning"]
     assert [row["name"] for row in saved["savings"]["rows"]] == [
@@ -204,7 +204,7 @@ def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> N
 
 def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
     run = "runs/" + "a_long_name_" * 8
-    comparison = judge(Scripted("trained", 4.0), config, ["cheap_hours"], run)
+    comparison = evaluate_against_baselines(Scripted("trained", 4.0), config, ["cheap_hours"], run)
     command = f"  python -m camac_dra.run deploy \\\n    --checkpoint {run} --policy cheap_hours\n"
     assert as_text(comparison.table()).endswith(command)
 

@@ -153,7 +153,7 @@ def test_training_runs_on_generated_demand_with_several_resources(tmp_path: Path
     config = build_config("test", {"model.type": "market", "environment.patience": 4, **small, **settings})
     with Experiment.start(config) as experiment:
         experiment.train()
-        rows = experiment.judge([]).to_dict()["rows"]
+        rows = experiment.evaluate_against_baselines([]).to_dict()["rows"]
     assert [row["name"] for row in rows] == ["trained", "learning"]
     assert rows[0]["measures"]["conflict_rate"] == 0.0
 

@@ -148,7 +148,7 @@ def compare(
     return Comparison(rows, reference, num_episodes, seed)
 
 
-def judge(
+def evaluate_against_baselines(
     policy: RequestPolicy,
     config: Config,
     heuristics: Sequence[str],
