@@ -33,7 +33,7 @@ def run_main_job() -> int:
     print(*assumptions(config), "", sep="\n", flush=True)
     names = heuristics_for(config)
     with (
-        rivals_in_background(config, names) as rivals,
+        rivals_in_background(config, names) as baselines,
         Experiment.start(config, SessionOptions(display)) as experiment,
     ):
         if code := run_training(experiment, display):
@@ -47,7 +47,7 @@ def run_main_job() -> int:
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
         display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
-        comparison = experiment.evaluate_against_baselines(names, learning=RecordedGrants(deployed.grants), rivals=rivals())
+        comparison = experiment.evaluate_against_baselines(names, learning=RecordedGrants(deployed.grants), baselines=baselines())
         show(comparison.table())
         print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")
     return 0

@@ -207,7 +207,7 @@ class Experiment:
         heuristics: Sequence[str],
         *,
         learning: RequestPolicy | None = None,
-        rivals: Rivals | None = None,
+        baselines: Rivals | None = None,
     ) -> ComparisonResult:
         """Compare the best checkpoint with the baselines, and write the results to the run directory.
 
@@ -217,7 +217,7 @@ class Experiment:
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
-        comparison = evaluate_against_baselines(policy, self.config, heuristics, self.run.path, learning=learning, rivals=rivals)
+        comparison = evaluate_against_baselines(policy, self.config, heuristics, self.run.path, learning=learning, baselines=baselines)
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(comparison.table()))
         if self.config.training.report:

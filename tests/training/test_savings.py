@@ -115,9 +115,9 @@ def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> No
 
 
 def test_precomputed_baselines_give_the_same_comparison(config: Config) -> None:
-    rivals = pickle.loads(pickle.dumps(play_rivals(config, ["price_rank"])))
+    baselines = pickle.loads(pickle.dumps(play_rivals(config, ["price_rank"])))
     here = compared(config, 4.0, names="price_rank")
-    assert compared(config, 4.0, rivals=rivals).to_dict() == here.to_dict()
+    assert compared(config, 4.0, baselines=baselines).to_dict() == here.to_dict()
 
 
 def test_the_learning_row_is_subject_to_the_time_limit(config: Config) -> None:

@@ -155,7 +155,7 @@ def evaluate_against_baselines(
     run: object = "RUN",
     *,
     learning: RequestPolicy | None = None,
-    rivals: Rivals | None = None,
+    baselines: Rivals | None = None,
 ) -> ComparisonResult:
     """Evaluate a policy and its baselines on the configuration's held-out episodes.
 
@@ -188,18 +188,18 @@ def evaluate_against_baselines(
     with time_limit(seconds):
         if learning is not None:
             try:
-                with time_limit(seconds / 2 if rivals is None else seconds):
+                with time_limit(seconds / 2 if baselines is None else seconds):
                     check_time_left()
                     results.append(replace(evaluate(learning, held_out, episodes, seed), name=LEARNING))
             except OutOfTimeError as error:
                 left_out[LEARNING] = str(error)
-        rivals = rivals or play_rivals(config, heuristics)
-    results += [result for result in rivals.results if result.name != policy.name]
-    rows = {result.name: summarise([result], rivals.reference) for result in results}
-    savings = None if rivals.at_once is None else Savings.of(results, rivals.at_once, rivals.reference)
+        baselines = baselines or play_rivals(config, heuristics)
+    results += [result for result in baselines.results if result.name != policy.name]
+    rows = {result.name: summarise([result], baselines.reference) for result in results}
+    savings = None if baselines.at_once is None else Savings.of(results, baselines.at_once, baselines.reference)
     mode = policy.action_mode if isinstance(policy, JointPolicy) else None
     return Comparison(
-        rows, rivals.reference, episodes, seed, left_out | rivals.left_out, str(run), savings, mode
+        rows, baselines.reference, episodes, seed, left_out | baselines.left_out, str(run), savings, mode
     )
 
 
