@@ -46,14 +46,14 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-    from camac_dra.training.evaluation.comparison import heuristics_for, evaluate_against_baselines
+    from camac_dra.training.evaluation.comparison import select_heuristics, evaluate_against_baselines
     from camac_dra.training.runs.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
 
     if args.record is not None and Path(args.record).suffix != ".hdf5":
         raise ConfigurationError(f"--record: must end in .hdf5, got {args.record!r}")
     folder, config = resolve_checkpoint_and_config(args, overrides)
-    names = heuristics_for(config, args.heuristics)
+    names = select_heuristics(config, args.heuristics)
     problem = config.environment.held_out()
     policy: RequestPolicy
     if args.policy is not None or folder is None:

@@ -26,12 +26,12 @@ def run_main_job() -> int:
     from camac_dra.deployment.runtime.deploy import Request, deploy
     from camac_dra.deployment.runtime.deployment import Options
     from camac_dra.deployment.trial import RecordedGrants, assumptions, rivals_in_background
-    from camac_dra.training.evaluation.comparison import heuristics_for
+    from camac_dra.training.evaluation.comparison import select_heuristics
     from camac_dra.training.experiment import Experiment, SessionOptions
     from camac_dra.utils.reporting.progress import show
 
     print(*assumptions(config), "", sep="\n", flush=True)
-    names = heuristics_for(config)
+    names = select_heuristics(config)
     with (
         rivals_in_background(config, names) as baselines,
         Experiment.start(config, SessionOptions(display)) as experiment,

@@ -76,14 +76,14 @@ def train_and_evaluate(experiment: Experiment, display: Display, resume: str | N
     """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
     if code := run_training(experiment, display, resume):
         return code
-    from camac_dra.training.evaluation.comparison import heuristics_for, rivals_of
+    from camac_dra.training.evaluation.comparison import select_heuristics, describe_baselines
     from camac_dra.utils.reporting.progress import show
 
     config = experiment.config
-    names = heuristics_for(config)
+    names = select_heuristics(config)
     episodes = config.training.evaluation_episodes
     display.say(
-        f"Comparing with {rivals_of(config, names)} on {episodes} held-out episode{'s' * (episodes > 1)}"
+        f"Comparing with {describe_baselines(config, names)} on {episodes} held-out episode{'s' * (episodes > 1)}"
     )
     show(experiment.evaluate_against_baselines(names).table())
     print(format_run_summary(experiment))

@@ -15,9 +15,9 @@ from camac_dra.deployment.runtime.deploy import Request
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.comparison import Comparison, heuristics_for, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import Comparison, select_heuristics, evaluate_against_baselines
 from camac_dra.training.evaluation.report import page_of
-from camac_dra.training.evaluation.rivals import Rivals, play_rivals
+from camac_dra.training.evaluation.rivals import BaselineResults, run_baselines
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.runs.run_directory import REPORT
 from camac_dra.utils.schema import Config
@@ -57,7 +57,7 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
         config = config.with_value("training.evaluation_seed", request.seed)
     frozen = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
     comparison = evaluate_against_baselines(
-        frozen, config, heuristics_for(config), request.checkpoint, learning=RecordedGrants(grants)
+        frozen, config, select_heuristics(config), request.checkpoint, learning=RecordedGrants(grants)
     )
     assert isinstance(comparison, Comparison)
     if config.training.report and request.log_dir is not None:
@@ -67,7 +67,7 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
 
 
 @contextmanager
-def rivals_in_background(config: Config, names: Sequence[str]) -> Iterator[Callable[[], Rivals | None]]:
+def rivals_in_background(config: Config, names: Sequence[str]) -> Iterator[Callable[[], BaselineResults | None]]:
     """Play the rivals in another process during the block, and yield a function that waits for them.
 
     It returns None if that process failed; the comparison then plays them itself, and reports any error.
@@ -82,7 +82,7 @@ def rivals_in_background(config: Config, names: Sequence[str]) -> Iterator[Calla
         signal.signal(signal.SIGINT, handler)
     sender.close()
 
-    def result() -> Rivals | None:
+    def result() -> BaselineResults | None:
         try:
             answered = receiver.poll(config.training.evaluation_time_limit + _GRACE_SECONDS)
             return receiver.recv() if answered else None
@@ -99,4 +99,4 @@ def rivals_in_background(config: Config, names: Sequence[str]) -> Iterator[Calla
 
 def _send_rivals(config: Config, names: Sequence[str], sender: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # on Windows it is not inherited
-    sender.send(play_rivals(config, names))
+    sender.send(run_baselines(config, names))

@@ -25,7 +25,7 @@ from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import Comparison, best_rule, evaluate_against_baselines, selection_seed
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.rivals import Rivals
+from camac_dra.training.evaluation.rivals import BaselineResults
 from camac_dra.training.runs.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -207,7 +207,7 @@ class Experiment:
         heuristics: Sequence[str],
         *,
         learning: RequestPolicy | None = None,
-        baselines: Rivals | None = None,
+        baselines: BaselineResults | None = None,
     ) -> ComparisonResult:
         """Compare the best checkpoint with the baselines, and write the results to the run directory.
 

@@ -13,9 +13,9 @@ import pytest
 
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.training.evaluation.comparison import Comparison, best_rule, heuristics_for, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import Comparison, best_rule, select_heuristics, evaluate_against_baselines
 from camac_dra.training.evaluation.report import page_of
-from camac_dra.training.evaluation.rivals import play_rivals
+from camac_dra.training.evaluation.rivals import run_baselines
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.progress import as_text
@@ -44,7 +44,7 @@ def config(tmp_path: Path) -> Config:
 
 
 def compared(config: Config, *amounts: float, names: str | None = "none", **options: Any) -> Comparison:
-    result = evaluate_against_baselines(Scripted("trained", *amounts), config, heuristics_for(config, names), **options)
+    result = evaluate_against_baselines(Scripted("trained", *amounts), config, select_heuristics(config, names), **options)
     assert isinstance(result, Comparison)
     return result
 
@@ -115,7 +115,7 @@ def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> No
 
 
 def test_precomputed_baselines_give_the_same_comparison(config: Config) -> None:
-    baselines = pickle.loads(pickle.dumps(play_rivals(config, ["price_rank"])))
+    baselines = pickle.loads(pickle.dumps(run_baselines(config, ["price_rank"])))
     here = compared(config, 4.0, names="price_rank")
     assert compared(config, 4.0, baselines=baselines).to_dict() == here.to_dict()
 
@@ -137,9 +137,9 @@ def test_learning_agents_are_never_chosen_as_the_best_rule() -> None:
 
 
 def test_general_heuristics_stay_available_by_name(config: Config) -> None:
-    assert heuristics_for(config) == ["least_slack", "cheap_hours", "price_rank", "receding_horizon"]
-    assert heuristics_for(config, "myopic") == ["myopic"]
-    assert "greedy" in heuristics_for(config, "all")
+    assert select_heuristics(config) == ["least_slack", "cheap_hours", "price_rank", "receding_horizon"]
+    assert select_heuristics(config, "myopic") == ["myopic"]
+    assert "greedy" in select_heuristics(config, "all")
 
 
 def test_page_shows_usage_and_savings_without_rerunning_episodes(

@@ -26,7 +26,7 @@ from camac_dra.training.evaluation.episodes import (
 )
 from camac_dra.training.evaluation.foreign import compare_foreign, run_policy
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.rivals import Rivals, play_rivals, default_price_heuristics
+from camac_dra.training.evaluation.rivals import BaselineResults, run_baselines, default_price_heuristics
 from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.online_learning import LearningPolicy, learns_online
@@ -155,7 +155,7 @@ def evaluate_against_baselines(
     run: object = "RUN",
     *,
     learning: RequestPolicy | None = None,
-    baselines: Rivals | None = None,
+    baselines: BaselineResults | None = None,
 ) -> ComparisonResult:
     """Evaluate a policy and its baselines on the configuration's held-out episodes.
 
@@ -165,7 +165,7 @@ def evaluate_against_baselines(
     ``run`` is the run directory to show in suggested commands.
 
     Agents that can learn online are also evaluated while learning, before the baselines and within the same
-    time limit. ``learning`` replaces the policy for that row. ``rivals``, precomputed by `play_rivals`,
+    time limit. ``learning`` replaces the policy for that row. ``rivals``, precomputed by `run_baselines`,
     replaces the ``heuristics``.
 
     Raises:
@@ -193,7 +193,7 @@ def evaluate_against_baselines(
                     results.append(replace(evaluate(learning, held_out, episodes, seed), name=LEARNING))
             except OutOfTimeError as error:
                 left_out[LEARNING] = str(error)
-        baselines = baselines or play_rivals(config, heuristics)
+        baselines = baselines or run_baselines(config, heuristics)
     results += [result for result in baselines.results if result.name != policy.name]
     rows = {result.name: summarise([result], baselines.reference) for result in results}
     savings = None if baselines.at_once is None else Savings.of(results, baselines.at_once, baselines.reference)
@@ -203,7 +203,7 @@ def evaluate_against_baselines(
     )
 
 
-def heuristics_for(config: Config, names: str | None = None) -> list[str]:
+def select_heuristics(config: Config, names: str | None = None) -> list[str]:
     """Resolve the ``--heuristics`` option to a list of heuristic names.
 
     ``names`` is a comma-separated list, ``none`` or ``all``. ``all`` and the default select every heuristic
@@ -289,7 +289,7 @@ def objective(config: Config) -> str:
     return "efficiency" if rewards_efficiency else "reward"
 
 
-def rivals_of(config: Config, heuristics: Sequence[str]) -> str:
+def describe_baselines(config: Config, heuristics: Sequence[str]) -> str:
     """Return a phrase that lists the baselines of the final comparison."""
     if config.environment.factory is None:
         seconds = config.training.evaluation_time_limit

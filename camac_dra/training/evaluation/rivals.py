@@ -15,7 +15,7 @@ from camac_dra.utils.time_limit import check_time_left, time_limit
 
 
 @dataclass(frozen=True)
-class Rivals:
+class BaselineResults:
     """The baseline results that a policy is compared with. Picklable."""
 
     results: list[EvaluationResult]
@@ -24,7 +24,7 @@ class Rivals:
     at_once: EvaluationResult | None = None  # on a price trace: the reference for savings
 
 
-def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
+def run_baselines(config: Config, names: Sequence[str]) -> BaselineResults:
     """Tune the named heuristics on training data, run them on the held-out episodes, and solve the optimum.
 
     ``config`` is the full configuration. The optimum gets at most half of ``evaluation_time_limit``, and the
@@ -56,7 +56,7 @@ def play_rivals(config: Config, names: Sequence[str]) -> Rivals:
                 results.append(evaluate(make_heuristic(name, config), held_out, episodes, seed))
             except OutOfTimeError as error:
                 left_out[name] = str(error)
-    return Rivals(results, reference, left_out, at_once)
+    return BaselineResults(results, reference, left_out, at_once)
 
 
 def at_once_rule(problem: EnvironmentConfig) -> type[Heuristic]:

@@ -28,7 +28,7 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.comparison import evaluate_and_score, heuristics_for, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import evaluate_and_score, select_heuristics, evaluate_against_baselines
 from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.runs.run_directory import CONFIG, hold, kept_settings, refuse_other_settings
@@ -269,7 +269,7 @@ def _evaluate_baselines(config: Config, run_dir: Path) -> dict[str, Any]:
     atomic_write_text(run_dir / CONFIG, as_yaml(config))
     if config.environment.factory is None:
         random = heuristics_of(config.environment.held_out())["random"]()
-        others = [name for name in heuristics_for(config) if name != random.name]
+        others = [name for name in select_heuristics(config) if name != random.name]
         summary = evaluate_against_baselines(random, config, others).to_dict()
     else:
         episodes = config.training.evaluation_episodes
