@@ -26,7 +26,7 @@ from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import METRICS, kept_settings, refuse_other_settings
+from camac_dra.training.runs.run_directory import METRICS, comparable_settings, check_same_settings
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError
@@ -111,10 +111,10 @@ class ParetoStudy:
         self.config = config
         self.folder = folder
         self._say = say
-        own = kept_settings(config, ("name", "output_dir", "seed"))
+        own = comparable_settings(config, ("name", "output_dir", "seed"))
         path = folder / STUDY
         if path.exists():
-            refuse_other_settings(folder, json.loads(path.read_text(encoding="utf-8")), own)
+            check_same_settings(folder, json.loads(path.read_text(encoding="utf-8")), own)
         else:
             self._write(path, own)
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra import __version__
-from camac_dra.training.runs.stores import is_url, refuse_password, working_copy
+from camac_dra.training.runs.stores import is_url, check_no_credentials, working_copy
 from camac_dra.utils.cluster.ray_settings import job_address, lasting
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -44,7 +44,7 @@ def local_path(path: str) -> str:
         return path if os.path.exists(path) else lasting(path)
     from camac_dra.training.runs.mirror import fetch
 
-    refuse_password(path, "--checkpoint")
+    check_no_credentials(path, "--checkpoint")
     folder = working_copy(path, lasting("runs/fetched"))
     fetch(path, folder)
     return str(folder)

@@ -34,7 +34,7 @@ from camac_dra.training.runs.run_directory import (
     REPORT,
     RunDirectory,
     has_only_startup_files,
-    run_of,
+    find_run_directory,
 )
 from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm, count_extra_processes
 from camac_dra.training.training_loop import Status, TrainingLoop, seed_global_generators
@@ -142,7 +142,7 @@ class Experiment:
         options = options or SessionOptions()
         overrides = overrides or {}
         _check_evaluation_unchanged(path, overrides)
-        run_dir = run_of(path)
+        run_dir = find_run_directory(path)
         if run_dir is not None and (fixed := {"training.name", "training.output_dir"} & overrides.keys()):
             raise ConfigurationError(
                 f"--{min(fixed)}: cannot be changed when a run is resumed, because it stays in its folder. "

@@ -26,7 +26,7 @@ from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.online_learning import learns_online, make_online_settings
-from camac_dra.training.runs.run_directory import run_of
+from camac_dra.training.runs.run_directory import find_run_directory
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned
 from camac_dra.utils.errors import (
@@ -296,11 +296,11 @@ class _Reporter:
 
 def log_folder(checkpoint: Path | None, what: str = "deployed") -> Path:
     """Return a new log folder for a checkpoint: in its run, or else in ``runs``."""
-    run = None if checkpoint is None else run_of(checkpoint)
+    run = None if checkpoint is None else find_run_directory(checkpoint)
     return (run or Path("runs")) / f"{what}_{datetime.now():%Y%m%d_%H%M%S}"
 
 
 def lasting_log_folder(checkpoint: Path, plant: str, *, shadow: bool) -> Path:
     """Return a log folder that is the same for the same agents and plant, so that learning resumes."""
     key = hashlib.sha256(f"{weights_digest(checkpoint)} {plant} {shadow}".encode()).hexdigest()[:12]
-    return (run_of(checkpoint) or Path("runs")) / f"deployed_{key}"
+    return (find_run_directory(checkpoint) or Path("runs")) / f"deployed_{key}"

@@ -215,7 +215,7 @@ def _remove_empty(folders: Sequence[Path]) -> None:
             folder.rmdir()
 
 
-def run_of(path: StrPath) -> Path | None:
+def find_run_directory(path: StrPath) -> Path | None:
     """Return the run directory for the path of a run or of one of its checkpoints, or None."""
     candidate = Path(path)
     store = Path(path).resolve().parent
@@ -271,7 +271,7 @@ def hold(path: Path) -> IO[str]:
     return file
 
 
-def kept_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str, Any]]:
+def comparable_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str, Any]]:
     """Return the JSON form of the configuration by section, without the ``left_out`` training settings."""
     data: dict[str, dict[str, Any]] = json.loads(json.dumps(as_portable_dict(config)))
     for name in left_out:
@@ -279,7 +279,7 @@ def kept_settings(config: Config, left_out: Iterable[str]) -> dict[str, dict[str
     return data
 
 
-def refuse_other_settings(folder: Path, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:
+def check_same_settings(folder: Path, before: Mapping[str, Any], now: Mapping[str, Any]) -> None:
     """Raise `ConfigurationError` if the settings differ from those that the folder was started with.
 
     Both mappings are keyed by section, then by setting name.

@@ -23,11 +23,11 @@ from camac_dra.training.runs.run_directory import (
     PROVENANCE,
     check_name,
     hold,
-    kept_settings,
-    refuse_other_settings,
+    comparable_settings,
+    check_same_settings,
     parse_sessions,
 )
-from camac_dra.training.runs.stores import Store, is_url, refuse_password, url_below, working_copy
+from camac_dra.training.runs.stores import Store, is_url, check_no_credentials, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import lasting
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
@@ -68,13 +68,13 @@ def stored(config: Config, storage: str) -> Iterator[StoredRun]:
         OutputError, CheckpointError: see `mirrored`.
     """
     data = data_digests(config)  # a file's path differs between machines and jobs
-    identity = json.dumps(replaced(kept_settings(config, SESSION_SETTINGS), data), sort_keys=True)
+    identity = json.dumps(replaced(comparable_settings(config, SESSION_SETTINGS), data), sort_keys=True)
     digest = hashlib.sha256(identity.encode()).hexdigest()
     name = check_name(config.training.name or f"run_{digest[:10]}")
     url = None
     parent = Path(lasting(storage))
     if is_url(storage):
-        refuse_password(storage, "--storage")
+        check_no_credentials(storage, "--storage")
         url = url_below(storage, name)
         parent = working_copy(storage, config.training.output_dir)
         # While the store's latest checkpoint is being replaced, another one must remain.
@@ -116,12 +116,12 @@ def _changed_settings(config: Config, run_dir: Path, moved: Mapping[str, str]) -
     """Return the settings that differ from the existing run; reject any that cannot be changed."""
     path = run_dir / CONFIG
     saved = build_config(replaced(settings_in(path.read_text("utf-8"), str(path)), moved) if moved else path)
-    before = kept_settings(saved, LOCATION_SETTINGS)
-    now = kept_settings(config, LOCATION_SETTINGS)
+    before = comparable_settings(saved, LOCATION_SETTINGS)
+    now = comparable_settings(config, LOCATION_SETTINGS)
     changes = {}
     for setting in CHANGEABLE_ON_RESUME:
         section, _, name = setting.partition(".")
         if before[section].pop(name, None) != (value := now[section].pop(name, None)):
             changes[setting] = value
-    refuse_other_settings(run_dir, before, now)
+    check_same_settings(run_dir, before, now)
     return changes

@@ -27,7 +27,7 @@ def url_below(url: str, name: str) -> str:
     return f"{base.rstrip('/')}/{name}{mark}{options}"
 
 
-def refuse_password(url: str, option: str) -> None:
+def check_no_credentials(url: str, option: str) -> None:
     """Raise `ConfigurationError` if a URL contains credentials, which a run would record with its command."""
     if re.match(r"[^/]*//[^/?]*:[^?]*@", url) or re.search(
         r"(?i)[?&][\w-]*(sig|token|secret|key|password)", url

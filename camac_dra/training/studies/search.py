@@ -29,7 +29,7 @@ from ray.tune.search import BasicVariantGenerator
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import CONFIG, METRICS, kept_settings, refuse_other_settings
+from camac_dra.training.runs.run_directory import CONFIG, METRICS, comparable_settings, check_same_settings
 from camac_dra.training.studies.tuning import run_tuner
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, resources_of
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
@@ -93,10 +93,10 @@ class Search:
             raise ConfigurationError(
                 f"--output: there is a search in {self._folder} already. Use --resume, or another folder"
             )
-        settings = {**kept_settings(self._config, ("name", "output_dir")), "space": dict(self._space)}
+        settings = {**comparable_settings(self._config, ("name", "output_dir")), "space": dict(self._space)}
         settings["search"] = {"samples": self._samples}
         if resume:
-            refuse_other_settings(self._folder, self._load_settings(), settings)
+            check_same_settings(self._folder, self._load_settings(), settings)
         else:
             atomic_write_text(self._folder / SEARCH, json.dumps(settings, indent=2) + "\n")
         results = run_tuner(self._tuner(resume=resume))
