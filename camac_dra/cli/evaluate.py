@@ -76,10 +76,10 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     if args.json is not None:
         atomic_write_bytes(args.json, json_bytes({"checkpoint": str(folder), **result.to_dict()}))
     if config.training.report:
-        from camac_dra.training.evaluation.report import page_of
+        from camac_dra.training.evaluation.report import build_comparison_page
 
         path = log_folder(folder, "evaluated") / REPORT
-        page = page_of(config, policy, result, path.parent.name, again=[current_command()], caveats=caveats)
+        page = build_comparison_page(config, policy, result, path.parent.name, again=[current_command()], caveats=caveats)
         page.write(path)
         print(f"Report:      {path}")
     return 0

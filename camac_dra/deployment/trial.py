@@ -16,7 +16,7 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.evaluation.comparison import Comparison, select_heuristics, evaluate_against_baselines
-from camac_dra.training.evaluation.report import page_of
+from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.evaluation.rivals import BaselineResults, run_baselines
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.runs.run_directory import REPORT
@@ -62,7 +62,7 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
     assert isinstance(comparison, Comparison)
     if config.training.report and request.log_dir is not None:
         log = Path(request.log_dir)
-        page_of(config, frozen, comparison, log.name, again=[command]).write(log / REPORT)
+        build_comparison_page(config, frozen, comparison, log.name, again=[command]).write(log / REPORT)
     return comparison
 
 

@@ -221,12 +221,12 @@ class Experiment:
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(comparison.table()))
         if self.config.training.report:
-            from camac_dra.training.evaluation.report import page_of
+            from camac_dra.training.evaluation.report import build_comparison_page
 
             scores = [(row["episodes"], row["score"]) for row in self.loop.history.evaluations]
             arguments = ["--config", str(self.run.path / CONFIG), "--training.name", "null"]  # a new run
             again = f"python -m camac_dra.run {shell.join(arguments)}"
-            page = page_of(self.config, policy, comparison, self.run.path.name, scores, [again])
+            page = build_comparison_page(self.config, policy, comparison, self.run.path.name, scores, [again])
             page.write(self.run.path / REPORT)
             with closing(EventWriter(self.run.path)) as events:
                 events.add_text("report", as_text(comparison.table()))

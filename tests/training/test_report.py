@@ -14,7 +14,7 @@ import pytest
 from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.run import main
 from camac_dra.training.evaluation.comparison import compare
-from camac_dra.training.evaluation.report import page_of, record_episode
+from camac_dra.training.evaluation.report import build_comparison_page, record_episode
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.page import OURS, Curves, Finding, Line, Page, Section, Table
 
@@ -78,7 +78,7 @@ def test_page_reports_when_a_simple_rule_is_better(evaluated: str, rule: str) ->
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS[evaluated]()
     trained.name = "trained"
-    page = page_of(config, trained, compare([trained, HEURISTICS[rule]()], config, 2, 0), "t")
+    page = build_comparison_page(config, trained, compare([trained, HEURISTICS[rule]()], config, 2, 0), "t")
     checked(page.text())
     (finding,) = page.findings
     if rule == "greedy_agreed":
@@ -102,7 +102,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS["greedy_agreed"]()
     trained.name = "trained"
-    page = page_of(config, trained, compare([trained, HEURISTICS["greedy_agreed"]()], config, 2, 0), "t")
+    page = build_comparison_page(config, trained, compare([trained, HEURISTICS["greedy_agreed"]()], config, 2, 0), "t")
     assert page.findings[0].title[1] == "A simple rule does as well."
 
 
@@ -118,7 +118,7 @@ def test_the_page_says_whether_more_training_would_help(earned: list[float], hea
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS["greedy"]()
     scores = list(zip((10, 20, 30, 40), earned, strict=True))
-    page = page_of(config, trained, compare([trained], config, 2, 0), "t", scores)
+    page = build_comparison_page(config, trained, compare([trained], config, 2, 0), "t", scores)
     assert page.findings[0].sections[-1].heading == heading
 
 

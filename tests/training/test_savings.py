@@ -14,7 +14,7 @@ import pytest
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.training.evaluation.comparison import Comparison, best_rule, select_heuristics, evaluate_against_baselines
-from camac_dra.training.evaluation.report import page_of
+from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.evaluation.rivals import run_baselines
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
@@ -97,7 +97,7 @@ def test_table_lists_all_baselines_and_reports_a_loss(config: Config) -> None:
 
 
 def test_win_without_the_strong_baselines_is_not_overstated(config: Config) -> None:
-    page = page_of(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
+    page = build_comparison_page(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
     assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 
 
@@ -148,7 +148,7 @@ def test_page_shows_usage_and_savings_without_rerunning_episodes(
     config = config.with_value("environment.observation_type", "slack")
     comparison = compared(config, 4.0, names="price_rank", learning=Scripted("learning", 1.0, 7.0))
     monkeypatch.setattr(VectorEnvironment, "reset", None)
-    page = page_of(config, Scripted("trained"), comparison, "t")
+    page = build_comparison_page(config, Scripted("trained"), comparison, "t")
     (finding,) = page.findings
     assert finding.title == ["The rule price_rank does better.", "Learning agents: 37.5 % less cost."]
     use, by_day, table = finding.sections
@@ -171,7 +171,7 @@ def test_page_shows_usage_and_savings_without_rerunning_episodes(
 @pytest.mark.parametrize("price", [0.0, 1.0])
 def test_page_for_a_flat_price_reports_nothing_to_save(tmp_path: Path, price: float) -> None:
     config = priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24)
-    page = page_of(config, Scripted("trained"), compared(config, 4.0), "t")
+    page = build_comparison_page(config, Scripted("trained"), compared(config, 4.0), "t")
     assert page.findings[0].title[0] == "There is nothing to save here."
     assert "nan" not in page.text()
 
@@ -210,5 +210,5 @@ def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
 
 
 def test_episode_csv_is_written_unless_agents_observe_slack(config: Config) -> None:
-    page = page_of(config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t")
+    page = build_comparison_page(config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t")
     assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]

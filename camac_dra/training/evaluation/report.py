@@ -95,7 +95,7 @@ def record_episode(policy: RequestPolicy, config: EnvironmentConfig | Config, se
     return EpisodeTrace(policy.name, *(np.stack(column) for column in zip(*steps, strict=True)))
 
 
-def page_of(
+def build_comparison_page(
     config: Config,
     policy: RequestPolicy,
     comparison: ComparisonResult,
