@@ -48,8 +48,8 @@ OPTIONS = {
 
 def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     display = prepare_session(quiet=args.quiet)
-    from camac_dra.training.studies.benchmark import carry_out, grid, loggers_of
-    from camac_dra.training.studies.benchmark_report import NOTES, Findings
+    from camac_dra.training.studies.benchmark import execute_runs, grid, make_loggers
+    from camac_dra.training.studies.benchmark_report import NOTES, BenchmarkResults
     from camac_dra.utils.reporting.progress import WIDTH, show
 
     folder = Path(lasting(args.output))
@@ -58,7 +58,7 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         list(dict.fromkeys(filter(None, text.split(","))))
         for text in (args.scenarios, args.algorithms, args.loggers)
     )
-    callbacks = loggers_of(loggers)
+    callbacks = make_loggers(loggers)
     scenarios = list(map(os.path.expanduser, scenarios))
     runs = grid(
         scenarios,
@@ -71,10 +71,10 @@ def _benchmark(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         on_cluster=bool(address),
     )
     display.say(f"{len(runs)} runs in {folder}; if interrupted, repeat the command to resume")
-    failed = carry_out(runs, folder, callbacks, display.say, address)
+    failed = execute_runs(runs, folder, callbacks, display.say, address)
     for name, reason in failed.items():
         print(f"Failed:      {name}: {reason}")
-    findings = Findings.of(runs)
+    findings = BenchmarkResults.of(runs)
     findings.write(folder, current_command())
     show(findings.table())
     print(*(fill(line, WIDTH) for line in f"{NOTES}\n{findings.answer()}".splitlines()), sep="\n")

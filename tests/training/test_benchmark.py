@@ -17,8 +17,8 @@ from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.runs.run_directory import hold
 from camac_dra.training.studies import benchmark
-from camac_dra.training.studies.benchmark import OWN, RULES, Run, carry_out, grid, loggers_of
-from camac_dra.training.studies.benchmark_report import Findings
+from camac_dra.training.studies.benchmark import OWN, RULES, Run, execute_runs, grid, make_loggers
+from camac_dra.training.studies.benchmark_report import BenchmarkResults
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, OutputError
@@ -125,19 +125,19 @@ def test_duplicate_or_invalid_scenario_names_are_rejected(scenarios: list[str], 
 def test_locked_or_unwritable_output_folder_is_rejected(tmp_path: Path) -> None:
     runs = grid(["test"], [OWN], 1, tmp_path, TINY)
     with hold(tmp_path), pytest.raises(CheckpointError, match="another process is working in this folder"):
-        carry_out(runs, tmp_path, [], print)
+        execute_runs(runs, tmp_path, [], print)
     file = tmp_path / "file"
     file.touch()
     with pytest.raises(OutputError, match="file: cannot be written: File exists"):
-        carry_out(grid(["test"], [OWN], 1, file, TINY), file, [], print)
+        execute_runs(grid(["test"], [OWN], 1, file, TINY), file, [], print)
 
 
 def test_missing_or_unknown_logger_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "wandb", None)  # as if it were not installed
     with pytest.raises(ConfigurationError, match="--loggers: wandb is not installed: pip install wandb"):
-        loggers_of(["wandb"])
+        make_loggers(["wandb"])
     with pytest.raises(ConfigurationError, match="--loggers: each must be one of wandb, mlflow, got 'comet'"):
-        loggers_of(["comet"])
+        make_loggers(["comet"])
 
 
 @pytest.mark.parametrize(
@@ -153,9 +153,9 @@ def test_environment_variable_sets_the_logger_project(
     monkeypatch.setattr("ray.air.integrations.mlflow.MLflowLoggerCallback.setup", lambda self: None)
     monkeypatch.setattr("ray.air.integrations.mlflow._MLflowLoggerUtil", object)
     monkeypatch.delenv(variable, raising=False)
-    assert getattr(loggers_of([name])[0], attribute) == "camac-dra"
+    assert getattr(make_loggers([name])[0], attribute) == "camac-dra"
     monkeypatch.setenv(variable, "ours")
-    assert getattr(loggers_of([name])[0], attribute) == "ours"
+    assert getattr(make_loggers([name])[0], attribute) == "ours"
 
 
 # The two algorithms' results for seeds 0 and 1; random actions earn 10, and the optimum is 20.
@@ -189,7 +189,7 @@ def finished_runs(small: Any, tmp_path: Path) -> list[Run]:
 
 
 def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Path) -> None:
-    findings = Findings.of(finished_runs)
+    findings = BenchmarkResults.of(finished_runs)
     scores = {(row["scenario"], row["algorithm"]): round(row["score"], 9) for row in findings.scores}
     assert scores == {
         ("near", "a"): 0.9,
@@ -214,7 +214,7 @@ def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Pat
 def test_csv_files_load_in_pandas_and_the_report_names_the_best_algorithm(
     finished_runs: list[Run], tmp_path: Path
 ) -> None:
-    Findings.of(finished_runs).write(tmp_path, "again")
+    BenchmarkResults.of(finished_runs).write(tmp_path, "again")
     runs = pd.read_csv(tmp_path / "runs.csv")
     assert runs.groupby("kind")["algorithm"].unique().map(list).to_dict() == {
         "optimum": ["optimum"],
@@ -259,7 +259,7 @@ def test_third_party_environment_can_be_benchmarked(
     for run in runs:
         place = {"name": run.name, "algorithm": run.algorithm}
         benchmark.execute_run({"run": place}, configs=configs)
-    findings = Findings.of(runs)
+    findings = BenchmarkResults.of(runs)
     assert [row["algorithm"] for row in findings.runs] == ["random", OWN, OWN]
     assert findings.runs[0]["score"] == 0.0
     assert max(row["score"] for row in findings.runs) <= 1.0
@@ -272,7 +272,7 @@ def test_third_party_environment_can_be_benchmarked(
 def test_report_needs_both_baselines_and_a_finished_run(finished_runs: list[Run]) -> None:
     for left in ([run for run in finished_runs if run.algorithm == RULES], finished_runs[1:2]):
         with pytest.raises(OutputError, match="no scenario of the benchmark has both a finished run"):
-            Findings.of(left)
+            BenchmarkResults.of(left)
 
 
 def test_run_stopped_before_its_first_checkpoint_restarts(small: Any) -> None:

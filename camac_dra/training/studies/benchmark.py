@@ -190,7 +190,7 @@ def _with_algorithm(
     return build_config(scenario, {**others, **overrides}, size)
 
 
-def carry_out(
+def execute_runs(
     runs: Sequence[Run], folder: Path, loggers: Sequence[Callback], log: Log, address: str | None = None
 ) -> dict[str, str]:
     """Execute the unfinished runs in parallel on Ray, and return an error message for each failed run.
@@ -335,7 +335,7 @@ class ProgressCallback(Callback):
         self._log(f"{self._finished} of {self._total}: {trial.config['run']['name']} {outcome}")
 
 
-def loggers_of(names: Sequence[str]) -> list[Callback]:
+def make_loggers(names: Sequence[str]) -> list[Callback]:
     """Create the named Ray Tune loggers, which read their settings from environment variables.
 
     Raises:

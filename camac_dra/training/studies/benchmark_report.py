@@ -62,7 +62,7 @@ NOTES = (
 
 
 @dataclass(frozen=True)
-class Findings:
+class BenchmarkResults:
     """The results of a benchmark, as table rows."""
 
     runs: Rows
@@ -72,7 +72,7 @@ class Findings:
     improvement: Rows
 
     @classmethod
-    def of(cls, runs: Sequence[Run]) -> Findings:
+    def of(cls, runs: Sequence[Run]) -> BenchmarkResults:
         """Load and aggregate the results of the finished runs.
 
         Raises:
