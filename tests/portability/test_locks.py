@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.training.runs.run_directory import LOCK, hold
+from camac_dra.training.runs.run_directory import LOCK, lock_directory
 from camac_dra.utils.errors import CheckpointError
 
 RELEASED = """
@@ -28,14 +28,14 @@ def test_a_released_version_excludes_this_one_until_it_is_killed(tmp_path: Path)
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as released:
         assert released.stdout.readline()
         with pytest.raises(CheckpointError, match="another process is working in this folder"):
-            hold(tmp_path)
+            lock_directory(tmp_path)
         released.kill()
-    hold(tmp_path).close()
+    lock_directory(tmp_path).close()
 
 
 def test_this_version_excludes_a_released_one_until_any_thread_closes_it(tmp_path: Path) -> None:
     with ThreadPoolExecutor(1) as pool:
-        lock = pool.submit(hold, tmp_path).result()
+        lock = pool.submit(lock_directory, tmp_path).result()
     with (tmp_path / LOCK).open("w") as file:
         with lock, pytest.raises(BlockingIOError, match="unavailable"):
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -51,5 +51,5 @@ def test_a_file_system_without_locks_excludes_no_run(
         raise OSError(code, "no locks")
 
     monkeypatch.setattr(fcntl, "flock", unsupported)
-    with hold(tmp_path), hold(tmp_path):
+    with lock_directory(tmp_path), lock_directory(tmp_path):
         assert [path.name for path in tmp_path.iterdir()] == [LOCK]

@@ -15,7 +15,7 @@ import pytest
 
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import hold
+from camac_dra.training.runs.run_directory import lock_directory
 from camac_dra.training.studies import benchmark
 from camac_dra.training.studies.benchmark import OWN, RULES, Run, execute_runs, grid, make_loggers
 from camac_dra.training.studies.benchmark_report import BenchmarkResults
@@ -124,7 +124,7 @@ def test_duplicate_or_invalid_scenario_names_are_rejected(scenarios: list[str], 
 @pytest.mark.usefixtures("ray_cluster")
 def test_locked_or_unwritable_output_folder_is_rejected(tmp_path: Path) -> None:
     runs = grid(["test"], [OWN], 1, tmp_path, TINY)
-    with hold(tmp_path), pytest.raises(CheckpointError, match="another process is working in this folder"):
+    with lock_directory(tmp_path), pytest.raises(CheckpointError, match="another process is working in this folder"):
         execute_runs(runs, tmp_path, [], print)
     file = tmp_path / "file"
     file.touch()

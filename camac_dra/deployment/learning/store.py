@@ -29,7 +29,7 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.files import arrays_of, fitting
 from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
-from camac_dra.training.runs.run_directory import CheckpointStore, hold
+from camac_dra.training.runs.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import writable_directory
@@ -95,7 +95,7 @@ class LearningStore:
         training = policy.config.training.with_value("policies", "per_agent")
         self._config = as_yaml(config.model_copy(update={"model": policy.config.model, "training": training}))
         self._origin = weights_digest(checkpoint)
-        self._lock = None if folder is None else hold(writable_directory(folder))
+        self._lock = None if folder is None else lock_directory(writable_directory(folder))
         self._checkpoints = None if folder is None else CheckpointStore(folder, _KEPT)
         try:
             learner = OnlineLearner(agent_networks(policy, agents), agents, settings)

@@ -119,7 +119,7 @@ class RunDirectory:
         self.path = path
         self._created = created
         self.checkpoints = CheckpointStore(path / FOLDER, keep_checkpoints)
-        self._lock: IO[str] | None = hold(path)
+        self._lock: IO[str] | None = lock_directory(path)
 
     @classmethod
     def create(cls, config: Config) -> RunDirectory:
@@ -249,7 +249,7 @@ def _make_folder(parent: Path, name: str, *, exact: bool) -> Path:
     raise OutputError(f"{parent}: already has {MAX_NAME_ATTEMPTS} runs named {name}")
 
 
-def hold(path: Path) -> IO[str]:
+def lock_directory(path: Path) -> IO[str]:
     """Lock a folder until the returned file is closed or this process exits, even by a crash.
 
     Raises:

@@ -22,7 +22,7 @@ from camac_dra.training.runs.run_directory import (
     CONFIG,
     PROVENANCE,
     check_name,
-    hold,
+    lock_directory,
     comparable_settings,
     check_same_settings,
     parse_sessions,
@@ -104,7 +104,7 @@ def _find_moved_data(data: Mapping[str, str], run_dir: Path) -> dict[str, str]:
 
 def _relocate(run_dir: Path, moved: Mapping[str, str]) -> None:
     """Update the data file paths in a run's checkpoints."""
-    with hold(run_dir):
+    with lock_directory(run_dir):
         for path in checkpoints_in(run_dir / FOLDER) if moved else ():
             checkpoint = read_checkpoint(path)
             before = settings_in(checkpoint.config, str(path))

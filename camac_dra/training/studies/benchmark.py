@@ -31,7 +31,7 @@ from camac_dra.training.environments import check_training_setup
 from camac_dra.training.evaluation.comparison import evaluate_and_score, select_heuristics, evaluate_against_baselines
 from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import CONFIG, hold, comparable_settings, check_same_settings
+from camac_dra.training.runs.run_directory import CONFIG, lock_directory, comparable_settings, check_same_settings
 from camac_dra.training.studies.shared_folder import SharedFolder
 from camac_dra.training.studies.tuning import run_tuner
 from camac_dra.utils.cluster.nodes import wait_for_room
@@ -225,7 +225,7 @@ def execute_runs(
             largest = max(pending.values(), key=lambda run: run.config.training.num_workers).config
             wait_for_room(resources_of(largest).bundles, largest.training.wait_limit, "fewer --num_workers")
             shared = stack.enter_context(closing(SharedFolder()))
-        stack.enter_context(hold(writable_directory(folder)))
+        stack.enter_context(lock_directory(writable_directory(folder)))
         configs = {name: as_yaml(run.config) for name, run in pending.items()}
         work = partial(execute_run, configs=configs, shared=shared)
         work.__name__ = "run"  # type: ignore[attr-defined]  # Tune reads this name
