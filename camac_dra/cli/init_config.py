@@ -20,7 +20,7 @@ from camac_dra.planning.inputs import (
 )
 from camac_dra.tables import Columns, Demand, read_demand
 from camac_dra.tables.configuration import CORRECTIONS, Derived, NewFiles, close_calls, read_and_ask
-from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.alignment import align_prices
 from camac_dra.tables.prices.reading import PriceOptions, read_prices
 from camac_dra.tables.prices.time_zones import check_zone, fixed_zone, in_zone
@@ -78,7 +78,7 @@ def init(options: Mapping[str, Any], ask: Callable[[str], str] | None = None) ->
             f"Capacities in {new_files.path} are guesses. Enter the real ones, then train and compare:"
         )
     else:
-        periods = [f" per {spoken(demand.step_seconds)}" * unit.adds_up for unit in demand.units]
+        periods = [f" per {format_step(demand.step_seconds)}" * unit.adds_up for unit in demand.units]
         totals = zip(settings["resource_limits"].items(), periods, strict=True)
         limits = ", ".join(f"{units:g} {name}{period}" for (name, units), period in totals)
         lines.append(
@@ -119,7 +119,7 @@ def _derive(
         step = (
             ""
             if demand.step_seconds is None
-            else f" (the demand has one every {spoken(demand.step_seconds)})"
+            else f" (the demand has one every {format_step(demand.step_seconds)})"
         )
         raise ConfigurationError(
             f"--patience: must let some work wait longer than one step{step}, or none can move to a cheaper "

@@ -17,7 +17,7 @@ from camac_dra.planning.queues import Work
 from camac_dra.planning.quotas import Quotas, read_quotas
 from camac_dra.planning.whole_jobs import Jobs
 from camac_dra.tables import Columns, Demand, read_demand
-from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.inference.units import POWER, Measure, Unit
 from camac_dra.tables.rows.jobs import JobLog
 from camac_dra.tables.step_length import AUTO
@@ -240,7 +240,7 @@ def _about_patience(
     """Yield a note where a patience depends on the step; agents' ``deadline`` (N,) became ``steps`` (N,)."""
     if text is None or not demand.irregular or demand.step_seconds is None:
         return
-    step = spoken(demand.step_seconds)
+    step = format_step(demand.step_seconds)
     if any(in_seconds(part.rpartition("=")[2].strip()) is None for part in text.split(",")):
         yield f"A patience without a unit counts steps, and there is one every {step}."
     if (np.abs(deadline - steps) >= 1.0).any() or (deadline < 1.0).any():

@@ -6,7 +6,7 @@ import math
 
 from camac_dra.planning.inputs import Case
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.inference.units import UNITS, Measure
 from camac_dra.tables.options import ROWS
 
@@ -39,7 +39,7 @@ def period(case: Case) -> str:
     """Return the length of a step as it follows an amount: "a day", "per 15 minutes"."""
     if case.monthly:
         return "a month"
-    return _PERIODS.get(case.step_seconds or 0.0, f"per {spoken(case.step_seconds)}")
+    return _PERIODS.get(case.step_seconds or 0.0, f"per {format_step(case.step_seconds)}")
 
 
 def unit_name(case: Case, resource: str) -> str:

@@ -13,8 +13,8 @@ from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import Fields, QuotaSheet, has_numbers
 from camac_dra.planning.quota_totals import QuotaRow, is_named_total
 from camac_dra.tables import Demand, Kind
-from camac_dra.tables.cells.headings import is_calendar, says
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.headings import is_calendar, has_topic
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.utils.errors import TraceError, did_you_mean
 
 _OTHER_RESOURCES = (
@@ -129,7 +129,7 @@ def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
             return cells
     for heading, cells in sheet.fields:
         kinds = set(cells) - {""}
-        named = says(heading, "what") or says(heading, "unit") or all(says(kind, "held") for kind in kinds)
+        named = has_topic(heading, "what") or has_topic(heading, "unit") or all(has_topic(kind, "held") for kind in kinds)
         matches = {match_resource(kind, demand.resources[0], demand.step_seconds) for kind in kinds}
         if named and Match.OTHER in matches and not has_numbers(cells):
             return cells
@@ -156,12 +156,12 @@ def _select_rows(
     for resource in demand.resources:
         names = _best_names(kinds, resource, demand)
         if not names:
-            got = few(dict.fromkeys(filter(None, kinds)))
+            got = abridge(dict.fromkeys(filter(None, kinds)))
             raise TraceError(f"{sheet.path}: must have rows for {resource!r}, got {got}")
         selections.append(_Selection(*amounts, [row for row, kind in enumerate(kinds) if kind in names]))
         unused = {kind: None for kind in unused if kind not in names}
     if unused:
-        remarks.append(f"The demand has no {few(unused)}: these rows are left out.")
+        remarks.append(f"The demand has no {abridge(unused)}: these rows are left out.")
     if blank := [row for row, kind in enumerate(kinds) if not kind and amounts[1][row]]:
         remarks.append(f"Rows without a resource, such as {sheet.place_of(blank[0])}, are left out.")
     return selections

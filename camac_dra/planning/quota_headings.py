@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from enum import IntEnum
 
-from camac_dra.tables.cells.headings import says
+from camac_dra.tables.cells.headings import has_topic
 
 # Words that say how much, but not of what.
 _GENERIC = """quota limit unit amount value count number num no n nr qty quantity capacity cap max maximum
@@ -67,7 +67,7 @@ def _is_no_quota(heading: str, resource: str) -> bool:
     percent = r"(?i)%|percent|pct|fraction|share\b"
     if re.search(percent, heading) and not re.search(percent, resource):
         return True
-    return any(says(heading, topic) and not says(resource, topic) for topic in ("taken", "context"))
+    return any(has_topic(heading, topic) and not has_topic(resource, topic) for topic in ("taken", "context"))
 
 
 def _conflict(one: set[str], other: set[str]) -> bool:
@@ -86,9 +86,9 @@ def _conflict(one: set[str], other: set[str]) -> bool:
 
 def _things(words: set[str]) -> set[str]:
     """Return the words that are known to name a resource."""
-    things = {word for word in words if word in _SIZED or says(word, "held") or says(f"{word}s", "held")}
+    things = {word for word in words if word in _SIZED or has_topic(word, "held") or has_topic(f"{word}s", "held")}
     if any(map(_GPU_MODEL.fullmatch, words)):
         things.add("gpu")
-    if any(says(word, "money") for word in words):
+    if any(has_topic(word, "money") for word in words):
         things.add("money")
     return things - {"resource"}

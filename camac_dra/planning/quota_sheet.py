@@ -11,10 +11,10 @@ import numpy as np
 import pyarrow as pa
 
 from camac_dra.tables import Kind
-from camac_dra.tables.cells.headings import says
+from camac_dra.tables.cells.headings import has_topic
 from camac_dra.tables.cells.numbers import decimal_sign
-from camac_dra.tables.cells.texts import few
-from camac_dra.tables.columns import Column, look_at
+from camac_dra.tables.cells.texts import abridge
+from camac_dra.tables.columns import Column, parse_columns
 from camac_dra.tables.io.files import Cells
 from camac_dra.utils.errors import TraceError
 
@@ -36,7 +36,7 @@ class QuotaSheet:
     def parse(self, heading: str, texts: Sequence[str]) -> Column:
         """Return some cells as the table reader understands them."""
         cells = pa.chunked_array([pa.array(texts, pa.string()).dictionary_encode()])
-        return look_at(Cells([heading], [cells], self.separator), self.decimal or None)[0]
+        return parse_columns(Cells([heading], [cells], self.separator), self.decimal or None)[0]
 
     def numbers(self, heading: str, texts: Sequence[str], rows: Sequence[int]) -> np.ndarray:
         """Return the numbers in the cells of some ``rows``, NaN for empty ones.
@@ -69,7 +69,7 @@ def has_numbers(cells: Sequence[str]) -> bool:
 def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
     """Return the cells of a file by team, whether the teams are in any column or across the top."""
     spelling = _Spelling(teams)
-    columns = look_at(cells)
+    columns = parse_columns(cells)
     fields = [(_heading(column.name, cells.names), _texts(column)) for column in columns]
     headings = [heading for heading, _ in fields]
     has_headings = headings[0] != "column 1" or headings[-1] != f"column {len(fields)}"
@@ -78,13 +78,13 @@ def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
     sheet = QuotaSheet(path, [], fields, cells.place_of, cells.separator, decimal)
     if spelling.count(top) > max(spelling.count([heading, *texts]) for heading, texts in fields):
         return _transposed(sheet, [spelling.of(name) for name in top], teams, skip=not has_headings)
-    best = max(fields, key=lambda field: (spelling.count(field[1]), says(field[0], "who")))
+    best = max(fields, key=lambda field: (spelling.count(field[1]), has_topic(field[0], "who")))
     if spelling.count(best[:1]) and spelling.count([best[0], *best[1]]) > spelling.count(best[1]):
         # The first team has no number, so the table reader took its row for the headings.
         got = ", ".join(repr(heading) for heading in headings if heading != best[0])
         raise TraceError(f"{path}: {best[0]!r} must have 0 units or more, got {got}")
     if not spelling.count(best[1]):
-        got = f"got {few(headings)}"
+        got = f"got {abridge(headings)}"
         raise TraceError(f"{path}: must have a column with the teams, such as {teams[0]!r}, {got}")
     others = [field for field in fields if field is not best]
     return replace(sheet, names=[spelling.of(name) for name in best[1]], fields=others)

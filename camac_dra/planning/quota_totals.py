@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.tables.cells.headings import is_sum, says
+from camac_dra.tables.cells.headings import is_total_label, has_topic
 from camac_dra.utils.errors import TraceError
 
 # Beyond the table reader's vocabulary. A total under any other name is found by its value.
@@ -37,7 +37,7 @@ class QuotaRow:
 
 def is_named_total(name: str) -> bool:
     """Whether a name is empty or has a word for a total."""
-    return not name or is_sum(name) or says(name, "total") or _TOTAL.search(name) is not None
+    return not name or is_total_label(name) or has_topic(name, "total") or _TOTAL.search(name) is not None
 
 
 def without_totals(
@@ -164,7 +164,7 @@ def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]
         )
     if largest.name in teams or len(others) < 2 or np.nansum(largest.units) <= _units(others).sum():
         return
-    if not says(largest.name, "spare"):
+    if not has_topic(largest.name, "spare"):
         raise TraceError(
             f"{source}: {largest} asks for nothing and has more than all other rows together. If "
             "it is a total "

@@ -10,9 +10,9 @@ import numpy as np
 
 from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.tables import Demand
-from camac_dra.tables.cells.headings import says, unit_time
+from camac_dra.tables.cells.headings import has_topic, unit_time
 from camac_dra.tables.cells.timestamps import DAY, HOUR
-from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.inference.units import POWER
 from camac_dra.tables.io.files import Cells
 from camac_dra.utils.errors import TraceError
@@ -82,7 +82,7 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
         elif unit.adds_up and step and (demand.irregular or demand.own_step):
             scale = (demand.own_step or step) / step
             notes.append(
-                f"Quotas of {resource} are taken to be per {spoken(demand.own_step or step)}. "
+                f"Quotas of {resource} are taken to be per {format_step(demand.own_step or step)}. "
                 f"A heading such as '{resource} per week' gives another period."
             )
         names.append(name)
@@ -113,8 +113,8 @@ def _check_known_periods(source: str, headings: Sequence[str]) -> None:
         if (
             found
             and not _PERIOD.search(heading)
-            and not says(found["word"], "who")
-            and not says(heading, "money")
+            and not has_topic(found["word"], "who")
+            and not has_topic(heading, "money")
         ):
             raise TraceError(
                 f"{source}: must count per hour, day, week, month, quarter or year, or name no period, "

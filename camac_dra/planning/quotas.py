@@ -14,7 +14,7 @@ from camac_dra.planning.quota_sheet import arrange
 from camac_dra.planning.quota_totals import QuotaRow, without_totals
 from camac_dra.planning.quota_units import check_no_period_column, quota_unit
 from camac_dra.tables import Demand
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.utils.errors import TraceError
 
@@ -78,7 +78,7 @@ def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
         raise TraceError(f"--quotas: must have units of each team that asks, got none for {missing[0]!r}")
     if all(match_resource(heading, one, demand.step_seconds) is Match.OTHER for one in demand.resources):
         raise TraceError(
-            f"--quotas: must be a column with quotas of {few(demand.resources)}, got {heading!r}"
+            f"--quotas: must be a column with quotas of {abridge(demand.resources)}, got {heading!r}"
         )
     rows = [
         QuotaRow(team, np.array([has.get(resource, np.nan) for resource in demand.resources]))
@@ -103,19 +103,19 @@ def _described(
             f"{label:10}{origin}{subject}: {_listed({name: has[number] for name, has in units.items()})}"
         )
         if missing := [row.name for row in rows if row.name in active and np.isnan(row.units[number])]:
-            gaps.append(f"No quota of {resource} is given for {few(missing)}: 0 is assumed.")
+            gaps.append(f"No quota of {resource} is given for {abridge(missing)}: 0 is assumed.")
     remarks = list(dict.fromkeys([*remarks, *gaps]))
     if len(remarks) > _MAX_REMARKS + 1:
         remarks[_MAX_REMARKS:] = [
             f"{len(remarks) - _MAX_REMARKS:,} more remarks on the quotas are not shown."
         ]
     if idle := [name for name, has in units.items() if name not in active and has.any()]:
-        remarks.append(f"These have units and ask for nothing: {few(idle)}.")
+        remarks.append(f"These have units and ask for nothing: {abridge(idle)}.")
     return Quotas(units, [*lines, *remarks])
 
 
 def _listed(units: Mapping[str, float]) -> str:
     """Return the largest quotas, and the sum of all."""
     largest = sorted(units, key=lambda name: -units[name])
-    listed = few((f"{name} {units[name]:,.10g}" for name in largest), most=_LISTED)
+    listed = abridge((f"{name} {units[name]:,.10g}" for name in largest), most=_LISTED)
     return f"{listed}; {sum(units.values()):,.10g} in all"

@@ -103,9 +103,9 @@ class Column:
         texts = self.texts.filter(pa.array(used))
         return replace(self, codes=place[codes], texts=texts, kind=kind, values=values, until=until)
 
-    def says(self, topic: str) -> bool:
+    def has_topic(self, topic: str) -> bool:
         """Return whether the heading contains a word from a topic of `vocabulary.WORDS`."""
-        return headings.says(self.name, topic)
+        return headings.has_topic(self.name, topic)
 
     def names(self) -> list[str]:
         """Return the distinct cells as names, with 12.0 normalized to 12."""
@@ -139,7 +139,7 @@ def joined(one: Column, other: Column) -> tuple[Column, dict[str, tuple[str, str
     return Column(f"{one.name} and {other.name}", codes, texts.dictionary), pair_by_name
 
 
-def look_at(cells: Cells, decimal: str | None = None, *, day_first: bool | None = None) -> list[Column]:
+def parse_columns(cells: Cells, decimal: str | None = None, *, day_first: bool | None = None) -> list[Column]:
     """Parse all columns. The ``decimal`` separator and ``day_first`` are inferred if they are None."""
     named = _without_headings([_column(name, found) for name, found in _split_key_values(cells)])
     columns = [_without(column, _NO_VALUE) for column in named]

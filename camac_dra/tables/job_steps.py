@@ -41,7 +41,7 @@ def find_job_steps(name: str, columns: Sequence[Column]) -> np.ndarray:
     for column in columns:
         if column in ids:
             steps |= _matches(column, _STEP)
-        elif column.says("code") and column.distinct > 0.5 * len(steps):
+        elif column.has_topic("code") and column.distinct > 0.5 * len(steps):
             steps |= _steps_of_listed_jobs(column)
     if not ids:
         return steps | _steps_without_ids(name, columns)
@@ -60,7 +60,7 @@ def _matches(column: Column, pattern: str) -> np.ndarray:
 
 def _holds_slurm_ids(column: Column) -> bool:
     named = re.fullmatch(r"(?i)JobID(Raw)?", column.name) is not None
-    return named or (column.says("code") and bool(_matches(column, _NAMED_STEP).any()))
+    return named or (column.has_topic("code") and bool(_matches(column, _NAMED_STEP).any()))
 
 
 def _steps_of_listed_jobs(column: Column) -> np.ndarray:

@@ -21,8 +21,8 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from camac_dra.tables.cells.headings import is_sum, says, split_headings
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.headings import is_total_label, has_topic, split_headings
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind, are_different_metrics, joined
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.agent_columns import names_agents
@@ -141,10 +141,10 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
     table.notes += _row_count_notes(grid, number) + _truncation_notes(grid, rows, len(times))
     if ignored := [repr(name) for name in overrides.time if name in roles.unused]:
         table.notes.append(
-            f"--time: {few(ignored)} is not used: it is neither a time of day nor a usable end."
+            f"--time: {abridge(ignored)} is not used: it is neither a time of day nor a usable end."
         )
     if not amounts.any():
-        names = few(repr(one.name) for one in roles.amounts)
+        names = abridge(repr(one.name) for one in roles.amounts)
         raise TraceError(f"{path}: must have an amount above 0, got none in {names}. Pass --amount COLUMN")
     gaps = grid.gaps(number.sum(axis=(1, 2)) == 0, amounts.sum(axis=(1, 2)))
     demand = Demand(times, amounts, agents, resources, grid.seconds, [], parts, roles.close, gaps, quotas)
@@ -169,9 +169,9 @@ def _read(path: str | Path, columns: Columns, choice: StepChoice) -> Demand:
 def _are_sessions(roles: Roles, overrides: RoleOverrides) -> bool:
     """Whether rows may be sessions that use up energy; the later time of a reading may be its download."""
     energy = all(map(is_energy, roles.amounts))
-    ends = roles.ends or any(says(name, "end") for name in roles.when.end)
+    ends = roles.ends or any(has_topic(name, "end") for name in roles.when.end)
     used_up = not overrides.how or (overrides.how == "sum" and roles.ends)
-    return energy and used_up and (ends or roles.when.says("start") or not roles.readings)
+    return energy and used_up and (ends or roles.when.has_topic("start") or not roles.readings)
 
 
 def _renumbered(
@@ -185,7 +185,7 @@ def _renumbered(
 
 def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
     """Record a close call if each row holds one unit: without an explicit end, the rows may be events."""
-    unnamed = end and end == roles.when.end and not (roles.ends or any(says(name, "end") for name in end))
+    unnamed = end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
     if unnamed and all(one.name != roles.amounts[0].name for one in table.columns):
         roles.close["amount"] = f"held:{ROWS}", ROWS
     elif roles.close.get("amount", ("",))[0] == ROWS:
@@ -220,7 +220,7 @@ def _check_agents(name: str, columns: Sequence[Column]) -> None:
 def _check_shape(name: str, shape: tuple[int, int, int], roles: Roles, *, stepped: bool) -> None:
     """Raise `TraceError` if there are too few steps or too many cells; ``stepped``: --step made the steps."""
     if shape[0] < MIN_STEPS:
-        got = f"got {shape[0]} in {few(map(repr, roles.when.names), ' and ')}"
+        got = f"got {shape[0]} in {abridge(map(repr, roles.when.names), ' and ')}"
         advice = "is there another --time COLUMN? If each row is a step, add a column that numbers the rows"
         advice = "try a shorter --step" if stepped else advice
         raise TraceError(f"{name}: must have at least {MIN_STEPS} steps of time, {got}: {advice}")
@@ -322,7 +322,7 @@ def _without_sum(agents: list[str], amounts: np.ndarray, notes: list[str]) -> tu
     If it is the sum of all agents but one, and never less than that one, the remaining agent overlaps the
     others and is removed too. Swap the last two axes to apply the same rules to resources.
     """
-    named = [n for n, name in enumerate(agents) if is_sum(name)]
+    named = [n for n, name in enumerate(agents) if is_total_label(name)]
     totals = amounts.sum(axis=0)  # (N, R)
     others = np.delete(totals, named, axis=0).sum(axis=0)
     labelled_totals = {n for n in named if np.allclose(totals[n], others, rtol=_ROUNDED)}

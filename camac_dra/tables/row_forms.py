@@ -8,7 +8,7 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.tables.cells.headings import is_submission, unit_of_time, unit_time
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.inference.durations import are_held
 from camac_dra.tables.inference.evidence import gaps_within
 from camac_dra.tables.inference.roles import Roles
@@ -54,13 +54,13 @@ def steps_of(rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> 
 
 
 def _names_held_units(roles: Roles) -> bool:
-    return any(one.says("held") and unit_time(one.name) is None for one in roles.amounts)
+    return any(one.has_topic("held") and unit_time(one.name) is None for one in roles.amounts)
 
 
 def _set_form(grid: Grid, rows: Rows, roles: Roles, choice: StepChoice, notes: list[str]) -> None:
     """Correct the form that the times alone suggest, by the amounts and durations."""
     used_up = rows.counted or any(
-        column.says("consumed") and not column.says("gauge") for column in roles.amounts
+        column.has_topic("consumed") and not column.has_topic("gauge") for column in roles.amounts
     )
     grid.readings = grid.form is Form.LEVELS or roles.how == "mean" or rows.counted
     if roles.how == "mean":
@@ -85,7 +85,7 @@ def _are_regular_jobs(rows: Rows, roles: Roles) -> bool:
         return False
     gaps = gaps_within(rows.times, rows.series())
     gap = np.median(gaps) if len(gaps) else 0.0
-    if not roles.when.says("start"):  # only a runtime is evidence then, and not an uptime counter
+    if not roles.when.has_topic("start"):  # only a runtime is evidence then, and not an uptime counter
         durations = rows.durations[np.lexsort((rows.times, rows.series()))]
         counts_up = np.isclose(np.diff(durations), gap, rtol=_ONE_STEP).mean() > 0.5
         if counts_up or rows.end == roles.when.end or not _names_held_units(roles):
@@ -130,7 +130,7 @@ def _treat_as_jobs(grid: Grid, rows: Rows, roles: Roles, notes: list[str], *, ho
         return
     one_step = grid.form is Form.STEPS and np.isclose(steps, 1.0, atol=0.05).mean() > 0.98
     one_step = one_step and not is_submission(roles.when.names[0])
-    counted = roles.amounts[0].distinct == 1 and not roles.amounts[0].says("held")
+    counted = roles.amounts[0].distinct == 1 and not roles.amounts[0].has_topic("held")
     short = counted and np.median(steps) <= (0.0 if however_short else _MIN_HELD_STEPS)
     if roles.how == "held" or not (one_step or short):
         if grid.form is Form.STEPS and np.median(steps) > 0:
@@ -163,7 +163,7 @@ def _spread(grid: Grid, rows: Rows, notes: list[str]) -> None:
     """Spread each row's consumption evenly from its start to its end."""
     steps = np.zeros(0) if rows.durations is None else rows.durations / grid.step
     if unknown := int((~np.isfinite(steps)).sum()):
-        end = few(map(repr, rows.end), " and ")
+        end = abridge(map(repr, rows.end), " and ")
         notes.append(f"Rows without a usable end in {end} count at their start: {unknown:,}.")
     steps = np.nan_to_num(steps, posinf=0.0).clip(_INSTANT)
     rows.durations = steps * grid.step

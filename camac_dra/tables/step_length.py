@@ -14,7 +14,7 @@ import numpy as np
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.roles import Roles
-from camac_dra.tables.inference.steps import LASTING, MIN_STEPS, STEP_LENGTHS, Form, Grid, spoken
+from camac_dra.tables.inference.steps import LASTING, MIN_STEPS, STEP_LENGTHS, Form, Grid, format_step
 from camac_dra.tables.inference.units import Measure
 from camac_dra.tables.rows.selection import Rows
 from camac_dra.utils.errors import TraceError
@@ -184,5 +184,5 @@ def _is_multiple(length: float, step: float) -> bool:
 
 def _in_words(seconds: float) -> str:
     """Format a duration with its number, such as "1 hour" or "15 minutes"."""
-    length = spoken(seconds)
+    length = format_step(seconds)
     return length if length[0].isdigit() else f"1 {length}"

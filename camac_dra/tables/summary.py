@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.demand import Demand
 from camac_dra.tables.inference.roles import Roles
-from camac_dra.tables.inference.steps import Form, spoken
+from camac_dra.tables.inference.steps import Form, format_step
 
 _WIDEST = 30  # characters to which column names are padded, at most
 _LISTED = 12  # up to this many names are all shown; a longer list is cut to half as many
@@ -20,7 +20,7 @@ _FEWER_COLUMNS = "Not all teams? They are added up; --amount COLUMN,COLUMN takes
 def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> list[str]:
     """Return a line for each role, with its columns and their content. ``end`` names the duration columns."""
     lines = [
-        ("when", few(roles.when.names, " and "), _when(demand, roles, end)),
+        ("when", abridge(roles.when.names, " and "), _when(demand, roles, end)),
         ("who", roles.agent.name if roles.agent else "each column", _agents(demand)),
     ]
     if len(demand.agents) > 1:
@@ -30,28 +30,28 @@ def summary(demand: Demand, roles: Roles, form: Form, end: Sequence[str]) -> lis
             (
                 "what",
                 roles.resource.name if roles.resource else "each column",
-                few(demand.resources, most=_LISTED),
+                abridge(demand.resources, most=_LISTED),
             )
         )
     means = demand.amounts.sum(axis=1).mean(axis=0)  # (R,)
-    mean = few(map(_rounded, means), "; ")  # commas separate thousands
-    how_much = form.value.format(mean=mean, step=spoken(demand.step_seconds))
-    lines.append(("how much", few([one.name for one in roles.amounts]), how_much))
+    mean = abridge(map(_rounded, means), "; ")  # commas separate thousands
+    how_much = form.value.format(mean=mean, step=format_step(demand.step_seconds))
+    lines.append(("how much", abridge([one.name for one in roles.amounts]), how_much))
     width = min(_WIDEST, max(len(columns) for _, columns, _ in lines))
     formatted = [f"{role:10}{columns:{width}}  {description}" for role, columns, description in lines]
     unused = [f"{name} ({why})" for name, why in roles.unused.items()]
-    return formatted + [f"{'not used':10}{few(unused, most=12)}"] * bool(unused)
+    return formatted + [f"{'not used':10}{abridge(unused, most=12)}"] * bool(unused)
 
 
 def _when(demand: Demand, roles: Roles, end: Sequence[str]) -> str:
     """Return the period, the steps, and the columns that end the rows."""
-    length = spoken(demand.step_seconds)
+    length = format_step(demand.step_seconds)
     midnight = "T00:00:00" if length.endswith(("day", "days")) else ":00"
     first, last = (time.removesuffix(midnight).replace("T", " ") for time in demand.period)
     every = f", one every {length}" * (demand.step_seconds is not None)
     note = roles.when.note and f" ({roles.when.note})"
     if end == roles.when.end and end:
-        note += f"; rows end at {few(end, ' and ')}"
+        note += f"; rows end at {abridge(end, ' and ')}"
     elif end:
         note += f"; rows last for {' / '.join(end)}"
     if demand.jobs is not None and demand.jobs.limit_column is not None:

@@ -12,7 +12,7 @@ from pathlib import Path
 import numpy as np
 
 from camac_dra.tables.cells.timestamps import in_both_orders
-from camac_dra.tables.columns import Column, Kind, look_at
+from camac_dra.tables.columns import Column, Kind, parse_columns
 from camac_dra.tables.io.files import Cells, read_cells
 from camac_dra.tables.job_steps import find_job_steps
 from camac_dra.tables.slurm import memory_of_jobs, without_cut_amounts
@@ -43,7 +43,7 @@ class Table:
         if decimal and decimal not in (",", "."):
             raise TraceError(f"{name}: --decimal must be , or ., got {decimal!r}")
         cells, cut = without_cut_amounts(cells)
-        columns = look_at(cells, decimal, day_first=day_first)
+        columns = parse_columns(cells, decimal, day_first=day_first)
         lines = np.arange(len(columns[0].codes), dtype=np.int32)
         notes = list(cells.notes)
         columns = [memory_of_jobs(column, columns, notes) for column in columns]

@@ -75,7 +75,7 @@ def _has_topic(word: str, topic: str) -> bool:
 
 
 @lru_cache(2**16)
-def says(name: str, topic: str) -> bool:
+def has_topic(name: str, topic: str) -> bool:
     """Return whether a heading contains a word from a vocabulary topic."""
     tokens = words(name)
     return any(_has_topic(word, topic) for word in tokens) or any(
@@ -114,14 +114,14 @@ def is_count(name: str) -> bool:
 def is_code(name: str) -> bool:
     """Return whether a heading names an identifier or a coordinate, such as "Order no." or id_store."""
     tokens = words(name)
-    if says(name, "quantity") or says(name, "spare"):
+    if has_topic(name, "quantity") or has_topic(name, "spare"):
         numbered = (
             len(tokens) > 1
             and _has_topic(tokens[-1], "number of")
             and (_has_topic(tokens[-2], "who") or _has_topic(tokens[-2], "record"))
         )
         return numbered or tokens[-1] in ("id", "code") or tokens[0] == "id"
-    return says(name, "code") or (bool(tokens) and tokens != ("n",) and _has_topic(tokens[-1], "number of"))
+    return has_topic(name, "code") or (bool(tokens) and tokens != ("n",) and _has_topic(tokens[-1], "number of"))
 
 
 def unit_of_time(name: str, default: float = 1.0) -> float:
@@ -161,7 +161,7 @@ def are_metrics(names: Sequence[str]) -> bool:
     units = {found[1] if (found := re.search(r"\(([^()]{0,5}[^\d()])\)$", name)) else "" for name in names}
     if "" not in units:
         return len(units) > 1
-    named_quantities = [quantities(name) or frozenset(["money"] * says(name, "money")) for name in names]
+    named_quantities = [quantities(name) or frozenset(["money"] * has_topic(name, "money")) for name in names]
     return sum(map(bool, named_quantities)) > len(names) / 2 and len({*named_quantities}) > 1
 
 
@@ -169,7 +169,7 @@ def is_grant_for(name: str, others: Iterable[str]) -> bool:
     """Return whether a heading names the grant for a request in ``others``, as AllocCPUS does for ReqCPUS."""
     rest = [word for word in words(name) if not _has_topic(word, "got")]
     return len(rest) < len(words(name)) and any(
-        says(other, "asked") and [word for word in words(other) if not _has_topic(word, "asked")] == rest
+        has_topic(other, "asked") and [word for word in words(other) if not _has_topic(word, "asked")] == rest
         for other in others
     )
 
@@ -190,7 +190,7 @@ def split_headings(columns: list[str]) -> tuple[list[str], list[str], list[tuple
             agents, resources = (list(dict.fromkeys(part)) for part in zip(*pairs, strict=True))
             complete = len(set(pairs)) == len(columns) == len(agents) * len(resources)
             topic = "quantity" if len(resources) > 1 else "held"
-            if complete and len(agents) > 1 and all(says(one, topic) for one in resources):
+            if complete and len(agents) > 1 and all(has_topic(one, topic) for one in resources):
                 places = [(agents.index(agent), resources.index(resource)) for agent, resource in pairs]
                 candidates.append((agents, resources, places))
     unsplit = (columns, ["units"], [(number, 0) for number in range(len(columns))])
@@ -203,6 +203,6 @@ def _two_way_splits(name: str) -> list[tuple[str, str]]:
     return [(name[: place.start()], name[place.end() :]) for place in places]
 
 
-def is_sum(name: str) -> bool:
+def is_total_label(name: str) -> bool:
     """Return whether a name labels a total row, such as "Sum" or "Grand total"."""
     return re.fullmatch(_SUM, name, re.IGNORECASE) is not None

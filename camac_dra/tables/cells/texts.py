@@ -45,7 +45,7 @@ def floats(texts: pd.Series) -> np.ndarray:
     return pd.to_numeric(texts.str.replace(",", ".", regex=False), errors="coerce").to_numpy(float, copy=True)
 
 
-def few(names: Iterable[str], between: str = ", ", most: int = 4) -> str:
+def abridge(names: Iterable[str], between: str = ", ", most: int = 4) -> str:
     """Join the first few names, and append the number of remaining ones."""
     listed = list(names)
     more = f" and {len(listed) - most} more" * (len(listed) > most + 1)

@@ -17,7 +17,7 @@ import numpy as np
 import pandas as pd
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, says, words
+from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, has_topic, words
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample, are_ranges, determines, pairs
@@ -128,7 +128,7 @@ class AgentColumns:
             return False
         names = column.names()
         units = is_about(column.name, "unit") and any(map(_UNITS.fullmatch, names))
-        return units or sum(says(name, "held") for name in names) > len(names) / 2
+        return units or sum(has_topic(name, "held") for name in names) > len(names) / 2
 
     def _relation_score(self, column: Column) -> float:
         """Return the part of the agent score that depends on the time and on other columns."""
@@ -194,7 +194,7 @@ class AgentColumns:
         score -= _EVENT_TYPE_PENALTY * (
             self.key is None and is_about(name, "type") and not _is_type_of_thing(name)
         )
-        score -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.says, ("about", "person", "length")))
+        score -= _DESCRIPTIVE_RESOURCE_PENALTY * any(map(column.has_topic, ("about", "person", "length")))
         if agent is not None and agent.distinct > 1:
             score += _SHARED_KEY_BONUS * (agent in key and column in key)
             score -= _AGENT_PROPERTY_PENALTY * (determines(column, agent) or determines(agent, column))
@@ -207,7 +207,7 @@ def _agent_score(column: Column) -> float:
     num_names = column.distinct
     name = column.name
     agents = names_agents(column)
-    if column.kind is Kind.NAME and column.says("place") and share(column.texts, _OUTCOMES) >= 0.5:
+    if column.kind is Kind.NAME and column.has_topic("place") and share(column.texts, _OUTCOMES) >= 0.5:
         return _EXCLUDED  # the state of a job, not of a country
     if num_names < 2:
         return (
@@ -250,15 +250,15 @@ def _heading_score(column: Column) -> float:
         _AGENT_BASE_SCORE
         + _AGENT_OR_PLACE_BONUS * agents
         + _AGENT_SUBJECT_BONUS * is_about(name, "who")
-        + _AGENT_WORD_BONUS * column.says("who")
+        + _AGENT_WORD_BONUS * column.has_topic("who")
         - _PENALTY_PER_WORD * len(words(name))
     )
-    score += _ORIGIN_BONUS * column.says("start") - _DESTINATION_PENALTY * column.says("end")
+    score += _ORIGIN_BONUS * column.has_topic("start") - _DESTINATION_PENALTY * column.has_topic("end")
     if is_about(name, "what"):
-        return score + _PRODUCT_BONUS - _DESCRIPTIVE_HEADING_PENALTY * column.says("about")
+        return score + _PRODUCT_BONUS - _DESCRIPTIVE_HEADING_PENALTY * column.has_topic("about")
     if agents:
-        return score - _DESCRIPTIVE_AGENT_PENALTY * column.says("about")
-    return score - _DESCRIPTIVE_HEADING_PENALTY * (column.says("about") or is_calendar(name))
+        return score - _DESCRIPTIVE_AGENT_PENALTY * column.has_topic("about")
+    return score - _DESCRIPTIVE_HEADING_PENALTY * (column.has_topic("about") or is_calendar(name))
 
 
 def _may_be_code(column: Column) -> bool:
@@ -266,15 +266,15 @@ def _may_be_code(column: Column) -> bool:
     if column.kind is not Kind.NUMBER or column.unit is not None:
         return False
     if is_code(column.name):
-        return column.whole or column.says("who")
-    amount = any(column.says(topic) for topic in ("quantity", "value", "money", "context", "limit", "length"))
+        return column.whole or column.has_topic("who")
+    amount = any(column.has_topic(topic) for topic in ("quantity", "value", "money", "context", "limit", "length"))
     return not amount and (column.whole or is_about(column.name, "who"))
 
 
 def _looks_like_counts(column: Column) -> bool:
     """Return whether numbers get rarer as they grow, as counts do and identifiers do not."""
     rows = pd.Series(_rows_per_value(column))
-    if column.distinct < _MAX_RANGE_LABELS or column.says("code") or rows.nunique() == 1:
+    if column.distinct < _MAX_RANGE_LABELS or column.has_topic("code") or rows.nunique() == 1:
         return False
     return bool(rows.rank().corr(pd.Series(column.values).rank()) < -0.6)
 
@@ -292,8 +292,8 @@ def names_agents(column: Column) -> bool:
 
 def _is_type_of_thing(name: str) -> bool:
     """Return whether a "... type" heading refers to a resource, such as a GPU, a product or a room."""
-    others = [word for word in words(name) if not says(word, "type")]
-    return any(says(word, "core") or says(f"{word}s", "held") or says(word, "what") for word in others)
+    others = [word for word in words(name) if not has_topic(word, "type")]
+    return any(has_topic(word, "core") or has_topic(f"{word}s", "held") or has_topic(word, "what") for word in others)
 
 
 def _is_long(column: Column) -> bool:

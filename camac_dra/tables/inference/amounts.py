@@ -32,7 +32,7 @@ from camac_dra.tables.cells.headings import (
     is_count,
     is_grant_for,
     quantities,
-    says,
+    has_topic,
     split_headings,
     words,
 )
@@ -123,9 +123,9 @@ class Amounts:
         if others and len(others) >= 2 * (len(chosen) + context):  # probably the names of agents
             alone = len(others) < _MANY_AGENTS and not self._confirmed and len(chosen) == 1
             return self._with_doubted(self._at_least(UNKNOWN.points)), chosen if alone else []
-        topic = "core" if self.wide or any(one.says("core") for one in chosen) else "energy"
-        if top >= QUANTITY.points and any(one.says(topic) for one in chosen):
-            others += [one for one in chosen if not one.says(topic) and one not in self._confirmed]
+        topic = "core" if self.wide or any(one.has_topic("core") for one in chosen) else "energy"
+        if top >= QUANTITY.points and any(one.has_topic(topic) for one in chosen):
+            others += [one for one in chosen if not one.has_topic(topic) and one not in self._confirmed]
         if self.readings and top == QUANTITY.points and len(money := self._with_rank(MONEY)) == 1:
             plain = [one for one in chosen if one not in others]
             if len(plain) == 1 and _are_correlated(plain[0], money[0]):
@@ -179,28 +179,28 @@ class Amounts:
         Sales next to a quantity are money, and a total next to free or occupied units is their capacity.
         """
         likely = self._at_least(LIKELY)
-        pieces = any(one.says("pieces") for one in likely)
-        limited = self._with_rank(SPARE) or any(one.says("taken") and one.says("gauge") for one in likely)
+        pieces = any(one.has_topic("pieces") for one in likely)
+        limited = self._with_rank(SPARE) or any(one.has_topic("taken") and one.has_topic("gauge") for one in likely)
         rated = self.readings and any(
-            one.says("share") and "occupancy" in words(one.name) for one in self.ranks
+            one.has_topic("share") and "occupancy" in words(one.name) for one in self.ranks
         )
         for column in likely:
             if rated and is_count(column.name) and _are_all(column, "number of", "held"):
                 self.ranks[column] = CAPACITY  # "No. of beds"
-            elif pieces and column.says("sales") and not column.says("pieces"):
+            elif pieces and column.has_topic("sales") and not column.has_topic("pieces"):
                 self.ranks[column] = MONEY
-            elif limited and column.says("total") and not (column.says("taken") or column.says("consumed")):
+            elif limited and column.has_topic("total") and not (column.has_topic("taken") or column.has_topic("consumed")):
                 self.ranks[column] = CAPACITY
-        if any(one.says("consumed") and self.ranks[one] == QUANTITY for one in likely):
+        if any(one.has_topic("consumed") and self.ranks[one] == QUANTITY for one in likely):
             self.ranks |= {one: min(self.ranks[one], SECONDARY) for one in likely if _is_utilization(one)}
-        taken = {_without(one, "taken"): one for one in likely if self.readings and one.says("taken")}
+        taken = {_without(one, "taken"): one for one in likely if self.readings and one.has_topic("taken")}
         for column in likely:  # "beds" beside "beds used"
             part = taken.get(words(column.name), column)
             if part is not column and (part.rows() > column.rows()).mean() <= _MAX_OVERLOAD_SHARE:
                 self.ranks[column] = CAPACITY
         counted = {*taken} & {_without(one, "spare") for one in self._with_rank(SPARE)}
         for column in likely:  # "ICU beds" beside "occupied beds" and "free beds"
-            if words(column.name)[-1:] in counted and not (column.says("taken") or column.says("asked")):
+            if words(column.name)[-1:] in counted and not (column.has_topic("taken") or column.has_topic("asked")):
                 self.ranks[column] = Rank(LIKELY, "a limit, or a part of another")
 
     def _compare_factors(self) -> None:
@@ -249,7 +249,7 @@ class Amounts:
                     one: max(self.ranks[one], MONEY if rank == MONEY else UNKNOWN) for one in parts
                 }
                 group = not grand and rank == UNKNOWN  # a subtotal: other agents may be in no group
-                if rank.points >= UNKNOWN.points and not (rank == MONEY or group or total.says("secondary")):
+                if rank.points >= UNKNOWN.points and not (rank == MONEY or group or total.has_topic("secondary")):
                     self._confirm(parts)
             elif rank.points >= UNKNOWN.points:
                 lesser = [one for one in parts if self.ranks[one].points <= rank.points]
@@ -258,7 +258,7 @@ class Amounts:
     def _drop_named_totals(self) -> None:
         """Drop columns that are labelled as totals and are at least the sum of the other columns."""
         likely = self._at_least(UNKNOWN.points)
-        totals = [one for one in likely if one.says("total")]
+        totals = [one for one in likely if one.has_topic("total")]
         if not totals or len(likely) - len(totals) < max(2, len(totals)):
             return
         parts = [one for one in likely if one not in totals]
@@ -278,7 +278,7 @@ class Amounts:
     def _drop_means(self) -> None:
         """Drop a column that is called an average, and is the mean of the others' filled cells."""
         likely = self._at_least(UNKNOWN.points - DOUBT_PENALTY)
-        for mean in [one for one in likely if one.says("statistic")][
+        for mean in [one for one in likely if one.has_topic("statistic")][
             : 2 * (2 < len(likely) < _MAX_SUM_COLUMNS)
         ]:
             others = np.ma.masked_invalid([one.rows() for one in likely if one is not mean])
@@ -328,7 +328,7 @@ class Amounts:
             ]
             # Jobs often get a fixed number of CPUs per GPU, yet GPUs are a resource of their own.
             if _names_gpus(column) and self.ranks[column] != MONEY:
-                related = [one for one in related if _names_gpus(one) or not one.says("held")]
+                related = [one for one in related if _names_gpus(one) or not one.has_topic("held")]
             duplicates = any(_heading(one) == _heading(column) for one in left)
             duplicates = duplicates or any(_are_statistics(column, one) for one in left)
             if is_grant_for(column.name, names):
@@ -346,25 +346,25 @@ def _names_gpus(column: Column) -> bool:
 
 def _without(column: Column, topic: str) -> tuple[str, ...]:
     """Return the words of a heading that do not belong to a topic."""
-    return tuple(word for word in words(column.name) if not says(word, topic))
+    return tuple(word for word in words(column.name) if not has_topic(word, topic))
 
 
 def _are_all(column: Column, *topics: str) -> bool:
     """Return whether a heading only has words of these topics."""
-    return all(word == "of" or any(says(word, topic) for topic in topics) for word in words(column.name))
+    return all(word == "of" or any(has_topic(word, topic) for topic in topics) for word in words(column.name))
 
 
 def _are_statistics(one: Column, other: Column) -> bool:
     """Return whether headings name the same quantity, and only differ in a word such as average or sum."""
     numbers = [re.findall(r"\d+", column.name) for column in (one, other)]
-    named = words(one.name) != words(other.name) and one.says("quantity") and numbers[0] == numbers[1]
+    named = words(one.name) != words(other.name) and one.has_topic("quantity") and numbers[0] == numbers[1]
     return named and _without(one, "statistic") == _without(other, "statistic")
 
 
 def _is_utilization(column: Column) -> bool:
     """Return whether a column is a utilization ratio rather than an absolute amount in use."""
-    full = column.says("gauge") and column.says("core") and not column.says("held")
-    ratio = column.says("share") or any(word.startswith("utili") for word in words(column.name))
+    full = column.has_topic("gauge") and column.has_topic("core") and not column.has_topic("held")
+    ratio = column.has_topic("share") or any(word.startswith("utili") for word in words(column.name))
     return full and (ratio or ("occupancy" in words(column.name) and np.nanmax(column.values) <= 1.0))
 
 
@@ -375,14 +375,14 @@ def _are_correlated(one: Column, other: Column) -> bool:
 
 def _plainness(column: Column) -> tuple[bool, bool, int]:
     """Return a sort key that favours headings that name demand, then usage, then have the fewest words."""
-    return column.says("core"), column.says("taken"), -len(words(column.name))
+    return column.has_topic("core"), column.has_topic("taken"), -len(words(column.name))
 
 
 def _related(one: Column, other: Column) -> bool:
     """Return whether one heading extends the other, or one names a consumed amount and the other a level."""
     own = {*words(one.name)}
     others = {*words(other.name)}
-    kinds = (one.says("consumed") and other.says("gauge")) or (one.says("gauge") and other.says("consumed"))
+    kinds = (one.has_topic("consumed") and other.has_topic("gauge")) or (one.has_topic("gauge") and other.has_topic("consumed"))
     return kinds or (bool(others) and own > others)
 
 
@@ -418,4 +418,4 @@ def _heading(column: Column) -> str:
 def _demand_order(column: Column) -> tuple[bool, int, float]:
     """Return a sort key: whether the heading names demand, the number of non-zero rows, and their total."""
     values = np.nan_to_num(column.rows())
-    return column.says("core"), int(np.count_nonzero(values)), float(values.sum())
+    return column.has_topic("core"), int(np.count_nonzero(values)), float(values.sum())

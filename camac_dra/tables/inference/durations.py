@@ -41,14 +41,14 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
     lengths = [
         one for one in columns if roles.unused.get(one.name) == DURATION.why and one.filled >= _MIN_FILLED
     ]
-    waits = [one for one in lengths if one.says("waiting")]
+    waits = [one for one in lengths if one.has_topic("waiting")]
     lengths = [
         one
         for one in lengths
-        if not any(map(one.says, ("limit", "asked", "held", "start", "end", "waiting")))
+        if not any(map(one.has_topic, ("limit", "asked", "held", "start", "end", "waiting")))
         and not (len(when.names) > 1 and _is_time_of_day(one))
     ]
-    run = [column for column in lengths if column.says("run")]
+    run = [column for column in lengths if column.has_topic("run")]
     if when.durations is not None:
         clocks = when.end[:1] == when.names[:1]  # two times of day do not say how many days lie between them
         queued = when.began == when.names and is_submission(when.names[0])  # the end includes the wait
@@ -57,7 +57,7 @@ def infer_durations(roles: Roles, columns: Sequence[Column]) -> tuple[np.ndarray
             ran = when.durations - np.nan_to_num(_in_seconds(waits[0], when.unit)) / when.unit
             return np.where(ran < 0.0, np.nan, ran), [f"{when.end[0]} - {when.names[0]} - {waits[0].name}"]
     elif roles.readings:
-        lengths = [one for one in run if not one.says("statistic")]  # not the average length of stay
+        lengths = [one for one in run if not one.has_topic("statistic")]  # not the average length of stay
     if lengths:
         column = [*run, *lengths][0]
         in_days = when.dates and not np.nansum(when.times % DAY)
@@ -96,10 +96,10 @@ def are_held(roles: Roles) -> bool:
 
 def _is_held(column: Column) -> bool:
     """Return whether a column's heading, or its few distinct sizes, suggest a held resource such as CPUs."""
-    used_up = any(map(column.says, ("consumed", "money", "unit of time")))
-    if used_up or column.says("value") > column.says("held"):
+    used_up = any(map(column.has_topic, ("consumed", "money", "unit of time")))
+    if used_up or column.has_topic("value") > column.has_topic("held"):
         return column.distinct == 1 and column.values[0] == 1
-    return column.says("held") or column.distinct <= max(_FEW_SIZES, _FEW_SIZES_SHARE * len(column.codes))
+    return column.has_topic("held") or column.distinct <= max(_FEW_SIZES, _FEW_SIZES_SHARE * len(column.codes))
 
 
 def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
@@ -112,11 +112,11 @@ def _in_seconds(column: Column, default_unit: float) -> np.ndarray:
 
 def _names_time_limit(column: Column) -> bool:
     """Return whether a heading is like Timelimit, requested_time or walltime."""
-    if column.kind not in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH) or column.says("held"):
+    if column.kind not in (Kind.NUMBER, Kind.CLOCK, Kind.LENGTH) or column.has_topic("held"):
         return False
     name = column.name.casefold()
-    timed = any(map(column.says, ("length", "run", "unit of time"))) or name == _RAW_LIMIT
-    return timed and (column.says("asked") or any(word in name for word in ("limit", "wall")))
+    timed = any(map(column.has_topic, ("length", "run", "unit of time"))) or name == _RAW_LIMIT
+    return timed and (column.has_topic("asked") or any(word in name for word in ("limit", "wall")))
 
 
 def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]] | None:
@@ -132,6 +132,6 @@ def _from_cpu_time(columns: Sequence[Column]) -> tuple[np.ndarray, Sequence[str]
 
 def _is_time_of_day(column: Column) -> bool:
     """Return whether cells such as 09:30 are times of day rather than durations, which are mostly short."""
-    if column.kind is not Kind.CLOCK or column.says("run"):
+    if column.kind is not Kind.CLOCK or column.has_topic("run"):
         return False
     return bool(np.nanmedian(column.values) > DAY / 5 and np.nanmax(column.values) <= DAY)

@@ -150,7 +150,7 @@ class Sample:
     @cached_property
     def has_durations(self) -> bool:
         """Whether rows have an end, or some column may hold their duration."""
-        lengths = (one.kind in (Kind.CLOCK, Kind.LENGTH) or one.says("length") for one in self.columns)
+        lengths = (one.kind in (Kind.CLOCK, Kind.LENGTH) or one.has_topic("length") for one in self.columns)
         return self.durations is not None or any(lengths)
 
     @cached_property

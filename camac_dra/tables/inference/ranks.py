@@ -66,7 +66,7 @@ def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: b
         return Rank(0.1, "a counter")
     if rank == WORKED and unit_of_time(column.name) == HOUR and not (sample.times % DAY).any():
         return Rank(VALUE.points - DOUBT_PENALTY, rank.why)  # a timesheet
-    held = rank == QUANTITY and column.says("held") and "per" not in words(column.name)
+    held = rank == QUANTITY and column.has_topic("held") and "per" not in words(column.name)
     if held and (sample.has_durations or not readings):
         return HELD if sample.has_durations and not readings else rank  # jobs may all be of one size
     if rank.points < UNKNOWN.points or (readings and len(sample.columns) > MAX_COMPARED):
@@ -78,27 +78,27 @@ def rank_of(column: Column, sample: Sample, agent: Column | None, *, readings: b
 
 def by_heading(column: Column) -> Rank:
     """Return the rank that the heading of a column suggests; the first topic that fits decides."""
-    says = column.says
+    has_topic = column.has_topic
     own = {*words(column.name)}
-    quantity = says("quantity") or is_count(column.name)
+    quantity = has_topic("quantity") or is_count(column.name)
     if is_code(column.name) and own & {"id", "no", "code"}:  # a payment ID is not an amount of money
         return CODE
-    if says("money") and not own & {"per", "unit"} and ("total" in own or not says("context")):
+    if has_topic("money") and not own & {"per", "unit"} and ("total" in own or not has_topic("context")):
         return MONEY
-    if says("context") or says("money") or (says("share") and not quantity):
+    if has_topic("context") or has_topic("money") or (has_topic("share") and not quantity):
         return CONTEXT
     if is_code(column.name):
         return CODE
-    if says("length"):
+    if has_topic("length"):
         return DURATION
-    if (says("spare") or says("limit")) and not says("taken"):
-        return SPARE if says("spare") else CAPACITY
+    if (has_topic("spare") or has_topic("limit")) and not has_topic("taken"):
+        return SPARE if has_topic("spare") else CAPACITY
     if not quantity and (other := _without_quantity(column)) is not None:
         return other
-    if not (quantity or says("value")):
+    if not (quantity or has_topic("value")):
         return UNKNOWN
-    ratio = "rate" in own or (says("share") and not (says("held") or says("gauge")))
-    return SECONDARY if ratio or says("secondary") or says("limit") else QUANTITY if quantity else VALUE
+    ratio = "rate" in own or (has_topic("share") and not (has_topic("held") or has_topic("gauge")))
+    return SECONDARY if ratio or has_topic("secondary") or has_topic("limit") else QUANTITY if quantity else VALUE
 
 
 def _without_quantity(column: Column) -> Rank | None:
@@ -109,13 +109,13 @@ def _without_quantity(column: Column) -> Rank | None:
         low >= 1900 or high <= 60 or (low <= 1 and column.distinct > 0.9 * high)
     ):
         return CALENDAR
-    if column.says("unit of time"):
+    if column.has_topic("unit of time"):
         return WORKED
-    if column.says("time") and not column.says("value"):
+    if column.has_topic("time") and not column.has_topic("value"):
         return Rank(0.1, "another time")
     return (
         Rank(0.1, "a status or attribute")
-        if column.says("about") and column.distinct <= _MAX_STATES
+        if column.has_topic("about") and column.distinct <= _MAX_STATES
         else None
     )
 
@@ -132,8 +132,8 @@ def _ruled_out(column: Column, sample: Sample, agent: Column | None, *, readings
         return Rank(0.0, "mostly empty")
     if column.unit is not None:
         return None
-    named = column.says("quantity") or column.says("value")
-    serial = column.distinct == 1 and column.values[0] > 1e6 and not (named or column.says("length"))
+    named = column.has_topic("quantity") or column.has_topic("value")
+    serial = column.distinct == 1 and column.values[0] > 1e6 and not (named or column.has_topic("length"))
     if column.padded or serial or np.nanmin(values) > MAX_AMOUNT:
         return Rank(0.0, "a code")
     if not (named or alone) and sample.is_part_of_date(column):
@@ -182,7 +182,7 @@ def _doubt(column: Column, sample: Sample, agent: Column | None, *, readings: bo
     values = column.rows()
     if column.distinct == 1:
         return "the same everywhere"
-    if agent is not None and determines(agent, column) and (column.unit is None or column.says("total")):
+    if agent is not None and determines(agent, column) and (column.unit is None or column.has_topic("total")):
         return "a code" if column.whole and not named else "the same in all rows of one agent"
     if agent is not None and is_determined_by(column.codes, sample.instants):
         return "the same for all agents at each time"

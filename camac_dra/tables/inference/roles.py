@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 import pyarrow as pa
 
-from camac_dra.tables.cells.headings import is_about, says
+from camac_dra.tables.cells.headings import is_about, has_topic
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.inference.agent_columns import AgentColumns
@@ -112,11 +112,11 @@ def infer_roles(table: Table, overrides: RoleOverrides) -> Roles:
         and not candidates.lists_resources(roles.resource)
     ):
         _drop_resource(roles)  # the kind of an event is not a resource
-    gauges = bool(names) and all(says(name, "gauge") and not says(name, "held") for name in names)
+    gauges = bool(names) and all(has_topic(name, "gauge") and not has_topic(name, "held") for name in names)
     unsure = abs(confidence - 0.5) < _UNSURE_MARGIN or (
         gauges and not roles.readings and not sample.has_durations
     )
-    if unsure and not overrides.how and not all(says(name, "consumed") for name in names):
+    if unsure and not overrides.how and not all(has_topic(name, "consumed") for name in names):
         ways = [f"{how}:{','.join(names)}" for how in ("mean", "sum")]
         roles.close.setdefault("amount", (ways[not roles.readings], ways[roles.readings]))
     return _apply_to_table(roles, table, overrides, names, amounts)
@@ -142,7 +142,7 @@ def _apply_to_table(
         _take_from_capacity(roles, table, required=overrides.how == FREE)
     elif not overrides.amounts and roles.readings and by_heading(first) == UNKNOWN:
         limit = _capacity_of(roles, table)
-        if limit is not None and limit.says("limit"):  # nothing says whether units are in use or free
+        if limit is not None and limit.has_topic("limit"):  # nothing says whether units are in use or free
             roles.close.setdefault("amount", (first.name, f"{FREE}:{first.name}"))
     if not overrides.amounts:
         _take_metered(roles)
@@ -244,7 +244,7 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     # A later time that is not labelled as an end may be the time at which a reading was fetched.
     if durations_vary(sample.durations):
         when = roles.when
-        ends = roles.ends or not when.end or when.says("start") or any(says(one, "end") for one in when.end)
+        ends = roles.ends or not when.end or when.has_topic("start") or any(has_topic(one, "end") for one in when.end)
         return float(
             not ends
             and bool(numbers)
@@ -256,7 +256,7 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     if ids or not numbers or pairs(sample.instants, series) < 0.8 * len(series):
         return 0.0
     ran = any(
-        one.says("run") and one.kind is not Kind.NAME and not rises(one.rows()) for one in sample.columns
+        one.has_topic("run") and one.kind is not Kind.NAME and not rises(one.rows()) for one in sample.columns
     )
     gaps = gaps_within(sample.times, series)
     enough = len(gaps) > len(series) / 4  # a few gaps may be even by chance
@@ -275,7 +275,7 @@ def _levels_confidence(
         return 0.0
     best = [one for one, rank in ranks.items() if rank.points == top]
     bounded = any(rank == CAPACITY and one.distinct <= pairs(series) for one, rank in ranks.items())
-    if bounded or all(one.says("gauge") for one in best):
+    if bounded or all(one.has_topic("gauge") for one in best):
         return 1.0
     slow = {
         one: sample.persistence(one.rows(), series)
@@ -287,7 +287,7 @@ def _levels_confidence(
 
 def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sample: Sample) -> list[str]:
     """Return the names of the columns of amounts, or none if rows are counted; note a close call."""
-    columns = overrides.amounts or [one.name for one in amounts.several()[0] if one.says("held")]
+    columns = overrides.amounts or [one.name for one in amounts.several()[0] if one.has_topic("held")]
     if overrides.resource is None and len(columns) > 1:
         _drop_resource(roles)  # columns such as CPUs and memory are the resources
     if overrides.amounts:
@@ -302,8 +302,8 @@ def _choose_amounts(roles: Roles, amounts: Amounts, overrides: RoleOverrides, sa
     if (
         durations_vary(sample.durations)
         and len(best) == 1
-        and best[0].says("held")
-        and best[0].says("statistic")
+        and best[0].has_topic("held")
+        and best[0].has_topic("statistic")
     ):
         roles.close["amount"] = ROWS, names[0]  # measured afterwards, so not what a job asked for
         return []
@@ -333,7 +333,7 @@ def _implicit_amounts(
     Raises:
         TraceError: a column that is named like an amount is often negative.
     """
-    negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.says("quantity")]
+    negative = [one for one, rank in amounts.ranks.items() if rank == NEGATIVE and one.has_topic("quantity")]
     if negative and not overrides.amounts:
         raise TraceError(
             f"{table.name}: must have amounts that are rarely negative, got many below 0 in "
@@ -367,7 +367,7 @@ def _capacity_of(roles: Roles, table: Table) -> Column | None:
     """Return the column that is named like a capacity and covers the only column of amounts, if any."""
     free = roles.amounts[0]
     limits = [
-        one for one in table.columns if one.kind is Kind.NUMBER and (one.says("limit") or one.says("total"))
+        one for one in table.columns if one.kind is Kind.NUMBER and (one.has_topic("limit") or one.has_topic("total"))
     ]
     for limit in limits if len(roles.amounts) == 1 else ():
         if limit is not free and (limit.rows() >= free.rows()).mean() > 0.9:
@@ -394,7 +394,7 @@ def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
 def _take_metered(roles: Roles) -> None:
     """Turn a meter's readings at the start and end of each row, as in OCPP, into consumption."""
     first, last = (
-        [one for one in roles.amounts if one.says("counter") and one.says(at)] for at in ("start", "end")
+        [one for one in roles.amounts if one.has_topic("counter") and one.has_topic(at)] for at in ("start", "end")
     )
     if len(roles.amounts) == 2 and first and last and (last[0].rows() > first[0].rows()).mean() > 0.5:
         _take_difference(roles, last[0], first[0])

@@ -54,7 +54,7 @@ class Form(Enum):
 LASTING = (Form.JOBS, Form.SPREAD)  # forms whose rows have a duration
 
 
-def spoken(seconds: float | None) -> str:
+def format_step(seconds: float | None) -> str:
     """Format a step length in words, such as "hour" or "15 minutes"."""
     if seconds is None:
         return "step"

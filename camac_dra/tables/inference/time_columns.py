@@ -21,7 +21,7 @@ from functools import partial, reduce
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, says, unit_of_time
+from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, has_topic, unit_of_time
 from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, pairs, rises, usual_gap
@@ -61,9 +61,9 @@ class TimeCandidate:
     rival: str = ""  # a different time that fits nearly as well, as a value for --time
     utc_offset: float = 0.0  # seconds by which dates are ahead of UTC, unless they are local
 
-    def says(self, topic: str) -> bool:
+    def has_topic(self, topic: str) -> bool:
         """Return whether any of the headings contains a word from a vocabulary topic."""
-        return any(says(name, topic) for name in self.names)
+        return any(has_topic(name, topic) for name in self.names)
 
 
 def find_time(
@@ -84,7 +84,7 @@ def find_time(
             min(1.0, (different - 1) / 20) + np.isfinite(candidate.times).mean() + 0.02 * np.log(different)
         )
         candidate.points += (
-            0.2 * candidate.says("start") - 0.3 * candidate.says("end") - 0.6 * candidate.says("aside")
+            0.2 * candidate.has_topic("start") - 0.3 * candidate.has_topic("end") - 0.6 * candidate.has_topic("aside")
         )
     candidates = sorted(
         candidates, key=lambda candidate: (candidate.names[0] not in selection, -candidate.points)
@@ -116,7 +116,7 @@ def find_time(
         if points[candidate] > points[best] - _CLOSE_MARGIN and _differs(candidate, best)
     ]
     # A later stage of the same row, such as the start after the submission, is not a rival.
-    rivals = [candidate for candidate in rivals if not (candidate in later[best] and best.says("start"))]
+    rivals = [candidate for candidate in rivals if not (candidate in later[best] and best.has_topic("start"))]
     best.rival = ",".join(rivals[0].names) if rivals and not selection else ""
     return _with_end(best, later[best], selection)
 
@@ -167,13 +167,13 @@ def _time_in_column(column: Column, *, selected: bool, plain: bool) -> TimeCandi
     if column.kind is not Kind.NUMBER or column.distinct < 2:
         return None
     named = is_calendar(column.name) or any(
-        map(column.says, ("time", "hour", "start", "end", "unit of time"))
+        map(column.has_topic, ("time", "hour", "start", "end", "unit of time"))
     )
-    named &= not any(map(column.says, ("run", "quantity", "money")))
+    named &= not any(map(column.has_topic, ("run", "quantity", "money")))
     rows = column.rows()
     ordered = bool((np.diff(rows[np.isfinite(rows)]) >= 0).all())
     dated = None if plain else number_as_date(column)
-    if dated and (selected or named or ordered or not column.says("quantity")):
+    if dated and (selected or named or ordered or not column.has_topic("quantity")):
         return replace(dated, points=dated.points + 0.5 * named + 0.5 * ordered - 2 * is_code(column.name))
     if selected or (np.nanmin(rows) >= 0 and (named or rises(rows)) and not is_code(column.name)):
         points = 0.9 * named + 0.5 * ordered - 1.0
@@ -195,7 +195,7 @@ def number_as_date(column: Column) -> TimeCandidate | None:
         if _FIRST <= low * unit <= high * unit <= _LAST:
             times = column.rows(np.where(values == 0, np.nan, np.round(values * unit, 3)))
             return TimeCandidate([column.name], times, 1.5, local=False, note=f"{name} since 1970")
-    if _FIRST_DAY <= low <= high <= _LAST_DAY and (column.says("time") or rises(column.rows())):
+    if _FIRST_DAY <= low <= high <= _LAST_DAY and (column.has_topic("time") or rises(column.rows())):
         times = column.rows(np.round((values - _DAY_OF_1970) * DAY, 1))
         return TimeCandidate([column.name], times, 1.0, note="spreadsheet serial dates")
     return None
@@ -232,7 +232,7 @@ def _dates_from_parts(columns: Sequence[Column]) -> list[TimeCandidate]:
 def _part_of_date(column: Column, part: str) -> np.ndarray | None:
     """Return a column's numbers (J,) if its heading or range identifies it as the given part of a date."""
     first, last = _PARTS[part]
-    named = column.says(part)
+    named = column.has_topic(part)
     if column.kind is Kind.NAME and part == "month" and column.distinct <= 2 * last:
         months = np.array([month_of(text) or np.nan for text in column.names()])
         if np.isnan(months).sum() > 1:  # one may be a total; more are months of another language
@@ -250,8 +250,8 @@ def _part_of_date(column: Column, part: str) -> np.ndarray | None:
     if np.isfinite(numbers).mean() < _MIN_FILLED or not first <= known[0] <= known[-1] <= last:
         return None
     complete = len(known) == (np.ptp(known) if part == "year" else last - first) + 1
-    plain = part in ("year", "month", "day") and not (column.says("quantity") or is_code(column.name))
-    return numbers if named or (complete and plain and not column.says("who")) else None
+    plain = part in ("year", "month", "day") and not (column.has_topic("quantity") or is_code(column.name))
+    return numbers if named or (complete and plain and not column.has_topic("who")) else None
 
 
 def _with_clocks(
@@ -262,10 +262,10 @@ def _with_clocks(
 
     def distance(column: Column, one: TimeCandidate) -> tuple[bool, float]:
         apart = place[column.name] - place.get(one.names[-1], 0) - 0.25  # a time follows its date
-        return one.says("end") != column.says("end"), abs(apart)
+        return one.has_topic("end") != column.has_topic("end"), abs(apart)
 
     minutes = [
-        one for one in columns if one.whole and is_about(one.name, "minute") and not one.says("length")
+        one for one in columns if one.whole and is_about(one.name, "minute") and not one.has_topic("length")
     ]
     for column in (one for one in columns if one.name not in day.names):
         selected = column.name in selection and day.names[0] in selection
@@ -289,7 +289,7 @@ def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.nd
     if column.kind not in (Kind.CLOCK, Kind.NUMBER) or column.distinct < 2 or column.filled < _MIN_FILLED:
         return None
     values = column.rows()
-    other = any(map(column.says, ("run", "quantity", "unit of time")))
+    other = any(map(column.has_topic, ("run", "quantity", "unit of time")))
     if np.nanmin(values) < 0 or (other and not selected):
         return None
     if column.whole:
@@ -305,7 +305,7 @@ def _time_of_day(column: Column, day: TimeCandidate, *, selected: bool) -> np.nd
 def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.ndarray | None:
     """Return the seconds since midnight (J,) of hours, of periods of a day, or of numbers such as 1530."""
     values = column.rows()
-    named = selected or column.says("hour")
+    named = selected or column.has_topic("hour")
     high = np.nanquantile(values, 0.995, method="lower")  # some days have 25 hours
     if high > _PERIODS[-1]:
         fits = named and high <= 2400 and np.nanmax(values % 100) < 60
@@ -313,10 +313,10 @@ def _numbered_time(column: Column, day: TimeCandidate, *, selected: bool) -> np.
     periods = next(one for one in _PERIODS if high <= one)
     clock = np.where(values <= periods, values * DAY / periods, np.nan)
     complete = column.distinct >= periods
-    short = column.says("length") and np.nanmedian(values) < 6
+    short = column.has_topic("length") and np.nanmedian(values) < 6
     if selected or (named and (complete or (periods == 24 and not short))):
         return clock
-    unnamed = complete and not is_code(column.name) and not column.says("who")
+    unnamed = complete and not is_code(column.name) and not column.has_topic("who")
     return clock if (named or unnamed) and _is_even(day.times, clock) else None
 
 
@@ -347,21 +347,21 @@ def _is_month_of(one: TimeCandidate, other: TimeCandidate) -> bool:
 
 def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
     """Whether a time is a later stage of the same row, rather than unrelated or in another time zone."""
-    named = other.says("end") or other.says("start")
+    named = other.has_topic("end") or other.has_topic("start")
     if other is one or (other.dates, other.note) != (one.dates, one.note) or not (one.dates or named):
         return False
     gaps = _gaps(other, one)
     gaps = gaps[np.isfinite(gaps)]
     span = np.nanmax(other.times) - np.nanmin(other.times)
     # With one date for both, a time just before the other would seem to come almost a day after it.
-    wrapped = len(one.names) > 1 and other.names[0] == one.names[0] and not other.says("end")
+    wrapped = len(one.names) > 1 and other.names[0] == one.names[0] and not other.has_topic("end")
     if (
         not gaps.any()
         or (gaps > DAY - HOUR if wrapped else gaps < 0).mean() > _MAX_WRONG_SHARE
         or not 0 <= np.nanmedian(other.times - one.times) <= span / 2
     ):
         return False
-    if not (one.dates or other.says("end")) and np.median(gaps) > np.nanmax(one.times) - np.nanmin(one.times):
+    if not (one.dates or other.has_topic("end")) and np.median(gaps) > np.nanmax(one.times) - np.nanmin(one.times):
         return False  # any small numbers come before a start
     own_date = np.nansum(other.times % DAY) and not np.nansum(one.times % DAY) and gaps.max() <= DAY
     # Two time zones differ by one amount in summer and one in winter.
@@ -370,7 +370,7 @@ def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
         and not (gaps % _ZONE_GRANULARITY).any()
         and gaps.max() <= _MAX_ZONE_DIFFERENCE
     )
-    return not own_date and (not zones or other.says("end"))
+    return not own_date and (not zones or other.has_topic("end"))
 
 
 def _mostly_before(one: TimeCandidate, other: TimeCandidate) -> bool:
@@ -383,12 +383,12 @@ def _with_end(
 ) -> TimeCandidate:
     """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
     ends = [one for one in later if one.names[-1] in selection] or [
-        one for one in later if not one.says("aside") and (one.says("end") or not start.says("purchase"))
+        one for one in later if not one.has_topic("aside") and (one.has_topic("end") or not start.has_topic("purchase"))
     ]
     if not ends:
         return start
-    end = max(ends, key=lambda one: (one.says("end"), np.nanmedian(_gaps(one, start))))
-    starts = [one for one in later if one is not end and (one.says("start") or one.says("launch"))]
+    end = max(ends, key=lambda one: (one.has_topic("end"), np.nanmedian(_gaps(one, start))))
+    starts = [one for one in later if one is not end and (one.has_topic("start") or one.has_topic("launch"))]
     ran = next((one for one in starts if _is_later(end, one)), start)
     end = reduce(_merge_ends, (one for one in ends if one is not ran), end)
     durations = np.where(np.isnan(ran.times), 0.0, _gaps(end, ran))  # a job that never started holds nothing
@@ -402,7 +402,7 @@ def _merge_ends(end: TimeCandidate, other: TimeCandidate) -> TimeCandidate:
     """Return an end with gaps filled from another: finished and failed jobs may have a column each."""
     own = np.isfinite(end.times)
     others = np.isfinite(other.times)
-    either = other.says("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())
+    either = other.has_topic("end") or (own & others).sum() <= _MAX_WRONG_SHARE * min(own.sum(), others.sum())
     if not (either and (own & ~others).any() and (others & ~own).any()):
         return end
     names = list(dict.fromkeys([*end.names, *other.names]))

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
 
-from camac_dra.tables.cells.headings import rate, says, unit_time, words
+from camac_dra.tables.cells.headings import rate, has_topic, unit_time, words
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.columns import Column
 from camac_dra.tables.inference.roles import Roles
@@ -135,17 +135,17 @@ def _by_heading(name: str, heading: str) -> Unit:
 
 def _by_quantity(name: str, heading: str) -> Unit:
     """Return the unit of a heading without a period."""
-    if says(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
+    if has_topic(re.sub(r"(?i)bill(ed|ing|able)", "", heading), "money"):  # billed kWh are not money
         return Unit(name, Measure.MONEY)
     if energy := _kilowatt_hours(heading):
         return Unit(name, Measure.USED_UP, POWER, energy * HOUR)
     if (held := unit_time(heading)) is not None:
         return Unit(name, Measure.USED_UP, *held)
-    if says(heading, "held") or says(heading, "gauge"):
+    if has_topic(heading, "held") or has_topic(heading, "gauge"):
         return Unit(name, Measure.HELD)
-    if says(heading, "money"):
+    if has_topic(heading, "money"):
         return Unit(name, Measure.MONEY)
-    used_up = says(heading, "consumed") or not _USED_UP.isdisjoint(words(heading))
+    used_up = has_topic(heading, "consumed") or not _USED_UP.isdisjoint(words(heading))
     return Unit(name, Measure.USED_UP if used_up else Measure.UNKNOWN)
 
 

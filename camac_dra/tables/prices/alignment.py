@@ -10,10 +10,10 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.demand import Demand
-from camac_dra.tables.inference.steps import spoken
+from camac_dra.tables.inference.steps import format_step
 from camac_dra.tables.prices.reading import PriceSeries, PriceTable
 from camac_dra.tables.prices.tariffs import WEEK, WEEKDAYS
 from camac_dra.tables.prices.time_zones import dates_of, offset_name, seconds_of, wall_clock
@@ -72,8 +72,8 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
     for series in table.series:
         values, summary = _align(table, series, steps, demand, notes)
         by_resource |= dict.fromkeys(series.resources, values)
-        owner = f" of {few(series.resources)}" * (len(demand.resources) > 1)
-        time_columns = few(map(repr, table.time_columns), " and ")
+        owner = f" of {abridge(series.resources)}" * (len(demand.resources) > 1)
+        time_columns = abridge(map(repr, table.time_columns), " and ")
         lines.append(f"{'price':10}{series.name!r}{owner} by {time_columns}: {summary}")
     if not any(values.any() for values in by_resource.values()):
         raise TraceError(
@@ -81,7 +81,7 @@ def align_prices(table: PriceTable, demand: Demand, zone: str | None = None) -> 
             "prices. Choose another column with --price_column"
         )
     if free := [name for name in demand.resources if name not in by_resource]:
-        notes.append(f"These resources have no price, and cost nothing: {few(free)}.")
+        notes.append(f"These resources have no price, and cost nothing: {abridge(free)}.")
     if not any(np.ptp(values) for values in by_resource.values()):
         notes.append("The price is the same in every step, so waiting saves nothing.")
     lines += [f"{'':10}{note}" for note in dict.fromkeys(notes)]
@@ -95,7 +95,7 @@ def _steps_of(demand: Demand, table: PriceTable, notes: list[str]) -> _Steps:
         if numbered:
             raise TraceError(
                 f"{table.name}: must have dates, or the hours of one day or week, since the demand has "
-                f"dates; got plain numbers in {few(map(repr, table.time_columns))}, "
+                f"dates; got plain numbers in {abridge(map(repr, table.time_columns))}, "
                 f"{_period(table, table.series[0])}"
             )
         return _Steps(seconds_of(pd.DatetimeIndex(demand.times)), demand.step_seconds)
@@ -189,9 +189,9 @@ def _align(
     usual = float(np.median(durations))
     how = "held until the next"
     if usual < steps.length:
-        how = f"averaged over each {spoken(demand.step_seconds)}"
+        how = f"averaged over each {format_step(demand.step_seconds)}"
     timed = table.dated or cycle is not None
-    every = f", one every {spoken(usual)}" * bool(timed and np.mean(durations == usual) > 0.9)
+    every = f", one every {format_step(usual)}" * bool(timed and np.mean(durations == usual) > 0.9)
     extent = f"{values.min():.4g} to {values.max():.4g}, {values.mean():.4g} on average"
     return values, f"{period}{every}, {how}; {extent}"
 

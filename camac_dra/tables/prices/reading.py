@@ -15,7 +15,7 @@ import numpy as np
 import pandas as pd
 
 from camac_dra.tables.cells.headings import is_calendar, is_code, words
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY, HOUR
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.time_columns import find_time
@@ -123,7 +123,7 @@ def _read(cells: Cells, options: PriceOptions, resources: Sequence[str]) -> Pric
         table.leave_out(own & np.isnan(column.rows()), "no price in", column, most=1.0)
         series.append(_series(table, times, column, owners, own))
     if unused := [one.name for one in numbers if all(one.name != used.name for used in series)]:
-        table.notes.append(f"Not used: {few(unused)}. --price_column COLUMN selects another column.")
+        table.notes.append(f"Not used: {abridge(unused)}. --price_column COLUMN selects another column.")
     return PriceTable(
         table.name, series, times.names, times.dated, times.cycle, times.utc_offset, table.notes
     )
@@ -164,7 +164,7 @@ def _find_times(table: Table, columns: list[Column], options: PriceOptions) -> _
     if when is None:
         raise TraceError(
             f"{table.name}: must have a column of dates, hours, times of day or weekdays with at least two "
-            f"different times, got {few(repr(one.name) for one in table.columns)}. "
+            f"different times, got {abridge(repr(one.name) for one in table.columns)}. "
             "Pass --price_time COLUMN, or write times of day on the 24-hour clock, as in 07:00-22:00"
         )
     rows = np.flatnonzero(np.isfinite(when.times))
@@ -188,13 +188,13 @@ def _best(table: Table, numbers: Sequence[Column]) -> Column:
     ]
     candidates = candidates or list(numbers)
     if not candidates:
-        got = few(f"{one.name!r} ({one.kind.value})" for one in table.columns)
+        got = abridge(f"{one.name!r} ({one.kind.value})" for one in table.columns)
         raise TraceError(f"{table.name}: must have a column of numbers with the price, got {got}")
     highest = max(map(_price_rank, candidates))
     best = [one for one in candidates if _price_rank(one) == highest]
     if len(best) > 1:
         raise TraceError(
-            f"{table.name}: the price may be {few((repr(one.name) for one in best), ' or ')}: "
+            f"{table.name}: the price may be {abridge((repr(one.name) for one in best), ' or ')}: "
             "choose one with --price_column COLUMN"
         )
     return best[0]
@@ -235,7 +235,7 @@ def _series(
     values = column.rows()[times.rows[order]]
     known = np.isfinite(values)
     if not known.any():
-        raise TraceError(f"{table.name}: must have a price of {few(resources)} in {column.name!r}, got none")
+        raise TraceError(f"{table.name}: must have a price of {abridge(resources)} in {column.name!r}, got none")
     _check_repeats(table, times, order[known], values[known])
     different, place = np.unique(starts, return_inverse=True)
     durations = _durations(different, times.cycle, dated=times.dated)[place]
@@ -257,7 +257,7 @@ def _check_repeats(table: Table, times: _Times, order: np.ndarray, values: np.nd
     )
     if not times.dated or len(conflicts) > max(1.0, _MAX_REPEATED_SHARE * len(values)):
         raise TraceError(
-            f"{table.name}: must have one price for each time in {few(map(repr, times.names), ' and ')}, "
+            f"{table.name}: must have one price for each time in {abridge(map(repr, times.names), ' and ')}, "
             f"got {example}: keep the rows of one region, season or product"
         )
     table.notes.append(f"Prices with the same time are averaged: {len(conflicts):,}, such as {example}.")

@@ -88,13 +88,13 @@ def find_cycle(table: Table, columns: Sequence[Column]) -> Cycle | None:
         clocks = [(day_column, day_column.rows(_seconds(texts)))] if any(texts) else []
     if day_column is None and not clocks:
         return _numbered_week(columns)
-    clocks.sort(key=lambda pair: (pair[0].says("end"), pair[0].kind is not Kind.CLOCK))
+    clocks.sort(key=lambda pair: (pair[0].has_topic("end"), pair[0].kind is not Kind.CLOCK))
     starts = clocks[0][1] if clocks else np.zeros(len(table.lines))
     names = [one.name for one in (day_column, clocks[0][0] if clocks else None) if one is not None]
     durations = None
     if clocks:
         ends = _ends(clocks[0][0])
-        if len(clocks) > 1 and clocks[1][0].says("end"):
+        if len(clocks) > 1 and clocks[1][0].has_topic("end"):
             ends = clocks[1][1]
             names.append(clocks[1][0].name)
         if np.isfinite(ends).any():
@@ -163,7 +163,7 @@ def _clock(column: Column) -> np.ndarray | None:
     """Return the seconds since midnight (J,) in a column of times of day or of hours; None for others."""
     if column.kind is Kind.CLOCK:
         return column.rows() if np.nanmax(column.values) <= DAY else None
-    named = any(map(column.says, ("hour", "start", "end")))
+    named = any(map(column.has_topic, ("hour", "start", "end")))
     if column.kind is Kind.NAME and named and column.distinct <= 24:  # 7-22
         seconds = _seconds([re.split(_UNTIL, text)[0] for text in column.names()])
         return column.rows(seconds) if np.isfinite(seconds).all() else None
@@ -173,7 +173,7 @@ def _clock(column: Column) -> np.ndarray | None:
     last = np.nanmax(column.values)
     complete = first <= 1 and last - first + 1 == column.distinct and column.distinct in _SLOTS
     in_hours = bool({"hour", "hours"} & {*words(column.name)})
-    if complete and (column.distinct == 24 or (named and not in_hours)) and not column.says("day"):
+    if complete and (column.distinct == 24 or (named and not in_hours)) and not column.has_topic("day"):
         return column.rows() * _SLOTS[column.distinct]
     return column.rows() * HOUR if named and last <= 24 else None
 
@@ -194,7 +194,7 @@ def _numbered_week(columns: Sequence[Column]) -> Cycle | None:
     """Return a weekly cycle if some column numbers the 168 hours of a week, or else None."""
     for column in columns:
         counts = column.whole and column.distinct == 168 and np.ptp(column.values) == 167
-        if counts and column.values.min() <= 1 and (column.says("hour") or column.says("week")):
+        if counts and column.values.min() <= 1 and (column.has_topic("hour") or column.has_topic("week")):
             starts = (column.rows() - column.values.min()) * HOUR
             rows = np.flatnonzero(np.isfinite(starts))
             note = f"The 168 hours in {column.name!r} are assumed to begin on Monday at 00:00."

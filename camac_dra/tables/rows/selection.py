@@ -11,7 +11,7 @@ from dataclasses import dataclass, replace
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.texts import few
+from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.cells.timestamps import DAY
 from camac_dra.tables.columns import Column, Kind, are_different_metrics
 from camac_dra.tables.inference.durations import infer_durations, limits_in, time_limit
@@ -118,7 +118,7 @@ def usable_rows(roles: Roles, table: Table) -> Rows:
             f"{table.name}: --amount held: needs an end or a duration, got none. Pass --time START,END"
         )
     # The jobs of an array are identical, but are not duplicates.
-    jobs = not roles.readings and any(one.says("held") for one in roles.amounts)
+    jobs = not roles.readings and any(one.has_topic("held") for one in roles.amounts)
     if when.dates and not jobs and (duplicates := _duplicate_rows(rows)).any():
         table.notes.append(
             f"{duplicates.sum():,} of {len(duplicates):,} rows repeat others: they count once."
@@ -155,7 +155,7 @@ def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
         for own in kinds:  # some resources may be counters and others not
             read = rows.amounts[:, place], rows.times, rows.agent
             sample = (one[own[:SAMPLE_ROWS]] for one in read)
-            if roles.how or is_counter(*sample, likely=column.says("counter")):
+            if roles.how or is_counter(*sample, likely=column.has_topic("counter")):
                 rows.amounts[own, place] = increases(*(one[own] for one in read))
                 name = roles.resource.names()[rows.resource[own[0]]] if roles.resource else column.name
                 counters.setdefault(place, []).append(name)
@@ -173,7 +173,7 @@ def _take_increases(roles: Roles, rows: Rows, notes: list[str]) -> None:
     rows.counted = len(counters) > len(duplicates)
     if names := [repr(name) for place in counters if place not in duplicates for name in counters[place]]:
         notes.append(
-            f"{few(names)} {'counts' if len(names) == 1 else 'count'} up: the increase is the demand."
+            f"{abridge(names)} {'counts' if len(names) == 1 else 'count'} up: the increase is the demand."
         )
 
 
