@@ -62,7 +62,9 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--config", "--scenario", **path_option("FILE", "without it, the default problem"))
     parser.add_argument("--space", **path_option("FILE", "what may change, and how", required=True))
     parser.add_argument("--samples", type=int, default=16, metavar="N", help="draws of it (16)")
-    parser.add_argument("--output", **path_option("DIR", "of the search (runs/search)", default="runs/search"))
+    parser.add_argument(
+        "--output", **path_option("DIR", "of the search (runs/search)", default="runs/search")
+    )
     parser.add_argument("--resume", action="store_true", help="go on with the search in DIR")
     parser.add_argument("--address", help="of a running Ray cluster: HOST:PORT, or auto")
     return parser

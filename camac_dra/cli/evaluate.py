@@ -46,7 +46,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.deployment.runtime.deploy import log_folder
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
-    from camac_dra.training.evaluation.comparison import select_heuristics, evaluate_against_baselines
+    from camac_dra.training.evaluation.comparison import evaluate_against_baselines, select_heuristics
     from camac_dra.training.runs.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
 
@@ -65,7 +65,9 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         policy.action_mode = args.action_mode or policy.action_mode
         if args.record is not None:
             policy = RecordedPolicy(policy)
-    result = evaluate_against_baselines(policy, config, [name for name in names if name != policy.name], args.checkpoint)
+    result = evaluate_against_baselines(
+        policy, config, [name for name in names if name != policy.name], args.checkpoint
+    )
     show(result.table())  # print this first, since writing the files may fail
     caveats = []
     if args.policy is None and folder is not None and has_learned_online(folder):
@@ -79,7 +81,9 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
         from camac_dra.training.evaluation.report import build_comparison_page
 
         path = log_folder(folder, "evaluated") / REPORT
-        page = build_comparison_page(config, policy, result, path.parent.name, again=[current_command()], caveats=caveats)
+        page = build_comparison_page(
+            config, policy, result, path.parent.name, again=[current_command()], caveats=caveats
+        )
         page.write(path)
         print(f"Report:      {path}")
     return 0

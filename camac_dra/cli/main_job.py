@@ -47,7 +47,9 @@ def run_main_job() -> int:
             print(format_learned_line(deployed))
             return deployment_exit_code(deployed)
         display.say("Comparing with frozen agents, baselines and the optimum over the same twelve weeks\n")
-        comparison = experiment.evaluate_against_baselines(names, learning=RecordedGrants(deployed.grants), baselines=baselines())
+        comparison = experiment.evaluate_against_baselines(
+            names, learning=RecordedGrants(deployed.grants), baselines=baselines()
+        )
         show(comparison.table())
         print(format_run_summary(experiment), format_learned_line(deployed), sep="\n")
     return 0

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra import __version__
-from camac_dra.training.runs.stores import is_url, check_no_credentials, working_copy
+from camac_dra.training.runs.stores import check_no_credentials, is_url, working_copy
 from camac_dra.utils.cluster.ray_settings import job_address, lasting
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError

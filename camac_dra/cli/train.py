@@ -76,7 +76,7 @@ def train_and_evaluate(experiment: Experiment, display: Display, resume: str | N
     """Train, compare the policy with the baselines, print the result locations, and return the exit code."""
     if code := run_training(experiment, display, resume):
         return code
-    from camac_dra.training.evaluation.comparison import select_heuristics, describe_baselines
+    from camac_dra.training.evaluation.comparison import describe_baselines, select_heuristics
     from camac_dra.utils.reporting.progress import show
 
     config = experiment.config

@@ -25,8 +25,8 @@ from camac_dra.utils.errors import (
     check_array,
     check_each,
     check_instance,
-    check_one_of,
     check_integer,
+    check_one_of,
 )
 
 STATE_UPDATE = "state_update"

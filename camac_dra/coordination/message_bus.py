@@ -33,9 +33,9 @@ from camac_dra.utils.errors import (
     MessageDeliveryTimeout,
     UnknownAgentError,
     check_instance,
+    check_integer,
     check_rows,
     check_text,
-    check_integer,
 )
 from camac_dra.utils.file_handler import StrPath
 

@@ -51,12 +51,17 @@ class PlantState:
 
         Observations are not checked, because a bad observation affects only its own agent.
         """
-        for name in ("askable", "fair_share", "weights", "capacity"):
+        for name in ("max_request", "fair_share", "weights", "capacity"):
             _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
+
+    @property
+    def askable(self) -> np.ndarray:
+        """An alias of `max_request`, kept for backward compatibility."""
+        return self.max_request
 
     def of(self, agents: np.ndarray) -> PlantState:
         """Return the state of the agents with the given indices (n,), with non-finite observations zeroed."""
-        rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
+        rows = ("observations", "present", "max_request", "fair_share", "weights", "menu", "pending")
         subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
         subset["observations"] = np.nan_to_num(subset["observations"], posinf=0.0, neginf=0.0)
         return replace(self, **subset)

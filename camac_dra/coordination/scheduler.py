@@ -11,11 +11,11 @@ import numpy as np
 from camac_dra.utils.errors import (
     ConfigurationError,
     check_instance,
+    check_integer,
     check_list,
     check_number,
     check_one_of,
     check_text,
-    check_integer,
 )
 
 Order = Literal["simultaneous", "round_robin", "random", "priority"]

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from camac_dra.coordination.message_bus import MessageBus
-from camac_dra.utils.errors import StateSyncError, check_instance, check_text, check_integer
+from camac_dra.utils.errors import StateSyncError, check_instance, check_integer, check_text
 
 TOPIC = "shared state"
 

@@ -15,9 +15,9 @@ from camac_dra.deployment.runtime.deploy import Request
 from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.policy_loading import load_policy_for
-from camac_dra.training.evaluation.comparison import Comparison, select_heuristics, evaluate_against_baselines
+from camac_dra.training.evaluation.baselines import BaselineResults, run_baselines
+from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines, select_heuristics
 from camac_dra.training.evaluation.report import build_comparison_page
-from camac_dra.training.evaluation.rivals import BaselineResults, run_baselines
 from camac_dra.training.online_learning import LearningPolicy
 from camac_dra.training.runs.run_directory import REPORT
 from camac_dra.utils.schema import Config
@@ -67,7 +67,9 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
 
 
 @contextmanager
-def rivals_in_background(config: Config, names: Sequence[str]) -> Iterator[Callable[[], BaselineResults | None]]:
+def rivals_in_background(
+    config: Config, names: Sequence[str]
+) -> Iterator[Callable[[], BaselineResults | None]]:
     """Play the rivals in another process during the block, and yield a function that waits for them.
 
     It returns None if that process failed; the comparison then plays them itself, and reports any error.

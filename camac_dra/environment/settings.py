@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.utils.config.validation import warn_once, settled, shown
+from camac_dra.utils.config.validation import settled, shown, warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
 

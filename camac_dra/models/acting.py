@@ -19,13 +19,13 @@ from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versio
     ReturnScaler,
 )
 from camac_dra.models.team import Team
-from camac_dra.utils.config.validation import warn_once, shown
+from camac_dra.utils.config.validation import shown, warn_once
 from camac_dra.utils.errors import (
     ConfigurationError,
     ModelError,
     check_each,
-    check_one_of,
     check_integer,
+    check_one_of,
     did_you_mean,
 )
 from camac_dra.utils.schema import Config

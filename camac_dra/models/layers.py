@@ -10,7 +10,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.tanh import Tanh
-from camac_dra.utils.errors import ConfigurationError, ModelError, check_one_of, check_integer
+from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer, check_one_of
 
 HIDDEN_GAIN = math.sqrt(2.0)
 POLICY_GAIN = 0.01  # first policies are nearly uniform (Andrychowicz et al. 2021)

@@ -13,7 +13,7 @@ from camac_dra.planning.quota_headings import Match, match_resource
 from camac_dra.planning.quota_sheet import Fields, QuotaSheet, has_numbers
 from camac_dra.planning.quota_totals import QuotaRow, is_named_total
 from camac_dra.tables import Demand, Kind
-from camac_dra.tables.cells.headings import is_calendar, has_topic
+from camac_dra.tables.cells.headings import has_topic, is_calendar
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.utils.errors import TraceError, did_you_mean
 
@@ -129,7 +129,11 @@ def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
             return cells
     for heading, cells in sheet.fields:
         kinds = set(cells) - {""}
-        named = has_topic(heading, "what") or has_topic(heading, "unit") or all(has_topic(kind, "held") for kind in kinds)
+        named = (
+            has_topic(heading, "what")
+            or has_topic(heading, "unit")
+            or all(has_topic(kind, "held") for kind in kinds)
+        )
         matches = {match_resource(kind, demand.resources[0], demand.step_seconds) for kind in kinds}
         if named and Match.OTHER in matches and not has_numbers(cells):
             return cells

@@ -86,7 +86,9 @@ def _conflict(one: set[str], other: set[str]) -> bool:
 
 def _things(words: set[str]) -> set[str]:
     """Return the words that are known to name a resource."""
-    things = {word for word in words if word in _SIZED or has_topic(word, "held") or has_topic(f"{word}s", "held")}
+    things = {
+        word for word in words if word in _SIZED or has_topic(word, "held") or has_topic(f"{word}s", "held")
+    }
     if any(map(_GPU_MODEL.fullmatch, words)):
         things.add("gpu")
     if any(has_topic(word, "money") for word in words):

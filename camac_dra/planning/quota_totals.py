@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from camac_dra.tables.cells.headings import is_total_label, has_topic
+from camac_dra.tables.cells.headings import has_topic, is_total_label
 from camac_dra.utils.errors import TraceError
 
 # Beyond the table reader's vocabulary. A total under any other name is found by its value.

@@ -21,7 +21,7 @@ import numpy as np
 import pandas as pd
 import pyarrow as pa
 
-from camac_dra.tables.cells.headings import is_total_label, has_topic, split_headings
+from camac_dra.tables.cells.headings import has_topic, is_total_label, split_headings
 from camac_dra.tables.cells.texts import abridge
 from camac_dra.tables.columns import Column, Kind, are_different_metrics, joined
 from camac_dra.tables.demand import Demand
@@ -185,7 +185,9 @@ def _renumbered(
 
 def _offer_held_rows(roles: Roles, table: Table, end: Sequence[str]) -> None:
     """Record a close call if each row holds one unit: without an explicit end, the rows may be events."""
-    unnamed = end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
+    unnamed = (
+        end and end == roles.when.end and not (roles.ends or any(has_topic(name, "end") for name in end))
+    )
     if unnamed and all(one.name != roles.amounts[0].name for one in table.columns):
         roles.close["amount"] = f"held:{ROWS}", ROWS
     elif roles.close.get("amount", ("",))[0] == ROWS:

@@ -72,7 +72,9 @@ def check_training_setup(config: Config, team: Team | None = None, *, gpu_elsewh
     for variant in [config, *([held_out] if held_out != config else [])]:
         env = vector_factory(variant)(1, config.training.seed)
         teams.append(Team.of(env, config.training.policies))
-        learner_class_for(config)(config, team or teams[-1])  # raises if the learner does not support the problem
+        learner_class_for(config)(
+            config, team or teams[-1]
+        )  # raises if the learner does not support the problem
         if variant.environment.factory is not None:
             env.reset(config.training.seed)  # only third-party environments can fail here
         env.close()

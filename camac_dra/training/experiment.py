@@ -21,11 +21,17 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.policy_loading import Trust, changed, load_policy, saved_config
 from camac_dra.models.team import Team
+from camac_dra.training.algorithm import TrainingAlgorithm, count_extra_processes, make_algorithm
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.comparison import Comparison, best_rule, evaluate_against_baselines, selection_seed
+from camac_dra.training.evaluation.baselines import BaselineResults
+from camac_dra.training.evaluation.comparison import (
+    Comparison,
+    best_rule,
+    evaluate_against_baselines,
+    selection_seed,
+)
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.rivals import BaselineResults
 from camac_dra.training.runs.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
@@ -33,10 +39,9 @@ from camac_dra.training.runs.run_directory import (
     LOCK,
     REPORT,
     RunDirectory,
-    has_only_startup_files,
     find_run_directory,
+    has_only_startup_files,
 )
-from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm, count_extra_processes
 from camac_dra.training.training_loop import Status, TrainingLoop, seed_global_generators
 from camac_dra.utils import shell
 from camac_dra.utils.cluster.ray_session import ray_session
@@ -83,7 +88,9 @@ class Experiment:
         self.run = run
         training = config.training
         with ExitStack() as stack:
-            stack.enter_context(ray_session(count_extra_processes(config), options.address, data_files(config)))
+            stack.enter_context(
+                ray_session(count_extra_processes(config), options.address, data_files(config))
+            )
             if options.address is not None:
                 from camac_dra.training.remote_algorithm import RemoteAlgorithm
                 from camac_dra.utils.cluster.nodes import room_to_train  # these two load Ray
@@ -217,7 +224,9 @@ class Experiment:
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
-        comparison = evaluate_against_baselines(policy, self.config, heuristics, self.run.path, learning=learning, baselines=baselines)
+        comparison = evaluate_against_baselines(
+            policy, self.config, heuristics, self.run.path, learning=learning, baselines=baselines
+        )
         FileHandler.save({"checkpoint": best.name, **comparison.to_dict()}, self.run.path / COMPARISON)
         atomic_write_text(self.run.path / COMPARISON_TEXT, as_text(comparison.table()))
         if self.config.training.report:

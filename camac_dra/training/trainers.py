@@ -1,5 +1,5 @@
 """Re-exports from ``algorithm.py``."""
 
-from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm, count_extra_processes
+from camac_dra.training.algorithm import TrainingAlgorithm, make_algorithm
 
 __all__ = ["TrainingAlgorithm", "make_algorithm", "other_processes"]

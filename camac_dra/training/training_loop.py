@@ -14,12 +14,13 @@ import numpy as np
 import torch
 
 from camac_dra.models.checkpoints import Checkpoint
+from camac_dra.training.algorithm import TrainingAlgorithm
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.evaluation.comparison import validate
 from camac_dra.training.evaluation.overview import TRAINING_REWARD, overview_scalars, preview, preview_due
 from camac_dra.training.metrics import (
-    TrainingHistory,
     Row,
+    TrainingHistory,
     agent_breakdown,
     breakdown_scalars,
     iteration_row,
@@ -27,7 +28,6 @@ from camac_dra.training.metrics import (
     training_score,
 )
 from camac_dra.training.runs.run_directory import RunDirectory
-from camac_dra.training.algorithm import TrainingAlgorithm
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeError, TrainingDivergedError
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest

@@ -20,7 +20,6 @@ from camac_dra.utils.file_handler import output_errors
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipped_data import DATA, shipped_name
 
-
 MOST_BYTES = 90 * 2**20  # of data files; they pass through the memory of Ray's head
 
 logger = logging.getLogger(__name__)

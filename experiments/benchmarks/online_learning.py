@@ -38,9 +38,9 @@ from camac_dra.environment.scenarios.gpu_carbon import demand_by_day, hourly_car
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.policy_loading import load_policy
+from camac_dra.training.evaluation.baselines import BaselineResults, run_baselines
 from camac_dra.training.evaluation.comparison import select_heuristics
 from camac_dra.training.evaluation.episodes import evaluate
-from camac_dra.training.evaluation.rivals import BaselineResults, run_baselines
 from camac_dra.training.evaluation.savings import Savings
 from camac_dra.training.experiment import Experiment
 from camac_dra.training.online_learning import LearningPolicy, make_online_settings
@@ -113,7 +113,9 @@ class Trained:
         with Experiment.start(config) as experiment:
             experiment.train()
             checkpoint = experiment.best_checkpoint()
-        return cls(config, checkpoint, load_policy(checkpoint), run_baselines(config, select_heuristics(config)))
+        return cls(
+            config, checkpoint, load_policy(checkpoint), run_baselines(config, select_heuristics(config))
+        )
 
     def compare(self, policies: Mapping[str, RequestPolicy]) -> Figures:
         """Return the figures of the rivals, the frozen agents and these policies."""

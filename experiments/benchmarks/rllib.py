@@ -29,9 +29,9 @@ from ray.rllib.algorithms.algorithm import Algorithm
 from ray.rllib.algorithms.ppo import PPOConfig
 
 from camac_dra.rllib import PPOArrays, RLlibEnvironment, network_spec, policies
+from camac_dra.training.algorithm import make_algorithm
 from camac_dra.training.evaluation.comparison import compare
 from camac_dra.training.evaluation.episodes import reference_points
-from camac_dra.training.algorithm import make_algorithm
 from camac_dra.utils.cluster.ray_session import quiet_ray, ray_session
 from camac_dra.utils.config.config_loader import build_config
 

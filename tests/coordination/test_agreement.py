@@ -26,7 +26,9 @@ def agreed(name, requests, weights=1.0, queues=None, capacity=np.inf, groups=Non
     demand = OBJECTIVES[name].demand(requests, weights, np.ones_like(requests) if queues is None else queues)
     groups = groups or Groups.from_membership(np.ones((1, requests.shape[1])))
     shape = (1, groups.num_groups, requests.shape[2])
-    return clear_market(demand, np.broadcast_to(capacity, shape), groups, np.array(OBJECTIVES[name].prices))[0]
+    return clear_market(demand, np.broadcast_to(capacity, shape), groups, np.array(OBJECTIVES[name].prices))[
+        0
+    ]
 
 
 class TestObjectives:

@@ -9,7 +9,13 @@ import numpy as np
 import pytest
 
 from camac_dra.coordination import make_agreement
-from camac_dra.coordination.agreement import Channel, Exchange, MessageFaults, CommunicationCost, play_together
+from camac_dra.coordination.agreement import (
+    Channel,
+    CommunicationCost,
+    Exchange,
+    MessageFaults,
+    play_together,
+)
 from camac_dra.coordination.agreement.exchange import TOPIC
 from camac_dra.coordination.agreement.protocols import Partners
 from camac_dra.coordination.message_bus import MessageBus

@@ -86,7 +86,7 @@ def test_who_was_shown_something_not_finite_gets_the_fair_share_and_nobody_else_
     assert decided.fallbacks == {"not_finite": 1}
 
 
-@pytest.mark.parametrize("name", ["askable", "fair_share", "weights", "capacity"])
+@pytest.mark.parametrize("name", ["max_request", "fair_share", "weights", "capacity"])
 def test_amounts_of_a_plant_that_are_not_finite_are_refused(name: str) -> None:
     amounts = getattr(state(), name).copy()
     amounts[0] = np.nan
@@ -114,7 +114,9 @@ def test_where_anybody_fell_back_all_requests_are_made_to_fit() -> None:
 
 
 def test_where_agents_did_not_hear_of_all_others_their_requests_are_made_to_fit() -> None:
-    decided = put({0: answer([4.0, 4.0], toll=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])})
+    decided = put(
+        {0: answer([4.0, 4.0], toll=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
+    )
     assert decided.toll.residual == 0.3
     assert not decided.fallbacks
     np.testing.assert_allclose(decided.requests[:, 0], 2.0)

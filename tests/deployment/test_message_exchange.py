@@ -9,7 +9,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from camac_dra.coordination.agreement import Channel, MessageFaults, CommunicationCost
+from camac_dra.coordination.agreement import Channel, CommunicationCost, MessageFaults
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec

@@ -15,7 +15,7 @@ from camac_dra.environment.vector_api import StepResult
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
-from tests.environment.comparison import assert_matches_reference, assert_batches_match
+from tests.environment.comparison import assert_batches_match, assert_matches_reference
 from tests.environment.problems import CONSTANT, EVENTFUL, problem, random_actions, sections
 
 ANY_REWARD = [

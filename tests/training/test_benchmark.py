@@ -124,7 +124,10 @@ def test_duplicate_or_invalid_scenario_names_are_rejected(scenarios: list[str], 
 @pytest.mark.usefixtures("ray_cluster")
 def test_locked_or_unwritable_output_folder_is_rejected(tmp_path: Path) -> None:
     runs = grid(["test"], [OWN], 1, tmp_path, TINY)
-    with lock_directory(tmp_path), pytest.raises(CheckpointError, match="another process is working in this folder"):
+    with (
+        lock_directory(tmp_path),
+        pytest.raises(CheckpointError, match="another process is working in this folder"),
+    ):
         execute_runs(runs, tmp_path, [], print)
     file = tmp_path / "file"
     file.touch()

@@ -102,7 +102,9 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
     config = build_config({"environment": {"num_agents": 3, "max_episode_length": 20}})
     trained = HEURISTICS["greedy_agreed"]()
     trained.name = "trained"
-    page = build_comparison_page(config, trained, compare([trained, HEURISTICS["greedy_agreed"]()], config, 2, 0), "t")
+    page = build_comparison_page(
+        config, trained, compare([trained, HEURISTICS["greedy_agreed"]()], config, 2, 0), "t"
+    )
     assert page.findings[0].title[1] == "A simple rule does as well."
 
 

@@ -13,9 +13,14 @@ import pytest
 
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.training.evaluation.comparison import Comparison, best_rule, select_heuristics, evaluate_against_baselines
+from camac_dra.training.evaluation.baselines import run_baselines
+from camac_dra.training.evaluation.comparison import (
+    Comparison,
+    best_rule,
+    evaluate_against_baselines,
+    select_heuristics,
+)
 from camac_dra.training.evaluation.report import build_comparison_page
-from camac_dra.training.evaluation.rivals import run_baselines
 from camac_dra.training.experiment import Experiment
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.reporting.progress import as_text
@@ -44,7 +49,9 @@ def config(tmp_path: Path) -> Config:
 
 
 def compared(config: Config, *amounts: float, names: str | None = "none", **options: Any) -> Comparison:
-    result = evaluate_against_baselines(Scripted("trained", *amounts), config, select_heuristics(config, names), **options)
+    result = evaluate_against_baselines(
+        Scripted("trained", *amounts), config, select_heuristics(config, names), **options
+    )
     assert isinstance(result, Comparison)
     return result
 
@@ -210,5 +217,7 @@ def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
 
 
 def test_episode_csv_is_written_unless_agents_observe_slack(config: Config) -> None:
-    page = build_comparison_page(config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t")
+    page = build_comparison_page(
+        config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t"
+    )
     assert sorted(page.tables) == ["episode.csv", "savings.csv", "use.csv"]

@@ -82,7 +82,7 @@ def test_large_space_validates_only_a_sample_of_combinations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tried: list[Config] = []
-    monkeypatch.setattr(search, "prove", tried.append)
+    monkeypatch.setattr(search, "check_training_setup", tried.append)
     lists = {"model.gamma": 5, "training.gae_lambda": 5, "model.learning_rate": 5}
     text = "".join(f"{name}: {{choice: {[0.1 + i / 10 for i in range(n)]}}}\n" for name, n in lists.items())
     space_of(tmp_path, text)

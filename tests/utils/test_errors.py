@@ -9,11 +9,11 @@ import pytest
 from camac_dra.utils.errors import (
     ProtocolError,
     check_instance,
+    check_integer,
     check_list,
     check_number,
     check_rows,
     check_text,
-    check_integer,
 )
 
 NAN = float("nan")

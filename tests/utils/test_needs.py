@@ -13,7 +13,12 @@ from camac_dra.environment.adapters.dicts import Environment
 from camac_dra.training.environments import check_training_setup
 from camac_dra.utils.config import requirements as needs
 from camac_dra.utils.config.config_loader import build_config
-from camac_dra.utils.config.requirements import check_requirements, sampled, estimate_evaluation, estimate_training
+from camac_dra.utils.config.requirements import (
+    check_requirements,
+    estimate_evaluation,
+    estimate_training,
+    sampled,
+)
 from camac_dra.utils.errors import ConfigurationError
 
 GIB = 2**30
@@ -24,7 +29,9 @@ def rejection_message(monkeypatch: pytest.MonkeyPatch, memory: int | None, **set
     """Return the error for training with these settings and this much memory, or an empty string."""
     monkeypatch.setattr(needs, "memory_bytes", lambda: memory)
     try:
-        check_training_setup(build_config(None, {name.replace("__", "."): value for name, value in settings.items()}))
+        check_training_setup(
+            build_config(None, {name.replace("__", "."): value for name, value in settings.items()})
+        )
     except ConfigurationError as error:
         return str(error)
     return ""
@@ -151,7 +158,11 @@ def test_pictures_that_fit_keep_the_defaults(monkeypatch: pytest.MonkeyPatch) ->
     ],
 )
 def test_estimate_includes_fragments_weights_and_replay(settings: dict[str, Any], least: int) -> None:
-    assert estimate_training(pictures(ONE_ROW)).memory < least < estimate_training(pictures(ONE_ROW | settings)).memory
+    assert (
+        estimate_training(pictures(ONE_ROW)).memory
+        < least
+        < estimate_training(pictures(ONE_ROW | settings)).memory
+    )
     assert estimate_training(pictures(ONE_ROW | settings)).memory < 5 * least
 
 
@@ -162,7 +173,10 @@ def test_estimate_includes_the_action_space() -> None:
 def test_sampling_processes_count_unless_they_are_on_a_cluster() -> None:
     config = pictures({"training.num_workers": 4})
     fragment = 50 * 32 * 4 * PICTURE
-    assert estimate_training(config).memory > estimate_training(config, on_cluster=True).memory + 4 * 2 * fragment
+    assert (
+        estimate_training(config).memory
+        > estimate_training(config, on_cluster=True).memory + 4 * 2 * fragment
+    )
 
 
 def test_a_short_training_needs_only_the_replay_that_it_fills(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -174,7 +188,9 @@ def test_a_short_training_needs_only_the_replay_that_it_fills(monkeypatch: pytes
 
 
 def test_evaluation_estimate_counts_concurrent_environments() -> None:
-    one, many = (estimate_evaluation(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200))
+    one, many = (
+        estimate_evaluation(pictures({"training.evaluation_episodes": count})).memory for count in (1, 3200)
+    )
     assert many == 32 * one > 32 * 4 * PICTURE
 
 

@@ -13,7 +13,14 @@ from pydantic import ValidationError
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config, CoordinationConfig, EnvironmentConfig
-from camac_dra.utils.schema.catalog import file_schema, nearest, describe_values, section_of, settings, settings_page
+from camac_dra.utils.schema.catalog import (
+    describe_values,
+    file_schema,
+    nearest,
+    section_of,
+    settings,
+    settings_page,
+)
 from camac_dra.utils.schema.conditions import If
 
 # SPEC's configuration guide, setting by setting.

@@ -13,7 +13,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from camac_dra.utils.config.config_loader import ConfigLoader, apply_overrides
-from camac_dra.utils.config.validation import Origin, invalid, plain, warn_once, shown, validated
+from camac_dra.utils.config.validation import Origin, invalid, plain, shown, validated, warn_once
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import KNOWN_MODELS, Config
 from camac_dra.utils.schema.catalog import settings

@@ -3,10 +3,10 @@
 from camac_dra.coordination.agreement.exchange import (
     TOPIC,
     Channel,
+    CommunicationCost,
     Exchange,
     MessageFaults,
     Negotiator,
-    CommunicationCost,
     play_together,
 )
 from camac_dra.coordination.agreement.protocols import (
@@ -16,12 +16,15 @@ from camac_dra.coordination.agreement.protocols import (
     make_agreement,
 )
 
-Team = Negotiator  # alias kept for backward compatibility
+# Aliases kept for backward compatibility.
+Team = Negotiator
+Toll = CommunicationCost
 
 __all__ = [
     "OBJECTIVES",
     "TOPIC",
     "Channel",
+    "CommunicationCost",
     "Exchange",
     "MessageFaults",
     "Negotiator",

@@ -268,7 +268,9 @@ class Exchange:
             yield
         self._merge(channel.look(np.flatnonzero(alive & (channel.steps < step)).tolist()))
         missing = float((channel.steps[alive] < step).mean())
-        return self._demand[alive].sum(axis=0), CommunicationCost(rounds, self._messages, self._bytes, missing)
+        return self._demand[alive].sum(axis=0), CommunicationCost(
+            rounds, self._messages, self._bytes, missing
+        )
 
     def _publish(self, version: int) -> None:
         """Publish the entries of the demand table that are current for this decision."""

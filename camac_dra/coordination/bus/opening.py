@@ -21,8 +21,8 @@ from camac_dra.utils.errors import (
     BusClosedError,
     BusPlacementError,
     MessageDeliveryTimeout,
-    check_number,
     check_integer,
+    check_number,
 )
 from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.machine import available_cores

@@ -22,9 +22,9 @@ from camac_dra.coordination.agreement import (
     OBJECTIVES,
     TOPIC,
     Channel,
+    CommunicationCost,
     MessageFaults,
     Negotiator,
-    CommunicationCost,
     play_together,
 )
 from camac_dra.coordination.message_bus import MessageBus
@@ -195,7 +195,11 @@ class AgentHost:
         seen = inputs.state.observations
         if self._listener is None:
             if self._bids and self._negotiator is not None:
-                needed = 1.0 if state.pending is None else capacity_per_served_unit(state.max_request, state.pending)
+                needed = (
+                    1.0
+                    if state.pending is None
+                    else capacity_per_served_unit(state.max_request, state.pending)
+                )
                 seen = with_premium(seen, price_at(self._negotiator.level) * needed)
             if self._learner is not None:
                 return self._learner.act(state.step, seen), CommunicationCost()

@@ -131,7 +131,9 @@ def assemble(
     if coordinate is not None:
         told = decided.requests.nbytes
         decided.requests = coordinate(decided.requests)
-        decided.toll += CommunicationCost(2, 2 * len(answers), told + decided.requests.nbytes)  # there and back
+        decided.toll += CommunicationCost(
+            2, 2 * len(answers), told + decided.requests.nbytes
+        )  # there and back
     elif decided.fallbacks or decided.toll.residual:
         fit = get_mechanism("proportional")
         decided.requests = fit(decided.requests[None], state.capacity[None], groups)[0]

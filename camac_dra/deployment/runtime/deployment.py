@@ -36,7 +36,7 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.observations.observer import with_premium
 from camac_dra.environment.observations.slack import hide_price
 from camac_dra.models.heuristics import PRICE_HEURISTICS
-from camac_dra.training.evaluation.rivals import at_once_rule
+from camac_dra.training.evaluation.baselines import at_once_rule
 from camac_dra.utils.errors import (
     AgentError,
     ConfigurationError,
@@ -393,7 +393,9 @@ class Deployment:
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
         if self._prices is None:
-            context = AgreementContext.build(constraints, capacity, state.weights[None], state.max_request[None])
+            context = AgreementContext.build(
+                constraints, capacity, state.weights[None], state.max_request[None]
+            )
             return self._objective(requests[None], context)[0]
         taken, self._paid = clear_market(requests[None], capacity, constraints.groups)
         return taken[0]

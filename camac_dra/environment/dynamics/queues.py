@@ -13,7 +13,7 @@ from functools import cached_property
 import numpy as np
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.deadlines import most_waiting, add_arrivals, deferrable_backlog
+from camac_dra.environment.allocation.deadlines import add_arrivals, deferrable_backlog, most_waiting
 from camac_dra.environment.dynamics import Dynamics, Offer, Outcome, Plan, World
 from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.dynamics.queue_heuristics import PATIENCE_HEURISTICS

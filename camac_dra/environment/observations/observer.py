@@ -44,7 +44,19 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 logger = logging.getLogger(__name__)
 
 # Indices of the per-resource features. The last three, the neighbours' demand, exist only with `partial`.
-NEW, WAITING, LAST_REQUEST, LAST_GRANT, LOAD, OVERLOAD, PRICE, CAPACITY, HIGHER_WEIGHT, EQUAL_WEIGHT, LOWER_WEIGHT = range(11)
+(
+    NEW,
+    WAITING,
+    LAST_REQUEST,
+    LAST_GRANT,
+    LOAD,
+    OVERLOAD,
+    PRICE,
+    CAPACITY,
+    HIGHER_WEIGHT,
+    EQUAL_WEIGHT,
+    LOWER_WEIGHT,
+) = range(11)
 _PER_RESOURCE = HIGHER_WEIGHT
 PARTIAL_PER_RESOURCE = LOWER_WEIGHT + 1
 # Indices of the scalar features that follow.
@@ -183,7 +195,9 @@ class OwnRow:
         arrivals, backlog, request, grant, load, overload, price, capacity = self._columns
         np.subtract(state.pending, state.backlog, out=arrivals, casting="same_kind")
         backlog[...] = state.backlog
-        needed = 1.0 if offer.most is state.pending else capacity_per_served_unit(offer.most, state.pending)  # or (B, N, R)
+        needed = (
+            1.0 if offer.most is state.pending else capacity_per_served_unit(offer.most, state.pending)
+        )  # or (B, N, R)
         request[...] = state.last_paid * needed if self._bids else state.last_request
         grant[...] = state.last_grant
         np.minimum(groups.highest(state.last_load), _MAX_LOAD, out=load)

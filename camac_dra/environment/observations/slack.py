@@ -148,7 +148,9 @@ class SlackObserver:
         ahead = self._profile.take(slot + 1 + np.arange(self._lookaheads[-1] + 1), axis=0, mode="wrap")
         lowest = np.minimum.accumulate(ahead)[self._lookaheads]
         history = np.concatenate([self._averages, usual[None], lowest]).swapaxes(0, 1)  # (B, 8, R)
-        needed = capacity_per_served_unit(state.offer.most, state.pending)  # (B, N, R) granted units per served one
+        needed = capacity_per_served_unit(
+            state.offer.most, state.pending
+        )  # (B, N, R) granted units per served one
         self._table[:, :, Column.PREMIUM] = state.last_paid * needed
         self._table[:, :, Column.TARIFF] = tariff * needed
         self._table[:, :, Column.RECENT_TARIFF : Column.LATE_COST] = history[:, None] * needed[:, :, None]

@@ -31,7 +31,9 @@ _GRANT_TOLERANCE = 1e-9  # relative tolerance within which two grants count as e
 RewardQuery = Callable[[np.ndarray, np.ndarray], np.ndarray]
 
 
-def others_gain(step: Step, step_outcome: StepOutcome, objective: Objective, values: np.ndarray) -> np.ndarray:
+def others_gain(
+    step: Step, step_outcome: StepOutcome, objective: Objective, values: np.ndarray
+) -> np.ndarray:
     """Return, for each agent (B, N), the total gain of the other agents if it requested nothing.
 
     ``values`` (B, N) are the step's actual values under ``objective``. If they are per resource (B, N, R), so

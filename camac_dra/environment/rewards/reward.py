@@ -187,7 +187,9 @@ def _configured_weights(config: EnvironmentConfig) -> np.ndarray | None:
     return None if fairness is None else np.array([1.0 - fairness, 1.0 - fairness, fairness])
 
 
-def check_objective_weights(weights: Mapping[str, float] | Sequence[float], name: str = "weights") -> list[float]:
+def check_objective_weights(
+    weights: Mapping[str, float] | Sequence[float], name: str = "weights"
+) -> list[float]:
     """Validate objective weights and return them in the order of `OBJECTIVES`; missing names get 0.
 
     Raises:

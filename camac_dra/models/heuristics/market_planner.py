@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 
 from camac_dra.environment.agreement import PerfectAgreement
-from camac_dra.environment.allocation.market import PRICES, interpolate_at_length, capacity_per_served_unit
+from camac_dra.environment.allocation.market import PRICES, capacity_per_served_unit, interpolate_at_length
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.models.heuristics.planners import DailyCurve, tariff_or_persistence
@@ -60,7 +60,9 @@ class MarketPlanner(Heuristic):
         starts = np.cumsum(length) - length
         over = length[:, None, None, None]
         arrivals = np.add.reduceat(self._demand.expect(env, steps) / share, starts)  # (T, B, N, R)
-        each = capacity_per_served_unit(state.offer.most, state.pending)  # (B, N, R), what is lost on the way included
+        each = capacity_per_served_unit(
+            state.offer.most, state.pending
+        )  # (B, N, R), what is lost on the way included
         tariff = each * np.add.reduceat(tariff_or_persistence(env, steps), starts)[:, :, None] / over
         price = each * self._of_agents(env, np.add.reduceat(self._price[:steps], starts) / over)
         queue, weight = state.pending / share, state.weights[:, :, None, None]  # (B, N, R), (B, N, 1, 1)
@@ -101,7 +103,9 @@ class MarketPlanner(Heuristic):
             better = (weight - price[t][..., None] - worth[t]) / _SOFT  # to be served then, than to wait on
             best = worth[t] + _SOFT * np.logaddexp(0.0, better)
             length_then = np.arange(self._lengths + 1) + arrivals[t][..., None]
-            worth[t - 1, ..., :-1] = interpolate_at_length(best, length_then) - holding * length[t - 1] * weight
+            worth[t - 1, ..., :-1] = (
+                interpolate_at_length(best, length_then) - holding * length[t - 1] * weight
+            )
         return worth
 
     def _served(self, queue: np.ndarray, gain: np.ndarray, price: np.ndarray) -> np.ndarray:

@@ -19,13 +19,13 @@ from torch import nn
 
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.observer import (
-    HIGHER_WEIGHT,
-    EQUAL_WEIGHT,
-    LOWER_WEIGHT,
     CAPACITY,
-    LAST_REQUEST,
-    NEW,
     ELAPSED,
+    EQUAL_WEIGHT,
+    HIGHER_WEIGHT,
+    LAST_REQUEST,
+    LOWER_WEIGHT,
+    NEW,
     PARTIAL_PER_RESOURCE,
     PRICE,
     WAITING,

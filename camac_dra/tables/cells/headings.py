@@ -121,7 +121,9 @@ def is_code(name: str) -> bool:
             and (_has_topic(tokens[-2], "who") or _has_topic(tokens[-2], "record"))
         )
         return numbered or tokens[-1] in ("id", "code") or tokens[0] == "id"
-    return has_topic(name, "code") or (bool(tokens) and tokens != ("n",) and _has_topic(tokens[-1], "number of"))
+    return has_topic(name, "code") or (
+        bool(tokens) and tokens != ("n",) and _has_topic(tokens[-1], "number of")
+    )
 
 
 def unit_of_time(name: str, default: float = 1.0) -> float:

@@ -17,7 +17,7 @@ import numpy as np
 import pandas as pd
 import pyarrow.compute as pc
 
-from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, has_topic, words
+from camac_dra.tables.cells.headings import has_topic, is_about, is_calendar, is_code, words
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, Sample, are_ranges, determines, pairs
@@ -267,7 +267,9 @@ def _may_be_code(column: Column) -> bool:
         return False
     if is_code(column.name):
         return column.whole or column.has_topic("who")
-    amount = any(column.has_topic(topic) for topic in ("quantity", "value", "money", "context", "limit", "length"))
+    amount = any(
+        column.has_topic(topic) for topic in ("quantity", "value", "money", "context", "limit", "length")
+    )
     return not amount and (column.whole or is_about(column.name, "who"))
 
 
@@ -293,7 +295,9 @@ def names_agents(column: Column) -> bool:
 def _is_type_of_thing(name: str) -> bool:
     """Return whether a "... type" heading refers to a resource, such as a GPU, a product or a room."""
     others = [word for word in words(name) if not has_topic(word, "type")]
-    return any(has_topic(word, "core") or has_topic(f"{word}s", "held") or has_topic(word, "what") for word in others)
+    return any(
+        has_topic(word, "core") or has_topic(f"{word}s", "held") or has_topic(word, "what") for word in others
+    )
 
 
 def _is_long(column: Column) -> bool:

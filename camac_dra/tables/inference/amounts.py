@@ -29,10 +29,10 @@ import pandas as pd
 
 from camac_dra.tables.cells.headings import (
     are_metrics,
+    has_topic,
     is_count,
     is_grant_for,
     quantities,
-    has_topic,
     split_headings,
     words,
 )
@@ -180,7 +180,9 @@ class Amounts:
         """
         likely = self._at_least(LIKELY)
         pieces = any(one.has_topic("pieces") for one in likely)
-        limited = self._with_rank(SPARE) or any(one.has_topic("taken") and one.has_topic("gauge") for one in likely)
+        limited = self._with_rank(SPARE) or any(
+            one.has_topic("taken") and one.has_topic("gauge") for one in likely
+        )
         rated = self.readings and any(
             one.has_topic("share") and "occupancy" in words(one.name) for one in self.ranks
         )
@@ -189,7 +191,11 @@ class Amounts:
                 self.ranks[column] = CAPACITY  # "No. of beds"
             elif pieces and column.has_topic("sales") and not column.has_topic("pieces"):
                 self.ranks[column] = MONEY
-            elif limited and column.has_topic("total") and not (column.has_topic("taken") or column.has_topic("consumed")):
+            elif (
+                limited
+                and column.has_topic("total")
+                and not (column.has_topic("taken") or column.has_topic("consumed"))
+            ):
                 self.ranks[column] = CAPACITY
         if any(one.has_topic("consumed") and self.ranks[one] == QUANTITY for one in likely):
             self.ranks |= {one: min(self.ranks[one], SECONDARY) for one in likely if _is_utilization(one)}
@@ -200,7 +206,9 @@ class Amounts:
                 self.ranks[column] = CAPACITY
         counted = {*taken} & {_without(one, "spare") for one in self._with_rank(SPARE)}
         for column in likely:  # "ICU beds" beside "occupied beds" and "free beds"
-            if words(column.name)[-1:] in counted and not (column.has_topic("taken") or column.has_topic("asked")):
+            if words(column.name)[-1:] in counted and not (
+                column.has_topic("taken") or column.has_topic("asked")
+            ):
                 self.ranks[column] = Rank(LIKELY, "a limit, or a part of another")
 
     def _compare_factors(self) -> None:
@@ -249,7 +257,9 @@ class Amounts:
                     one: max(self.ranks[one], MONEY if rank == MONEY else UNKNOWN) for one in parts
                 }
                 group = not grand and rank == UNKNOWN  # a subtotal: other agents may be in no group
-                if rank.points >= UNKNOWN.points and not (rank == MONEY or group or total.has_topic("secondary")):
+                if rank.points >= UNKNOWN.points and not (
+                    rank == MONEY or group or total.has_topic("secondary")
+                ):
                     self._confirm(parts)
             elif rank.points >= UNKNOWN.points:
                 lesser = [one for one in parts if self.ranks[one].points <= rank.points]
@@ -382,7 +392,9 @@ def _related(one: Column, other: Column) -> bool:
     """Return whether one heading extends the other, or one names a consumed amount and the other a level."""
     own = {*words(one.name)}
     others = {*words(other.name)}
-    kinds = (one.has_topic("consumed") and other.has_topic("gauge")) or (one.has_topic("gauge") and other.has_topic("consumed"))
+    kinds = (one.has_topic("consumed") and other.has_topic("gauge")) or (
+        one.has_topic("gauge") and other.has_topic("consumed")
+    )
     return kinds or (bool(others) and own > others)
 
 

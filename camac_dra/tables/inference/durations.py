@@ -99,7 +99,9 @@ def _is_held(column: Column) -> bool:
     used_up = any(map(column.has_topic, ("consumed", "money", "unit of time")))
     if used_up or column.has_topic("value") > column.has_topic("held"):
         return column.distinct == 1 and column.values[0] == 1
-    return column.has_topic("held") or column.distinct <= max(_FEW_SIZES, _FEW_SIZES_SHARE * len(column.codes))
+    return column.has_topic("held") or column.distinct <= max(
+        _FEW_SIZES, _FEW_SIZES_SHARE * len(column.codes)
+    )
 
 
 def _in_seconds(column: Column, default_unit: float) -> np.ndarray:

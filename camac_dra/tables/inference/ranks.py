@@ -98,7 +98,13 @@ def by_heading(column: Column) -> Rank:
     if not (quantity or has_topic("value")):
         return UNKNOWN
     ratio = "rate" in own or (has_topic("share") and not (has_topic("held") or has_topic("gauge")))
-    return SECONDARY if ratio or has_topic("secondary") or has_topic("limit") else QUANTITY if quantity else VALUE
+    return (
+        SECONDARY
+        if ratio or has_topic("secondary") or has_topic("limit")
+        else QUANTITY
+        if quantity
+        else VALUE
+    )
 
 
 def _without_quantity(column: Column) -> Rank | None:

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field, replace
 import numpy as np
 import pyarrow as pa
 
-from camac_dra.tables.cells.headings import is_about, has_topic
+from camac_dra.tables.cells.headings import has_topic, is_about
 from camac_dra.tables.cells.texts import share
 from camac_dra.tables.columns import Column, Kind, numeric_column
 from camac_dra.tables.inference.agent_columns import AgentColumns
@@ -244,7 +244,12 @@ def _readings_confidence(sample: Sample, roles: Roles, numbers: Sequence[Column]
     # A later time that is not labelled as an end may be the time at which a reading was fetched.
     if durations_vary(sample.durations):
         when = roles.when
-        ends = roles.ends or not when.end or when.has_topic("start") or any(has_topic(one, "end") for one in when.end)
+        ends = (
+            roles.ends
+            or not when.end
+            or when.has_topic("start")
+            or any(has_topic(one, "end") for one in when.end)
+        )
         return float(
             not ends
             and bool(numbers)
@@ -367,7 +372,9 @@ def _capacity_of(roles: Roles, table: Table) -> Column | None:
     """Return the column that is named like a capacity and covers the only column of amounts, if any."""
     free = roles.amounts[0]
     limits = [
-        one for one in table.columns if one.kind is Kind.NUMBER and (one.has_topic("limit") or one.has_topic("total"))
+        one
+        for one in table.columns
+        if one.kind is Kind.NUMBER and (one.has_topic("limit") or one.has_topic("total"))
     ]
     for limit in limits if len(roles.amounts) == 1 else ():
         if limit is not free and (limit.rows() >= free.rows()).mean() > 0.9:
@@ -394,7 +401,8 @@ def _take_from_capacity(roles: Roles, table: Table, *, required: bool) -> None:
 def _take_metered(roles: Roles) -> None:
     """Turn a meter's readings at the start and end of each row, as in OCPP, into consumption."""
     first, last = (
-        [one for one in roles.amounts if one.has_topic("counter") and one.has_topic(at)] for at in ("start", "end")
+        [one for one in roles.amounts if one.has_topic("counter") and one.has_topic(at)]
+        for at in ("start", "end")
     )
     if len(roles.amounts) == 2 and first and last and (last[0].rows() > first[0].rows()).mean() > 0.5:
         _take_difference(roles, last[0], first[0])

@@ -21,7 +21,7 @@ from functools import partial, reduce
 import numpy as np
 import pandas as pd
 
-from camac_dra.tables.cells.headings import is_about, is_calendar, is_code, has_topic, unit_of_time
+from camac_dra.tables.cells.headings import has_topic, is_about, is_calendar, is_code, unit_of_time
 from camac_dra.tables.cells.timestamps import DAY, HOUR, month_of
 from camac_dra.tables.columns import Column, Kind
 from camac_dra.tables.inference.evidence import MAX_COMPARED, pairs, rises, usual_gap
@@ -84,7 +84,9 @@ def find_time(
             min(1.0, (different - 1) / 20) + np.isfinite(candidate.times).mean() + 0.02 * np.log(different)
         )
         candidate.points += (
-            0.2 * candidate.has_topic("start") - 0.3 * candidate.has_topic("end") - 0.6 * candidate.has_topic("aside")
+            0.2 * candidate.has_topic("start")
+            - 0.3 * candidate.has_topic("end")
+            - 0.6 * candidate.has_topic("aside")
         )
     candidates = sorted(
         candidates, key=lambda candidate: (candidate.names[0] not in selection, -candidate.points)
@@ -361,7 +363,9 @@ def _is_later(other: TimeCandidate, one: TimeCandidate) -> bool:
         or not 0 <= np.nanmedian(other.times - one.times) <= span / 2
     ):
         return False
-    if not (one.dates or other.has_topic("end")) and np.median(gaps) > np.nanmax(one.times) - np.nanmin(one.times):
+    if not (one.dates or other.has_topic("end")) and np.median(gaps) > np.nanmax(one.times) - np.nanmin(
+        one.times
+    ):
         return False  # any small numbers come before a start
     own_date = np.nansum(other.times % DAY) and not np.nansum(one.times % DAY) and gaps.max() <= DAY
     # Two time zones differ by one amount in summer and one in winter.
@@ -383,7 +387,9 @@ def _with_end(
 ) -> TimeCandidate:
     """Add durations to a start time: demand begins at that time, and lasts as long as the row ran."""
     ends = [one for one in later if one.names[-1] in selection] or [
-        one for one in later if not one.has_topic("aside") and (one.has_topic("end") or not start.has_topic("purchase"))
+        one
+        for one in later
+        if not one.has_topic("aside") and (one.has_topic("end") or not start.has_topic("purchase"))
     ]
     if not ends:
         return start

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 from enum import Enum
 from functools import partial
 
-from camac_dra.tables.cells.headings import rate, has_topic, unit_time, words
+from camac_dra.tables.cells.headings import has_topic, rate, unit_time, words
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.columns import Column
 from camac_dra.tables.inference.roles import Roles

@@ -121,7 +121,9 @@ def _weeks_of(table: Table, headings: pa.Array) -> np.ndarray | None:
     timed = any(
         is_about(one.name, part) for one in table.columns for part in ("time", "day", "hour", "month")
     )
-    timed |= any(one.has_topic("week") and np.isnan(week) for one, week in zip(table.columns, weeks, strict=True))
+    timed |= any(
+        one.has_topic("week") and np.isnan(week) for one, week in zip(table.columns, weeks, strict=True)
+    )
     return weeks if len(numbers) >= MIN_STEPS and (np.diff(numbers) == 1).all() and not timed else None
 
 
@@ -136,5 +138,7 @@ def _step_starts(values: np.ndarray, kind: Kind) -> np.ndarray:
 
 def _kind_beside(column: Column) -> Kind:
     """Return the kind of a column that is not unpivoted: integers are names, unless they are dates."""
-    is_date = column.whole and (number_as_date(column) or any(map(column.has_topic, ("year", "month", "day"))))
+    is_date = column.whole and (
+        number_as_date(column) or any(map(column.has_topic, ("year", "month", "day")))
+    )
     return Kind.NAME if column.whole and not is_date else column.kind

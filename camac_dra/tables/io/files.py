@@ -143,7 +143,9 @@ def _parse_delimited(
             # Each thread would reserve address space of its own, which may be limited.
             pa_csv.ReadOptions(column_names=layout.names, block_size=2**22, use_threads=False),
             pa_csv.ParseOptions(
-                delimiter=layout.separator, newlines_in_values=layout.multiline_cells, invalid_row_handler=skip
+                delimiter=layout.separator,
+                newlines_in_values=layout.multiline_cells,
+                invalid_row_handler=skip,
             ),
             pa_csv.ConvertOptions(
                 column_types=dict.fromkeys(layout.names, pa.dictionary(pa.int32(), pa.string()))

@@ -235,7 +235,9 @@ def _series(
     values = column.rows()[times.rows[order]]
     known = np.isfinite(values)
     if not known.any():
-        raise TraceError(f"{table.name}: must have a price of {abridge(resources)} in {column.name!r}, got none")
+        raise TraceError(
+            f"{table.name}: must have a price of {abridge(resources)} in {column.name!r}, got none"
+        )
     _check_repeats(table, times, order[known], values[known])
     different, place = np.unique(starts, return_inverse=True)
     durations = _durations(different, times.cycle, dated=times.dated)[place]

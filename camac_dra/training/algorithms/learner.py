@@ -62,7 +62,9 @@ class Fragment:
     worker_index: int = 0
     weights_version: int = 0  # number of updates applied to the sampling weights
     seconds: float = 0.0  # sampling time
-    hidden_resets: np.ndarray | None = None  # (T, B, N) bool, whether the hidden state was reset after the step
+    hidden_resets: np.ndarray | None = (
+        None  # (T, B, N) bool, whether the hidden state was reset after the step
+    )
 
     @property
     def env_steps(self) -> int:

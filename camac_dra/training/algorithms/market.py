@@ -24,7 +24,12 @@ import numpy as np
 import torch
 
 from camac_dra.environment.allocation.constraints import Constraints
-from camac_dra.environment.allocation.market import interpolate_at_length, clear_market, demand_curves, capacity_per_served_unit
+from camac_dra.environment.allocation.market import (
+    capacity_per_served_unit,
+    clear_market,
+    demand_curves,
+    interpolate_at_length,
+)
 from camac_dra.environment.dynamics import make_dynamics, repeated
 from camac_dra.environment.dynamics.queues import Queues
 from camac_dra.environment.rewards.objective import Objective

@@ -144,7 +144,9 @@ class PPO(Learner[ActorCritic]):
         training = self.config.training
         self.initialize_return_scale(name, fragments)
         scaler = self._team_scaler() if policy.centralized_critic else None
-        parts = [compute_targets(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments]
+        parts = [
+            compute_targets(f, policy, agents, model.gamma, training.gae_lambda, scaler) for f in fragments
+        ]
         batch = {column: torch.cat([part[column] for part in parts]) for column in parts[0]}
         advantages = masked_column(batch, "advantages")
         returns = masked_column(batch, "targets")

@@ -16,6 +16,7 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.heuristic import RequestPolicy
 from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.heuristics import HEURISTICS, PRICE_HEURISTICS, heuristics_of
+from camac_dra.training.evaluation.baselines import BaselineResults, default_price_heuristics, run_baselines
 from camac_dra.training.evaluation.episodes import (
     EvaluationResult,
     Reference,
@@ -26,7 +27,6 @@ from camac_dra.training.evaluation.episodes import (
 )
 from camac_dra.training.evaluation.foreign import compare_foreign, run_policy
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.evaluation.rivals import BaselineResults, run_baselines, default_price_heuristics
 from camac_dra.training.evaluation.savings import LEARNING, Savings
 from camac_dra.training.evaluation.savings_text import savings_table
 from camac_dra.training.online_learning import LearningPolicy, learns_online
@@ -34,7 +34,7 @@ from camac_dra.utils import shell
 from camac_dra.utils.config.requirements import check_requirements, estimate_evaluation
 from camac_dra.utils.errors import ConfigurationError, OutOfTimeError, did_you_mean
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.time_limit import duration, check_time_left, time_limit
+from camac_dra.utils.time_limit import check_time_left, duration, time_limit
 
 _MIN_WAIT = 0.05  # in steps; shorter waits are negligible
 _MIN_SUCCESS_RATE = 0.9  # a lower success rate indicates scarce capacity
@@ -196,7 +196,9 @@ def evaluate_against_baselines(
         baselines = baselines or run_baselines(config, heuristics)
     results += [result for result in baselines.results if result.name != policy.name]
     rows = {result.name: summarise([result], baselines.reference) for result in results}
-    savings = None if baselines.at_once is None else Savings.of(results, baselines.at_once, baselines.reference)
+    savings = (
+        None if baselines.at_once is None else Savings.of(results, baselines.at_once, baselines.reference)
+    )
     mode = policy.action_mode if isinstance(policy, JointPolicy) else None
     return Comparison(
         rows, baselines.reference, episodes, seed, left_out | baselines.left_out, str(run), savings, mode

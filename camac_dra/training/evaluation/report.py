@@ -25,8 +25,8 @@ from camac_dra.training.evaluation.comparison import (
     Row,
     advice,
     answer,
-    is_tie,
     best_rule,
+    is_tie,
     is_trained,
     remarks,
 )

@@ -22,12 +22,12 @@ from camac_dra.training.runs.run_directory import (
     CONFIG,
     PROVENANCE,
     check_name,
-    lock_directory,
-    comparable_settings,
     check_same_settings,
+    comparable_settings,
+    lock_directory,
     parse_sessions,
 )
-from camac_dra.training.runs.stores import Store, is_url, check_no_credentials, url_below, working_copy
+from camac_dra.training.runs.stores import Store, check_no_credentials, is_url, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import lasting
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config

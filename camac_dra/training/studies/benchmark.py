@@ -28,10 +28,19 @@ from ray.tune import Callback, FailureConfig, RunConfig, TuneConfig, Tuner
 from camac_dra.models.heuristics import heuristics_of
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.environments import check_training_setup
-from camac_dra.training.evaluation.comparison import evaluate_and_score, select_heuristics, evaluate_against_baselines
+from camac_dra.training.evaluation.comparison import (
+    evaluate_against_baselines,
+    evaluate_and_score,
+    select_heuristics,
+)
 from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import CONFIG, lock_directory, comparable_settings, check_same_settings
+from camac_dra.training.runs.run_directory import (
+    CONFIG,
+    check_same_settings,
+    comparable_settings,
+    lock_directory,
+)
 from camac_dra.training.studies.shared_folder import SharedFolder
 from camac_dra.training.studies.tuning import run_tuner
 from camac_dra.utils.cluster.nodes import wait_for_room
@@ -205,7 +214,9 @@ def execute_runs(
     for run in runs:
         if (run.path / CONFIG).exists():
             both = build_config(run.path / CONFIG), run.config
-            check_same_settings(run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both))
+            check_same_settings(
+                run.path, *(comparable_settings(item, ("name", "output_dir")) for item in both)
+            )
     pending = {run.name: run for run in runs if run.result() is None}
     if len(pending) < len(runs):
         log(f"{len(runs) - len(pending)} of {len(runs)} runs are done already")

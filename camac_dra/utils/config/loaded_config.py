@@ -11,7 +11,7 @@ from typing import Any
 from yaml.representer import Representer, SafeRepresenter
 
 from camac_dra.migrations.settings import migrated
-from camac_dra.utils.config.validation import plain, warn_once, settled
+from camac_dra.utils.config.validation import plain, settled, warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError
 from camac_dra.utils.schema import TWO_NAMES, Config, EnvironmentConfig
 

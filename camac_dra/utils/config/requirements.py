@@ -124,7 +124,9 @@ def estimate_episode(config: Config, num_envs: int = 1) -> ResourceEstimate:
         num_envs * agents * (resources * CELL + 8 * (sizes.observation + problem.message_delay * sizes.own))
     )
     memory = cells + agents * (AGENT + problem.constraints.num_groups * 24)
-    return ResourceEstimate(memory, problem.max_episode_length * (STEP + num_envs * agents * resources * 5e-8))
+    return ResourceEstimate(
+        memory, problem.max_episode_length * (STEP + num_envs * agents * resources * 5e-8)
+    )
 
 
 def estimate_evaluation(config: Config) -> ResourceEstimate:
@@ -167,7 +169,9 @@ def estimate_training(
         sampling = PROCESS + stepping.memory + SAMPLED_COPIES * fragment + networks * weights * 8
         memory += training.num_workers * sampling
     multiplying = 0.0 if training.num_gpus else 3 * weights * MULTIPLY
-    return ResourceEstimate(memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying)))
+    return ResourceEstimate(
+        memory, max(stepping.seconds, rows * (training.num_epochs or 4) * (LEARN + multiplying))
+    )
 
 
 def sampled(config: Config) -> tuple[int, int]:

@@ -22,7 +22,14 @@ from camac_dra.utils.config.requirements import check_requirements, estimate_epi
 from camac_dra.utils.errors import ConfigurationError, did_you_mean
 from camac_dra.utils.schema import Config, ContradictionError, Section
 from camac_dra.utils.schema.base import UNIMPORTABLE, not_importable, shown
-from camac_dra.utils.schema.catalog import Node, nearest, describe_values, section_of, step_into, inlined_schema
+from camac_dra.utils.schema.catalog import (
+    Node,
+    describe_values,
+    inlined_schema,
+    nearest,
+    section_of,
+    step_into,
+)
 
 logger = logging.getLogger(__name__)
 
@@ -89,6 +96,9 @@ def checked(
 def warn_once(message: str) -> None:
     """Log a warning once per process."""
     logger.warning(message)
+
+
+say_once = warn_once  # the earlier name, kept as an alias
 
 
 def plain(value: Any) -> Any:

@@ -307,7 +307,9 @@ class Config(Section):
 
 
 _MARKS = dict(marks_of(Config))
-CHANGEABLE_ON_RESUME = [path for path, marks in _MARKS.items() if marks.get("resumable")]  # when a run is resumed
+CHANGEABLE_ON_RESUME = [
+    path for path, marks in _MARKS.items() if marks.get("resumable")
+]  # when a run is resumed
 _DEPENDENT = {
     when: [path for path, marks in _MARKS.items() if str(when) in marks.get("applies_if", ())] for when in If
 }

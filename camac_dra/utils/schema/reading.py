@@ -10,7 +10,7 @@ import yaml
 
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config, EnvironmentConfig
-from camac_dra.utils.schema.catalog import Node, alternatives, step_into, inlined_schema
+from camac_dra.utils.schema.catalog import Node, alternatives, inlined_schema, step_into
 from camac_dra.utils.schema.traces import KINDS, DynamicsConfig
 from camac_dra.utils.schema.yaml_format import TEXT, parse_yaml, plain_tag
 

@@ -141,7 +141,9 @@ def _warn_of_unmatched(trace: Trace, station: pd.CategoricalIndex, selected: lis
     if others:
         left_out = station.isin(others)
         count = f"{left_out.sum():,} of {len(station):,} sessions"
-        trace.warn(f"environment.agent_names leaves out {count}, those at {format_some_names(others)}.", left_out)
+        trace.warn(
+            f"environment.agent_names leaves out {count}, those at {format_some_names(others)}.", left_out
+        )
 
 
 def _refuse_unknown(timezone: str | None) -> None:
