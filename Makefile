@@ -9,7 +9,9 @@ TESTS ?= tests
 # cpu or gpu; auto takes the GPU build of torch only where there is an NVIDIA driver.
 TORCH_BUILD ?= auto
 # Many tests wait for other processes, so the whole suite runs in three processes.
-BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadfile)
+BESIDE ?= $(if $(filter tests,$(TESTS)),-n 3 --dist loadfile --durations=25)
+# Tests that are named in TESTS run whatever their tier.
+fast_tier := $(if $(filter tests,$(TESTS)),-m "smoke or not slow")
 
 # The first interpreter that is new enough; `make PYTHON=/path/to/python3.12 run` chooses another one.
 new_enough := 'import sys; sys.exit(not (3, 11) <= sys.version_info[:2] < (3, 15))'
@@ -21,10 +23,10 @@ pip := $(bin)/python -m pip install -qq --disable-pip-version-check
 installed_torch := $(VENV)/.installed-torch-$(TORCH_BUILD)
 installed := $(VENV)/.installed
 installed_dev := $(VENV)/.installed-dev
-code := camac_dra tests setup.py install_torch.py $(wildcard experiments)
+code := camac_dra tests docs/generate_api.py setup.py install_torch.py $(wildcard experiments)
 
 .DEFAULT_GOAL := help
-.PHONY: help install install-dev install-servers debian-servers conda-servers run doctor test test-cluster check lint format layers bench measurements configs clean distclean
+.PHONY: help install install-dev install-servers debian-servers conda-servers run doctor test test-slow test-cluster check lint-and-cluster lint format layers bench measurements configs docs clean distclean
 
 help:  ## list these commands
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-16s %s\n", $$1, $$2 }' $(firstword $(MAKEFILE_LIST))
@@ -67,13 +69,20 @@ run: $(installed)  ## train agents on real GPU demand and let them learn as Ray 
 doctor: $(installed)  ## say what on this machine would fail, and how to fix it
 	@$(bin)/python -m camac_dra.run doctor
 
-test: $(installed_dev)  ## run the tests; TESTS=tests/utils runs some, ARGS=-x is passed to pytest
-	@$(bin)/python -m pytest $(BESIDE) $(TESTS) $(ARGS)
+test: $(installed_dev)  ## run the fast tests; TESTS=tests/utils runs all tests there, ARGS=-x is passed to pytest
+	@$(bin)/python -m pytest $(BESIDE) $(fast_tier) $(TESTS) $(ARGS)
+
+test-slow: $(installed_dev)  ## run the tests that start Ray, servers or interpreters, or train for longer
+	@$(bin)/python -m pytest $(BESIDE) -m "slow and not smoke" $(TESTS) $(ARGS)
 
 test-cluster: $(installed_dev)  ## run the tests on real nodes; they need root and install-servers
 	@$(bin)/python -m pytest --cluster -m cluster tests/cluster $(ARGS)
 
-check: lint test  ## check format, lint, types and layers, and run the tests
+check: test test-slow lint-and-cluster  ## run all tests, and check format, lint, types and layers
+
+# The first tests on real nodes leave a core free for the linters.
+lint-and-cluster: $(installed_dev)
+	@$(MAKE) --no-print-directory --keep-going --jobs 2 --output-sync lint test-cluster
 
 lint: $(installed_dev)  ## check format, lint, types and layers; all four run, whichever fails
 	@failed=0; \
@@ -100,6 +109,9 @@ measurements: $(installed_dev)  ## as root, make every figure in the docs anew, 
 configs: $(installed)  ## write docs/settings.md and the JSON schema for editors anew from the typed schema
 	@$(bin)/python -m camac_dra.utils settings --output docs/settings.md
 	@$(bin)/python -m camac_dra.utils schema --output rllib_configs/schema.json
+
+docs: $(installed_dev)  ## regenerate the API reference in docs/api from the docstrings
+	@$(bin)/python docs/generate_api.py
 
 clean:  ## remove caches and build outputs; runs and .venv stay
 	@rm -rf build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage htmlcov

@@ -171,7 +171,7 @@ def main() -> None:
     try:
         for _ in range(options.steps):
             state = plant.observe()
-            outcome = plant.apply(plant.allocate(np.minimum(state.max_request, state.fair_share)))
+            outcome = plant.apply(plant.allocate(np.minimum(state.askable, state.fair_share)))
             shown = "  ".join(
                 f"{need:.2f}>{got:.2f}"
                 for need, got in zip(outcome.demand[:, 0], outcome.grants[:, 0], strict=True)

@@ -52,12 +52,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+@pytest.hookimpl(tryfirst=True)  # before -m selects by marker
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Mark what uses Ray, and skip benchmarks unless they were asked for."""
+    """Mark tests on Ray or on released files as slow; skip benchmarks and node tests by default."""
     skip = pytest.mark.skip(reason="a benchmark: add --benchmark")
     for item in items:
         if "ray_session" in getattr(item, "fixturenames", ()):
             item.add_marker("ray")
+        if item.get_closest_marker("ray") or item.path.is_relative_to(ROOT / "tests" / "released"):
+            item.add_marker("slow")
         if item.get_closest_marker("performance") and not config.getoption("--benchmark"):
             item.add_marker(skip)
         if item.get_closest_marker("cluster") and not config.getoption("--cluster"):

@@ -20,7 +20,7 @@ from typing import Any, TypeVar
 import pytest
 import urllib3
 
-Result = TypeVar("Found")
+Result = TypeVar("Result")
 
 SCRIPT = Path(__file__).parent / "tools" / "kubernetes.sh"
 PROGRAMS = ("kube-apiserver", "kube-controller-manager", "kubectl", "etcd", "openssl")

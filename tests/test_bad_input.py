@@ -366,6 +366,7 @@ def case_ids(cases: list[tuple[str, str]]) -> list[str]:
     return [re.sub(r"\W+", " ", text)[:40] + f" {number}" for number, (text, _) in enumerate(cases)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "phrase"), YAML, ids=case_ids(YAML))
 def test_bad_yaml_is_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str
@@ -382,6 +383,7 @@ def test_bad_json_is_rejected(
     assert_rejected(folder, ["validate", "bad.json"], phrase, capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("arguments", "phrase"), COMMANDS, ids=lambda value: str(value)[:60])
 def test_bad_command_lines_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], arguments: list[str], phrase: str
@@ -399,6 +401,7 @@ environment:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("text", "phrase"), TRACES, ids=case_ids(TRACES))
 def test_bad_traces_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], text: str, phrase: str
@@ -408,6 +411,7 @@ def test_bad_traces_are_rejected(
     assert_rejected(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("cut", [False, True])
 def test_truncated_or_oversized_gzip_traces_are_rejected(
     folder: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, *, cut: bool
@@ -420,6 +424,7 @@ def test_truncated_or_oversized_gzip_traces_are_rejected(
     assert_rejected(folder, ["--config", "replay.yaml", "--quiet"], phrase, capsys)
 
 
+@pytest.mark.slow
 def test_subprocess_exits_with_2_and_one_error_line(folder: Path) -> None:
     """No traceback, and the exit code that scripts see."""
     command = [sys.executable, "-m", "camac_dra.run", "--config", "nowhere.yaml"]

@@ -44,6 +44,7 @@ def test_grants_exceed_neither_requests_nor_capacity(mechanism: str) -> None:
         assert (granted <= np.array([row["requested"] for row in info.values()]) * (1 + 1e-9)).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reward_function", ["efficiency", "fairness", "hybrid"])
 def test_fair_share_earns_more_than_the_smallest_and_largest_requests(reward_function: str) -> None:
     config = {**SMALL, "reward_function": reward_function, "credit": "team"}

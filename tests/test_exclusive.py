@@ -21,6 +21,7 @@ def test(name):
 """
 
 
+@pytest.mark.slow
 def test_no_test_runs_beside_an_exclusive_one(root, tmp_path):
     (tmp_path / "test_spans.py").write_text(TESTS)
     command = [sys.executable, "-m", "pytest", "-p", "xdist", "-p", "tests.exclusive", "-n", "3"]

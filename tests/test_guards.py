@@ -51,6 +51,7 @@ def run_pytest(root: Path, folder: Path, source: str, *arguments: str) -> subpro
     )
 
 
+@pytest.mark.slow
 def test_warnings_and_a_ray_left_running_fail_and_benchmarks_wait(root: Path, tmp_path: Path) -> None:
     result = run_pytest(root, tmp_path, FAULTS)
     assert result.returncode == 1, result.stdout
@@ -59,6 +60,7 @@ def test_warnings_and_a_ray_left_running_fail_and_benchmarks_wait(root: Path, tm
     assert "started Ray by itself" in result.stdout
 
 
+@pytest.mark.slow
 def test_benchmarks_run_when_asked_for(root: Path, tmp_path: Path) -> None:
     result = run_pytest(root, tmp_path, FAULTS, "--benchmark")
     assert "must not run unless asked for" in result.stdout

@@ -107,6 +107,7 @@ def machine(tmp_path, index, monkeypatch):
     return Machine(tmp_path, index, monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("has_driver", "build", "before", "expected"),
     [
@@ -126,6 +127,7 @@ def test_configured_sources_come_first(machine, index, has_driver, build, before
     assert index.requests == []
 
 
+@pytest.mark.slow
 def test_only_torch_comes_from_the_cpu_index_and_pip_keeps_it(machine, index):
     machine.install_torch()
     machine.install_requirements()
@@ -133,6 +135,7 @@ def test_only_torch_comes_from_the_cpu_index_and_pip_keeps_it(machine, index):
     assert all(path.startswith("/torch/") for path in index.requests)
 
 
+@pytest.mark.slow
 def test_a_failing_index_is_tried_once_and_the_size_of_the_default_build_is_noted(machine, index, capsys):
     index.down = True
     machine.install_torch()
@@ -141,6 +144,7 @@ def test_a_failing_index_is_tried_once_and_the_size_of_the_default_build_is_note
     assert re.search(r"No matching distribution.*default build.* \d GB", capsys.readouterr().err)
 
 
+@pytest.mark.slow
 def test_a_failed_installation_is_not_mistaken_for_a_missing_wheel(machine, index, monkeypatch):
     write_wheel(machine.sources / "torch", "torch", CPU)
     monkeypatch.setenv("PIP_PREFIX", str(machine.python))  # a file, so that nothing can be written below it
@@ -149,12 +153,14 @@ def test_a_failed_installation_is_not_mistaken_for_a_missing_wheel(machine, inde
     assert index.requests == []
 
 
+@pytest.mark.slow
 def test_a_missing_gpu_build_is_an_error(machine):
     next(machine.sources.glob("torch/*.whl")).unlink()
     with pytest.raises(SystemExit, match="--build cpu"):
         machine.install_torch("--build", "gpu")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("build", ["auto", "cpu", "gpu"])
 @pytest.mark.parametrize("version", [DEFAULT, f"{DEFAULT}+cu126", "2.9.0+rocm6.4"])
 def test_an_installed_gpu_build_is_never_replaced(machine, version, build, capsys):
@@ -166,6 +172,7 @@ def test_an_installed_gpu_build_is_never_replaced(machine, version, build, capsy
     assert ("would replace it" in said) == (not version.startswith(DEFAULT))
 
 
+@pytest.mark.slow
 def test_a_chosen_cpu_build_stays_on_a_machine_with_a_driver(machine):
     machine.preinstall(CPU)
     machine.has_driver = True
@@ -173,6 +180,7 @@ def test_a_chosen_cpu_build_stays_on_a_machine_with_a_driver(machine):
     assert machine.installed() == {"torch": CPU}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("platform", ["darwin", "win32"])
 def test_other_systems_take_the_default_build(machine, index, platform, monkeypatch):
     with monkeypatch.context() as patch:
@@ -196,10 +204,12 @@ def test_the_driver_is_found_by_its_tool_or_its_library(present, tmp_path, monke
     assert install_torch.has_nvidia_driver() == (present is not None)
 
 
+@pytest.mark.slow
 def test_the_script_needs_only_the_standard_library():
     subprocess.run([sys.executable, "-I", "-S", install_torch.__file__, "--help"], check=True, timeout=60)
 
 
+@pytest.mark.slow
 def test_make_chooses_the_build_before_the_requirements_and_again_when_it_changes(tmp_path):
     python = tmp_path / "bin" / "python"
     python.parent.mkdir()
@@ -215,6 +225,7 @@ def test_make_chooses_the_build_before_the_requirements_and_again_when_it_change
     assert re.search(r"(?s)install_torch.py --build gpu.*-r requirements.txt", make("TORCH_BUILD=gpu"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("platform", "build"), [("cpu", "cpu"), ("gpu", "gpu"), ("cu128", "gpu")])
 def test_the_platform_of_the_image_chooses_the_build(platform, build, tmp_path):
     for name in ("python", "pip"):

@@ -45,12 +45,14 @@ def make_package(folder: Path, imports: dict[str, str]) -> None:
         (package / f"{layer}.py").write_text(imports.get(layer, ""))
 
 
+@pytest.mark.slow
 def test_imports_of_the_package_run_one_way(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
     assert "2 kept, 0 broken" in result.stdout
 
 
+@pytest.mark.slow
 def test_imports_of_higher_layers_are_found(root: Path, tmp_path: Path) -> None:
     higher = {lower: LAYERS[:i] for i, lower in enumerate(LAYERS)}
     imports = {
@@ -66,6 +68,7 @@ def test_imports_of_higher_layers_are_found(root: Path, tmp_path: Path) -> None:
             assert f"camac_dra.{lower} -> camac_dra.{upper}" in result.stdout
 
 
+@pytest.mark.slow
 def test_modules_outside_the_layers_are_found(root: Path, tmp_path: Path) -> None:
     make_package(tmp_path, {})
     (tmp_path / "camac_dra" / "helpers.py").touch()
@@ -74,8 +77,10 @@ def test_modules_outside_the_layers_are_found(root: Path, tmp_path: Path) -> Non
     assert "helpers" in result.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
-    "folder", ["deployment", "training", "coordination", "models", "planning", "environment"]
+    "folder",
+    ["deployment", "training", "coordination", "models", "planning", "environment", "tables", "utils"],
 )
 def test_cycles_inside_a_folder_are_found_even_in_type_hints(root: Path, tmp_path: Path, folder: str) -> None:
     make_package(tmp_path, {})

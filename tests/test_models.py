@@ -19,6 +19,7 @@ from camac_dra.models import (
 )
 
 
+@pytest.mark.slow
 def test_a_dqn_agent_learns_which_action_pays() -> None:
     agent = DQNAgent(state_size=4, action_size=3, learning_rate=1e-2)
     state = np.ones(4, np.float32)

@@ -51,6 +51,7 @@ def test_there_are_quick_starts() -> None:
     assert len(OWN_CODE) == 4
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("title", "code"), BLOCKS, ids=[title for title, _ in BLOCKS])
 def test_quick_start_runs(
     title: str, code: str, root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
@@ -99,6 +100,7 @@ def test_the_guide_says_what_each_rule_in_the_results_does() -> None:
         assert f"| `{name}` | {rule.description} |" in TEXTS["docs/guide.md"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_are_understood(page: str, root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Every option and every setting in them exists, and goes with the configuration that is named."""
@@ -120,6 +122,7 @@ def test_commands_are_understood(page: str, root: Path, monkeypatch: pytest.Monk
     assert len(understood) == len(given)
 
 
+@pytest.mark.slow
 def test_the_way_from_data_to_agents_at_work(
     tmp_path: Path, root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -151,6 +154,7 @@ def test_the_way_from_data_to_agents_at_work(
     assert next(Path("runs").glob("*/report.html")).exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("module", "code", "arguments"), OWN_CODE, ids=[module for module, _, _ in OWN_CODE])
 def test_code_of_ones_own_trains(
     module: str,

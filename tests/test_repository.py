@@ -73,6 +73,7 @@ def test_lock_names_no_places(root: Path, name: str) -> None:
     assert not re.search(r"https?:|file:|--index|--find|-e |\+", text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["requirements.txt", "requirements-dev.txt"])
 def test_lock_has_everything_that_locked_packages_need(root: Path, name: str) -> None:
     """Follow the installed packages' own requirements: each must be locked, and in a version that fits."""
@@ -108,6 +109,7 @@ def test_installed_versions_are_the_locked_ones(root: Path) -> None:
     assert differing == {}, "run: make distclean test"
 
 
+@pytest.mark.slow
 def test_ranges_of_the_package_hold_the_locked_versions(
     root: Path, metadata: importlib.metadata.Distribution
 ) -> None:
@@ -118,6 +120,7 @@ def test_ranges_of_the_package_hold_the_locked_versions(
         assert requirement.specifier.contains(version), f"{requirement} does not hold {version}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "version"),
     [
@@ -134,6 +137,7 @@ def test_ranges_exclude_versions_that_are_known_to_fail(
     assert not ranges[name].contains(version)
 
 
+@pytest.mark.slow
 def test_metadata_say_what_is_promised(metadata: importlib.metadata.Distribution) -> None:
     assert metadata.version == camac_dra.__version__
     assert {"test", "dev", "pettingzoo"} == set(metadata.metadata.get_all("Provides-Extra") or ())
@@ -153,6 +157,7 @@ def test_package_is_typed(root: Path) -> None:
     assert (root / "camac_dra" / "py.typed").is_file()
 
 
+@pytest.mark.slow
 def test_make_alone_lists_every_command(root: Path) -> None:
     result = subprocess.run(["make"], cwd=root, env=ENVIRONMENT, capture_output=True, text=True, timeout=60)
     assert result.returncode == 0, result.stderr
@@ -171,6 +176,7 @@ def test_make_alone_lists_every_command(root: Path) -> None:
         assert re.search(rf"^  make {command} +\S", result.stdout, re.MULTILINE), command
 
 
+@pytest.mark.slow
 def test_make_refuses_an_old_python(root: Path, tmp_path: Path) -> None:
     old = tmp_path / "python3"
     old.write_text("#!/bin/sh\nexit 1\n")
@@ -188,13 +194,14 @@ def test_readme_has_the_two_commands(root: Path) -> None:
     assert re.search(r"^make test\b", text, re.MULTILINE)
 
 
-@pytest.mark.parametrize("failing", ["install-dev", "lint", "test", "test-cluster", "nothing"])
+@pytest.mark.slow
+@pytest.mark.parametrize("failing", ["install-dev", "test", "check", "nothing"])
 def test_continuous_integration_checks_everything_and_fails_when_a_part_fails(
     root: Path, tmp_path: Path, failing: str
 ) -> None:
     (tmp_path / ".ci").mkdir()
     shutil.copy(root / ".ci" / "run", tmp_path / ".ci")
-    parts = {"install-dev", "install-servers", "lint", "test", "test-cluster"}
+    parts = {"install-dev", "install-servers", "test", "check"}
     targets = [f"{name}:\n\t@echo {name}; test {name} != {failing}\n" for name in parts]
     (tmp_path / "Makefile").write_text("\n".join(targets))
     command = [str(tmp_path / ".ci" / "run")]
@@ -202,6 +209,19 @@ def test_continuous_integration_checks_everything_and_fails_when_a_part_fails(
     assert (result.returncode == 0) == (failing == "nothing")
     done = {line.strip() for line in result.stdout.splitlines()} & parts
     assert done == ({"install-dev"} if failing == "install-dev" else parts)
+
+
+def test_make_check_runs_both_tiers_the_node_tests_and_the_linters(root: Path, tmp_path: Path) -> None:
+    def dry_run(*options: str) -> str:
+        command = ["make", "--dry-run", *options, "check", f"VENV={tmp_path}"]
+        return subprocess.check_output(command, cwd=root, env=ENVIRONMENT, text=True, timeout=60)
+
+    fast = '-m "smoke or not slow"'
+    others = ['-m "slow and not smoke"', "--cluster", "ruff format", "ruff check", "mypy", "lint-imports"]
+    everything = dry_run()
+    assert [part for part in (fast, *others) if part not in everything] == []
+    after_fast_tier = dry_run("--assume-old=test")
+    assert [part for part in (fast, *others) if part not in after_fast_tier] == [fast]
 
 
 def test_all_tools_are_told_the_same_line_length(root: Path) -> None:

@@ -101,6 +101,7 @@ def finished(root: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder / "run"
 
 
+@pytest.mark.slow
 def test_evaluate_reproduces_the_final_training_metrics(
     finished: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -115,6 +116,7 @@ def test_evaluate_reproduces_the_final_training_metrics(
     assert captured.err == ""
 
 
+@pytest.mark.slow
 def test_tables_print_on_an_ascii_terminal(finished: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(io.BytesIO(), encoding="ascii"))
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "none"]) == 0
@@ -123,6 +125,7 @@ def test_tables_print_on_an_ascii_terminal(finished: Path, monkeypatch: pytest.M
     assert "\u2500" in (finished / "comparison.txt").read_text(encoding="utf-8"), "files keep all signs"
 
 
+@pytest.mark.slow
 def test_tilde_expands_to_the_home_folder(
     finished: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -137,6 +140,7 @@ def test_tilde_expands_to_the_home_folder(
         assert f"{tmp_path}/x" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_record_escapes_slashes_in_agent_names(root: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     names = ("--environment.agent_names", "[ml, ml/train, <b>web</b>]")
@@ -147,6 +151,7 @@ def test_record_escapes_slashes_in_agent_names(root: Path, tmp_path: Path) -> No
     assert {"/actions/ml", "/actions/ml%2Ftrain", "/actions/<b>web<%2Fb>"} <= set(FileHandler.load(target))
 
 
+@pytest.mark.slow
 def test_record_saves_observations_and_actions(finished: Path, tmp_path: Path) -> None:
     target = tmp_path / "trajectories.hdf5"
     arguments = ["evaluate", "--checkpoint", str(finished), "--episodes", "3", "--heuristics", "none"]
@@ -165,6 +170,7 @@ def test_record_saves_observations_and_actions(finished: Path, tmp_path: Path) -
     assert main([*arguments, "--record", "trajectories.txt"]) == 2
 
 
+@pytest.mark.slow
 def test_episodes_seed_heuristics_and_problem_can_be_chosen(
     finished: Path, tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -190,6 +196,7 @@ def test_episodes_seed_heuristics_and_problem_can_be_chosen(
     assert "3 held-out episodes, seed 7" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_evaluate_can_skip_the_heuristics(finished: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["evaluate", "--checkpoint", str(finished), "--heuristics", "none"]) == 0
     assert "greedy" not in capsys.readouterr().out
@@ -223,6 +230,7 @@ def stations(tmp_path: Path) -> str:
     return str(tmp_path / "stations.json")
 
 
+@pytest.mark.slow
 def test_charging_heuristics_can_be_named(
     stations: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -239,6 +247,7 @@ def test_charging_heuristics_can_be_named(
     assert "got 'market_planner', which needs the daily cycle" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_charging_heuristics_are_rejected_without_charging_sessions(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -250,6 +259,7 @@ def test_charging_heuristics_are_rejected_without_charging_sessions(
     assert "Did you mean 'greedy'?" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_resume_extends_a_finished_run(
     root: Path, tmp_path: Path, small: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -288,6 +298,7 @@ def corrupted(finished: Path, folder: Path, name: str, change: Callable[[bytes],
     return str(target)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("subcommand", ["resume", "evaluate"])
 @pytest.mark.parametrize(
     ("name", "change", "message"),
@@ -323,6 +334,7 @@ def test_bad_checkpoint_is_rejected_without_writing_files(
     assert [path.name for path in tmp_path.iterdir()] == ["copy"]
 
 
+@pytest.mark.slow
 def test_evaluate_rejects_an_incompatible_environment(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -331,6 +343,7 @@ def test_evaluate_rejects_an_incompatible_environment(
     assert "belongs to another environment: agents: 3" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_episode_count_that_exceeds_memory_is_rejected(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -338,6 +351,7 @@ def test_episode_count_that_exceeds_memory_is_rejected(
     assert "training.evaluation_episodes 1000000000: would need about" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_shared_policy_can_be_evaluated_with_more_agents(
     finished: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -38,6 +38,7 @@ def load_json(path: Path) -> dict:
     return json.loads(path.read_text())
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_deployment_metrics_match_evaluation(trained: Path, tmp_path: Path, capsys) -> None:
     seed = ["--seed", "77"]
@@ -58,6 +59,7 @@ def test_deployment_metrics_match_evaluation(trained: Path, tmp_path: Path, caps
     assert list((tmp_path / "log").glob("events.out.*"))
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, capsys, monkeypatch) -> None:
     monkeypatch.chdir(tmp_path)
@@ -82,6 +84,7 @@ def test_learned_messages_are_sent_over_the_bus(tmp_path: Path, root: Path, caps
     assert (expected["decides"], expected["rounds"], expected["messages"]) == ("together", 1, 6)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, capsys) -> None:
     shadow = ["deploy", "--quiet", "--checkpoint", str(trained), "--shadow", "--plant", f"{PLANTS}.works"]
@@ -96,6 +99,7 @@ def test_shadow_mode_does_not_write_to_the_plant(trained: Path, tmp_path: Path, 
     assert f"would have earned {abs(metrics['shadow_gain']):.3g} " in shown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["greedy", "market_planner", "receding_horizon"])
 def test_heuristic_deploys_without_ray_and_matches_evaluation(
     trained: Path, tmp_path: Path, monkeypatch, name: str
@@ -138,6 +142,7 @@ def test_deploy_reports_the_least_served_agent_and_fails_if_cleanup_fails(tmp_pa
     assert len((tmp_path / "decisions.csv").read_text().splitlines()) == 1 + 5 * 3 * 2
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path, capsys, monkeypatch):
     monkeypatch.setattr("camac_dra.deployment.runtime.fleet._TELLING", 0.001)
@@ -148,6 +153,7 @@ def test_deploy_starts_one_process_per_core_and_shows_progress(trained, tmp_path
     assert "0 of 2 processes are up" in captured
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("command", "shown"), [("deploy", "Reward: "), ("evaluate", "The optimum is ")])
 def test_results_are_printed_even_if_the_json_file_is_unwritable(
     trained: Path, tmp_path: Path, capsys, command: str, shown: str
@@ -160,6 +166,7 @@ def test_results_are_printed_even_if_the_json_file_is_unwritable(
     assert f"{tmp_path}: cannot be written: Is a directory" in captured.err
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

@@ -62,6 +62,7 @@ def run_in_a_process(folder: Path, process_env: dict[str, str], *arguments: str)
     return result
 
 
+@pytest.mark.slow
 def test_train_compares_and_prints_result_paths_without_starting_ray(root: Path, tmp_path: Path) -> None:
     """From a folder without configurations, as an installed package is used."""
     result = run_in_a_process(tmp_path, process_env(root), "--training.name", "mine", *settings(TINY))
@@ -106,6 +107,7 @@ train(build_config(sys.argv[1]), SignalAfter(5, signal.SIGKILL))
 """
 
 
+@pytest.mark.slow
 def test_killed_run_resumes_bit_exactly(root: Path, tmp_path: Path) -> None:
     """Killed with ``kill -9``; metrics, weights, optimisers, environments and
     generators are compared exactly.
@@ -141,6 +143,7 @@ def test_killed_run_resumes_bit_exactly(root: Path, tmp_path: Path) -> None:
     assert [row["measures"] for row in rows[0]] == [row["measures"] for row in rows[1]]
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("hangup_not_ignored")
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 def test_signals_save_a_checkpoint_and_end_cleanly(
@@ -196,6 +199,7 @@ def test_no_arguments_runs_the_main_job_and_settings_alone_run_train(root: Path,
     assert "Best policy: runs/mine/" in out("--training.name", "mine", *settings(TINY))
 
 
+@pytest.mark.slow
 def test_console_script_imports_modules_from_the_current_folder(root: Path, tmp_path: Path) -> None:
     (tmp_path / "rewards.py").write_text("def even(agent_id, allocation, resources):\n    return 1.0\n")
     (tmp_path / "mine.yaml").write_text("environment: {reward_fn: rewards.even}\n")
@@ -210,6 +214,7 @@ def test_console_script_imports_modules_from_the_current_folder(root: Path, tmp_
     assert (done.returncode, done.stdout) == (0, "mine.yaml: valid\n"), done.stderr
 
 
+@pytest.mark.slow
 def test_ctrl_c_during_imports_exits_silently(root: Path, tmp_path: Path) -> None:
     (tmp_path / "numpy.py").write_text("import os, signal\nos.kill(os.getpid(), signal.SIGINT)")
     done = subprocess.run(
@@ -235,6 +240,7 @@ class FullDisk(Display):
             resource.setrlimit(resource.RLIMIT_FSIZE, (4096, resource.getrlimit(resource.RLIMIT_FSIZE)[1]))
 
 
+@pytest.mark.slow
 def test_full_disk_reports_an_error_and_keeps_the_last_checkpoint(
     tmp_path: Path, small: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -266,6 +272,7 @@ def test_num_workers_starts_a_private_ray_instance(root: Path, tmp_path: Path, s
     assert not token.exists(), "others may read it, and it changes how clusters start"
 
 
+@pytest.mark.slow
 def test_training_in_one_process_loads_neither_ray_nor_pandas(root: Path, tmp_path: Path) -> None:
     """Each would add a quarter of a second to every start."""
     program = """

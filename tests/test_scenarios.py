@@ -42,6 +42,7 @@ def test_the_page_has_them_and_a_whole_example(root: Path) -> None:
         assert f"\n{(root / 'tests' / 'environment' / file).read_text()}```" in page, "copy it there"
 
 
+@pytest.mark.slow
 @each
 def test_it_passes_pettingzoos_test(name: str) -> None:
     with warnings.catch_warnings():
@@ -49,6 +50,7 @@ def test_it_passes_pettingzoos_test(name: str) -> None:
         parallel_api_test(parallel_env(build_config(name, SHORT[name]).environment), num_cycles=30)
 
 
+@pytest.mark.slow
 @each
 def test_the_same_seed_gives_the_same_episodes(name: str) -> None:
     config = build_config(name, SHORT[name]).environment
@@ -66,6 +68,7 @@ def test_the_same_seed_gives_the_same_episodes(name: str) -> None:
     assert not np.array_equal(played(1), played(2))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted({*SHORT} - {"manufacturing", "supply_chain"}))  # cost time and stock
 def test_what_is_demanded_is_served_waits_or_is_lost(name: str) -> None:
     env = VectorEnvironment(build_config(name, SHORT[name]).environment, 4, seed=1, autoreset=False)
@@ -78,6 +81,7 @@ def test_what_is_demanded_is_served_waits_or_is_lost(name: str) -> None:
         assert episode["demanded"] == pytest.approx(episode["served"] + episode["lost"] + left)
 
 
+@pytest.mark.slow
 @each
 def test_it_is_trained(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     settings = SHORT[name] | {

@@ -83,7 +83,8 @@ def train_and_evaluate(experiment: Experiment, display: Display, resume: str | N
     names = select_heuristics(config)
     episodes = config.training.evaluation_episodes
     display.say(
-        f"Comparing with {describe_baselines(config, names)} on {episodes} held-out episode{'s' * (episodes > 1)}"
+        f"Comparing with {describe_baselines(config, names)} "
+        f"on {episodes} held-out episode{'s' * (episodes > 1)}"
     )
     show(experiment.evaluate_against_baselines(names).table())
     print(format_run_summary(experiment))

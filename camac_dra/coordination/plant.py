@@ -38,12 +38,12 @@ class PlantState:
     step: int  # number of decisions so far
     observations: np.ndarray  # (N, *shape) float32, one observation per agent
     present: np.ndarray  # (N,) bool
-    max_request: np.ndarray  # (N, R) the largest request that each agent may make in this step
+    askable: np.ndarray  # (N, R) the largest request that each agent may make in this step
     fair_share: np.ndarray  # (N, R) the unit in which actions express requests
     capacity: np.ndarray  # (K, R) capacity of each group; infinite if unlimited
     weights: np.ndarray  # (N,) value of a served unit
     menu: np.ndarray | None = None  # (N, L, R) the request for each action level, if levels select plans
-    pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `max_request`
+    pending: np.ndarray | None = None  # (N, R) demand waiting to be served; None means `askable`
     price_known: bool = True  # if False, the price is stale and agents should not defer work for it
 
     def __post_init__(self) -> None:
@@ -51,17 +51,12 @@ class PlantState:
 
         Observations are not checked, because a bad observation affects only its own agent.
         """
-        for name in ("max_request", "fair_share", "weights", "capacity"):
+        for name in ("askable", "fair_share", "weights", "capacity"):
             _check_amounts(f"observed {name}", getattr(self, name), getattr(self, name).shape)
-
-    @property
-    def askable(self) -> np.ndarray:
-        """An alias of `max_request`, kept for backward compatibility."""
-        return self.max_request
 
     def of(self, agents: np.ndarray) -> PlantState:
         """Return the state of the agents with the given indices (n,), with non-finite observations zeroed."""
-        rows = ("observations", "present", "max_request", "fair_share", "weights", "menu", "pending")
+        rows = ("observations", "present", "askable", "fair_share", "weights", "menu", "pending")
         subset = {name: value[agents] for name in rows if (value := getattr(self, name)) is not None}
         subset["observations"] = np.nan_to_num(subset["observations"], posinf=0.0, neginf=0.0)
         return replace(self, **subset)
@@ -137,7 +132,7 @@ class Plant(ABC):
             step=self._step,
             observations=env.observations[0].copy(),
             present=env.present[0].copy(),
-            max_request=env.state.offer.most[0].copy(),
+            askable=env.state.offer.most[0].copy(),
             fair_share=np.broadcast_to(state.fair_share[0], shape).copy(),
             capacity=state.capacity[0].copy(),
             weights=state.weights[0].copy(),

@@ -297,7 +297,7 @@ class VectorEnvironment:
         None resumes sampling.
 
         Raises:
-            ConfigurationError: objective_weights is not `sampled`, or `check_objective_weights` rejects the weights.
+            ConfigurationError: objective_weights is not `sampled`, or the weights are invalid.
                 The environment is left unchanged.
         """
         self._preferences.fix(weights)

@@ -220,7 +220,8 @@ class Experiment:
 
         The baselines are the heuristics and the optimum, or random actions and ``environment.baselines`` in a
         third-party environment. The episodes come from ``evaluation_seed``, which neither training nor
-        checkpoint selection uses. ``learning`` and ``rivals`` are as in `comparison.evaluate_against_baselines`.
+        checkpoint selection uses. ``learning`` and ``baselines`` are as in
+        `comparison.evaluate_against_baselines`.
         """
         best = self.best_checkpoint()
         policy = load_policy(best, trust=self.config)
@@ -263,7 +264,7 @@ class Experiment:
 
 
 def _check_setup(config: Config, options: SessionOptions, team: Team | None = None) -> Team:
-    """Validate the configuration with `check_training_setup`; on a cluster, the GPU may be on another machine."""
+    """Validate the configuration; on a cluster, the GPU may be on another machine."""
     return check_training_setup(config, team, gpu_elsewhere=options.address is not None)
 
 

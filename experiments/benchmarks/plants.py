@@ -80,7 +80,7 @@ def many_namespaces(plane: ControlPlane, folder: Path, count: int) -> list[Row]:
             assert len(steps) < 200, "the pods never started"
             with plane.audit(ACCOUNT) as requests:
                 begun = time.monotonic()
-                plant.apply(plant.allocate(plant.observe().max_request))
+                plant.apply(plant.allocate(plant.observe().askable))
                 took = time.monotonic() - begun
             steps.append((took, len(requests)))
         seconds = np.array(steps)[:, 0]

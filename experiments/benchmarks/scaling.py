@@ -77,6 +77,7 @@ def default_problem() -> dict[str, float]:
     sample = learn = np.inf
     for _ in range(5):
         start = time.process_time()
+        assert algorithm.env_runner is not None
         fragment = algorithm.env_runner.sample()
         sampled = time.process_time()
         algorithm.learner.learn([fragment], 0)

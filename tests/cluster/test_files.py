@@ -37,6 +37,7 @@ def test_the_gpu_head_that_aws_yaml_suggests_has_its_own_image_and_only_samplers
     assert [name for name, node_type in node_types.items() if node_type["max_workers"]] == ["sampler"]
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(
     not all((KUBERAY / f"ray.io_{kind}.yaml.gz").is_file() for kind in ("rayjobs", "rayclusters")),
     reason=f"needs KubeRay's definitions in {KUBERAY}: see docs/development.md",

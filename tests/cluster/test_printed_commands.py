@@ -77,6 +77,7 @@ def training_options(words):
     return words[1:] if words[0] != "python" else words[3 if words[1] == "-m" else 2 :]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", printed_commands())
 def test_a_printed_command_delivers_valid_arguments(command, monkeypatch):
     def check(known, overrides):
@@ -90,6 +91,7 @@ def test_a_printed_command_delivers_valid_arguments(command, monkeypatch):
         assert run.main(["train", *training_options(words)]) == 0
 
 
+@pytest.mark.slow
 def test_every_launcher_is_shown_and_a_url_and_json_arrive_whole():
     commands = printed_commands()
     assert len({re.match(LAUNCHER, command)[0] for command in commands}) == 4
@@ -97,6 +99,7 @@ def test_every_launcher_is_shown_and_a_url_and_json_arrive_whole():
     assert {URL, "[64, 64]", '["search", "ads"]'} <= set(delivered(quoted))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [URL, f"'{URL}'", "'[64, 64]'", "'[64,64]'"])
 def test_too_few_quotes_are_noticed(value):
     with pytest.raises(AssertionError, match="shell"):

@@ -48,6 +48,7 @@ class TestObjectives:
         kept = agreed("max_weight", np.ones((1, 2, 1)), queues=np.array([[[4.0], [1.0]]]), capacity=1.0)
         assert kept[0, 0, 0] > 2.0 * kept[0, 1, 0]
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("name", OBJECTIVES)
     @given(
         AMOUNTS,

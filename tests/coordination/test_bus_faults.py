@@ -167,6 +167,7 @@ def test_close_stops_all_shard_actors(ray_cluster: Any) -> None:
     ray_cluster.kill(caller)
 
 
+@pytest.mark.slow
 def test_shards_import_neither_torch_nor_rllib(root: Path) -> None:
     program = (
         "import sys; import camac_dra.coordination.bus.ray_transport; "

@@ -275,6 +275,7 @@ def test_sync_after_close_raises(tmp_path: Path) -> None:
         journal.sync()
 
 
+@pytest.mark.slow
 def test_killed_process_loses_no_admitted_message(root: Path, tmp_path: Path) -> None:
     result = subprocess.run(
         [sys.executable, "-c", SENDER, str(tmp_path)], cwd=root, capture_output=True, text=True, timeout=60

@@ -28,6 +28,7 @@ def test_each_strategy_gives_the_expected_shares(strategy, expected):
     assert ConflictResolver(strategy, 6.0).resolve(claim for claim in CLAIMS) == pytest.approx(expected)
 
 
+@pytest.mark.slow
 def test_without_a_capacity_weighted_random_is_a_lottery_for_the_largest_claim():
     resolver = ConflictResolver(seed=3)
     claims = [("a", "slot", 1.0, 1.0), ("b", "slot", 1.0, 3.0)]
@@ -64,6 +65,7 @@ def test_no_claims_give_an_empty_result():
     assert ConflictResolver().resolve([]) == ConflictResolver().resolve_all([]) == {}
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.floats(0, 1e6), st.floats(0.01, 100)), min_size=1, max_size=8),
     st.floats(0, 1e6),

@@ -108,6 +108,7 @@ def test_all_parties_learn_the_total_within_the_predicted_cost(protocol, kind, c
         assert sum(cost.messages for cost in decision.costs.values()) <= agreement.messages
 
 
+@pytest.mark.slow
 @both_protocols
 @pytest.mark.parametrize("kind", ["ring", "star", "fully_connected"])
 @pytest.mark.parametrize("count", [2, 4, 10])
@@ -126,6 +127,7 @@ def test_silent_party_delays_only_one_decision(protocol, kind, count) -> None:
     assert all(decision.knows_all() for decision in back[2:])
 
 
+@pytest.mark.slow
 @both_protocols
 def test_bus_outage_delays_only_one_decision(protocol) -> None:
     parties = Parties(protocol, "fully_connected", 8)
@@ -153,6 +155,7 @@ def test_dead_party_has_no_demand_and_its_replacement_is_heard(protocol) -> None
     assert all(decision.knows_all() for decision in back[2:])
 
 
+@pytest.mark.slow
 @both_protocols
 @pytest.mark.parametrize("count", [6, 10])
 def test_lost_and_late_messages_cause_little_delay(protocol, count) -> None:

@@ -12,6 +12,7 @@ from tests.coordination.priced_plants import Service, traced
 from tests.coordination.small_plants import problem
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bad", "fault", "advice"),
     [

@@ -64,6 +64,7 @@ def test_backlog_limit_does_not_extend_deadlines(tmp_path: Path) -> None:
     assert [timeliness(plant.step()) for _ in range(4)] == [(0, 0), (0, 0), (0, 9), (0, 0)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("includes_usage", "grant", "used", "then", "expected"),
     [

@@ -84,6 +84,7 @@ def wait_until(condition: Callable[[], bool], seconds: float = 10.0) -> bool:
 # -- reliable messages ----
 
 
+@pytest.mark.slow
 def test_messages_arrive_once_in_order_and_unchanged(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     message = {"type": "request", "amount": [1.5]}
@@ -105,6 +106,7 @@ def test_an_agent_may_send_to_itself(make_bus: MakeBus) -> None:
     assert bus.receive("a") == {"n": 1}
 
 
+@pytest.mark.slow
 def test_concurrent_threads_lose_and_duplicate_nothing(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=50, num_shards=2, timeout=60.0)
     history = History()
@@ -148,6 +150,7 @@ def test_messages_can_be_sent_and_received_in_batches(make_bus: MakeBus) -> None
     assert bus.receive_envelopes("c", timeout=0) == []
 
 
+@pytest.mark.slow
 def test_broadcast_reaches_every_agent_except_the_sender(make_bus: MakeBus) -> None:
     bus = make_bus("abcd", num_shards=2)
     assert bus.broadcast("b", {"hello": 1}) == ["a", "c", "d"]
@@ -195,6 +198,7 @@ def test_arrays_and_tensors_arrive_unchanged(make_bus: MakeBus) -> None:
 # -- bounds ----
 
 
+@pytest.mark.slow
 def test_full_queue_applies_backpressure(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=3)
     assert [bus.send("a", "b", {"n": n}, timeout=0) for n in range(5)] == [True, True, True, False, False]
@@ -205,6 +209,7 @@ def test_full_queue_applies_backpressure(make_bus: MakeBus) -> None:
     assert [bus.receive("b")["n"] for _ in range(3)] == [1, 2, 6]  # type: ignore[index]
 
 
+@pytest.mark.slow
 def test_a_sender_waits_for_room(make_bus: MakeBus) -> None:
     bus = make_bus(max_queue_size=1)
     assert bus.send("a", "b", {"n": 0})
@@ -233,6 +238,7 @@ def test_a_batch_that_exceeds_the_queue_waits_for_room_and_stays_in_order() -> N
         assert bus.stats()["outstanding"] == 0
 
 
+@pytest.mark.slow
 def test_agents_are_registered_on_first_use(make_bus: MakeBus) -> None:
     bus = make_bus("", timeout=6.0)
     assert bus.send("ann", "bob", {"n": 1})
@@ -247,6 +253,7 @@ def test_agents_are_registered_on_first_use(make_bus: MakeBus) -> None:
         bus.unregister("bobby")
 
 
+@pytest.mark.slow
 def test_unregistering_turns_undelivered_messages_into_dead_letters(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     for number in range(3):
@@ -271,6 +278,7 @@ def test_unregistering_turns_undelivered_messages_into_dead_letters(make_bus: Ma
 # -- acknowledging ----
 
 
+@pytest.mark.slow
 def test_manual_mode_keeps_messages_outstanding_until_acknowledged(make_bus: MakeBus) -> None:
     bus = make_bus("a", timeout=6.0)
     bus.register("m", acknowledge="manual")
@@ -393,6 +401,7 @@ def test_bus_survives_keyboard_interrupt_at_any_point() -> None:
     assert at > 50
 
 
+@pytest.mark.slow
 def test_forked_process_cannot_use_its_parents_bus(make_bus: MakeBus, tmp_path: Path) -> None:
     bus = make_bus("ab", journal=tmp_path / "journal")
     assert bus.send("a", "b", {"n": 1})
@@ -410,6 +419,7 @@ def test_forked_process_cannot_use_its_parents_bus(make_bus: MakeBus, tmp_path: 
     assert [bus.receive("b"), bus.receive("b")] == [{"n": 1}, {"n": 3}]
 
 
+@pytest.mark.slow
 def test_byte_limit_for_one_recipient_does_not_block_others(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=20.0)
     large = {"x": b"z" * (2**24 - 100)}
@@ -442,6 +452,7 @@ def test_only_the_latest_value_is_kept(make_bus: MakeBus) -> None:
     ]
 
 
+@pytest.mark.slow
 def test_unregistering_drops_an_agents_topics(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0, num_shards=1)
     for topic in "xyz":
@@ -472,6 +483,7 @@ def test_infinite_timeout_waits_until_data_arrives(make_bus: MakeBus) -> None:
     publishing.join()
 
 
+@pytest.mark.slow
 def test_latest_many_waits_for_the_minimum_version(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     bus.publish("a", "s", {"round": 1}, version=1)
@@ -537,6 +549,7 @@ def test_out_of_range_settings_are_rejected(options: dict[str, Any], message: st
         MessageBus(**({"backend": "local"} | options))
 
 
+@pytest.mark.slow
 def test_close_wakes_blocked_receivers_and_later_calls_raise(make_bus: MakeBus) -> None:
     bus = make_bus(timeout=6.0)
     raised: list[str] = []
@@ -570,6 +583,7 @@ def test_close_wakes_blocked_receivers_and_later_calls_raise(make_bus: MakeBus) 
 # -- the journal ----
 
 
+@pytest.mark.slow
 def test_journaled_messages_survive_closing_the_bus(make_bus: MakeBus, tmp_path: Path) -> None:
     bus = make_bus("ab", journal=tmp_path / "journal")
     assert bus.send_many("a", [("b", {"n": n}) for n in range(5)]) == [True] * 5

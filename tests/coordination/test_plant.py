@@ -36,8 +36,8 @@ def test_simulated_plant_matches_the_environment(mechanism: str) -> None:
         state = plant.observe()
         assert state.step == step
         np.testing.assert_array_equal(state.observations, env.observations[0])
-        np.testing.assert_array_equal(state.max_request, env.state.offer.most[0])
-        requests = state.max_request * rng.random(state.max_request.shape)
+        np.testing.assert_array_equal(state.askable, env.state.offer.most[0])
+        requests = state.askable * rng.random(state.askable.shape)
         grants = plant.allocate(requests)
         outcome = plant.apply(grants)
         expected = env.step_requests(requests[None])
@@ -52,18 +52,18 @@ def test_simulated_plant_matches_the_environment(mechanism: str) -> None:
 def test_allocate_respects_capacity_and_has_no_side_effects() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
-    first = plant.allocate(state.max_request * 100.0)
+    first = plant.allocate(state.askable * 100.0)
     assert (first.sum(axis=0) <= state.capacity[0] * (1 + 1e-9)).all()
-    np.testing.assert_array_equal(plant.allocate(state.max_request * 100.0), first)
+    np.testing.assert_array_equal(plant.allocate(state.askable * 100.0), first)
     with pytest.raises(ActionError, match="got nan at"):
-        plant.allocate(np.full_like(state.max_request, np.nan))
+        plant.allocate(np.full_like(state.askable, np.nan))
 
 
 def test_grants_not_from_allocate_are_applied_without_contention() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
-    plant.allocate(state.max_request * 100.0)
-    fair = np.minimum(state.max_request, state.fair_share)
+    plant.allocate(state.askable * 100.0)
+    fair = np.minimum(state.askable, state.fair_share)
     outcome = plant.apply(fair)
     np.testing.assert_allclose(outcome.grants, fair)
     assert not outcome.conflict
@@ -72,7 +72,7 @@ def test_grants_not_from_allocate_are_applied_without_contention() -> None:
 def test_plant_ignores_the_configured_protocol_and_reports_conflicts() -> None:
     """Agents agree before the plant sees their requests, so a failed agreement must show up as a conflict."""
     plant = SimulatedPlant(build_config(None, {**SMALL, "coordination.protocol": "centralized"}), 2)
-    grants = plant.allocate(plant.observe().max_request)
+    grants = plant.allocate(plant.observe().askable)
     outcome = plant.apply(grants)
     np.testing.assert_array_equal(outcome.grants, grants)
     assert outcome.conflict
@@ -81,8 +81,8 @@ def test_plant_ignores_the_configured_protocol_and_reports_conflicts() -> None:
 def test_watch_gives_fair_shares_in_the_simulated_plant() -> None:
     plant = SimulatedPlant(small(), 1)
     state = plant.observe()
-    plant.allocate(state.max_request * 100.0)
-    np.testing.assert_allclose(plant.watch().grants, np.minimum(state.max_request, state.fair_share))
+    plant.allocate(state.askable * 100.0)
+    np.testing.assert_allclose(plant.watch().grants, np.minimum(state.askable, state.fair_share))
 
 
 class Bench(MeasuredPlant):
@@ -115,16 +115,16 @@ class Bench(MeasuredPlant):
 def test_measured_demand_limits_the_requests() -> None:
     plant = Bench([[3.0, 5.0], [0.0, 1.0], [-1.0, 0.0]])
     state = plant.observe()
-    assert state.max_request.tolist() == [[3.0], [5.0]]
-    grants = plant.allocate(state.max_request)
+    assert state.askable.tolist() == [[3.0], [5.0]]
+    grants = plant.allocate(state.askable)
     assert grants.tolist() == [[1.5], [2.5]]  # excess requests cause no contention loss
     outcome = plant.apply(grants)
     assert outcome.served.tolist() == [[1.5], [2.5]]
     assert outcome.load[0, 0] == 2.0
     assert outcome.conflict
-    assert plant.observe().max_request.tolist() == [[1.5], [3.5]]  # 2.5 left over, plus one new unit
+    assert plant.observe().askable.tolist() == [[1.5], [3.5]]  # 2.5 left over, plus one new unit
     plant.apply(np.zeros((2, 1)))
-    assert plant.observe().max_request.tolist() == [[0.5], [3.5]]  # one was withdrawn
+    assert plant.observe().askable.tolist() == [[0.5], [3.5]]  # one was withdrawn
 
 
 def test_steps_are_as_long_as_the_interval() -> None:
@@ -148,10 +148,10 @@ def test_measured_capacity_and_presence_limit_the_grants() -> None:
 
 def test_watch_reports_usage_without_actuating() -> None:
     bench = Bench([[3.0, 5.0], [0.0, 0.0], [1.0, 0.0]])
-    assert bench.allocate(bench.observe().max_request).tolist() == [[1.5], [2.5]]
+    assert bench.allocate(bench.observe().askable).tolist() == [[1.5], [2.5]]
     bench.waiting[:] = [[2.0], [4.5]]  # served by the plant's own scheduler
     assert bench.watch().grants.tolist() == [[1.0], [0.5]]
-    assert bench.observe().max_request.tolist() == [[2.0], [4.5]]
+    assert bench.observe().askable.tolist() == [[2.0], [4.5]]
     bench.measured = {"used": [[0.25], [0.5]]}
     assert bench.watch().grants.tolist() == [[0.25], [0.5]]
     assert not bench.set
@@ -175,7 +175,7 @@ def test_failed_measurement_leaves_the_model_unchanged() -> None:
     assert plant.observe().step == before.step
     plant.waiting[:] = [[2.0], [4.0]]
     plant.apply(np.ones((2, 1)))  # retry, as the runtime does
-    assert plant.observe().max_request.tolist() == [[1.0], [3.0]]
+    assert plant.observe().askable.tolist() == [[1.0], [3.0]]
 
 
 @pytest.mark.parametrize(

@@ -82,6 +82,7 @@ def test_protocol_matches_the_environments_agreement(bus, strategy: str) -> None
         assert outcome["messages"] == other.core.agreement.messages > 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategy", ["distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", OBJECTIVES)
 @pytest.mark.parametrize("present", [range(7), [0, 2, 3, 6]])
@@ -121,6 +122,7 @@ def test_protocol_matches_negotiation_by_messages(bus, strategy: str, objective:
     assert (np.array(requested) < intended).any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "topology", "rounds", "messages"),
     [

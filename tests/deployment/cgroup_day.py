@@ -12,7 +12,7 @@ import time
 import uuid
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 from tests.deployment.plant_day import TIMEOUT, Day, Streaks
 
@@ -86,7 +86,7 @@ class Teams:
     """Teams that start and stop their work at random. ``shop`` has pre-existing limits."""
 
     capacity = CAPACITY
-    variables: ClassVar = dict[str, str]()
+    variables = dict[str, str]()  # noqa: RUF012 (never modified)
 
     def __init__(self, groups: Groups, folder: Path, seed: int) -> None:
         """Start idle; files are written to ``folder``."""

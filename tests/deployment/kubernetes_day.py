@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any
 
 import urllib3
 
@@ -62,7 +62,7 @@ class Teams:
     """``search`` and ``shop`` scale Deployments, ``batch`` submits Jobs, and ``lab`` creates bare pods."""
 
     plant = "kubernetes:"
-    capacity: ClassVar = {"cpu": CAPACITY}
+    capacity = {"cpu": CAPACITY}  # noqa: RUF012 (never modified)
 
     def __init__(
         self, plane: ControlPlane, folder: Path, seed: int, provoked: Container[int | None] = ()

@@ -14,7 +14,7 @@ Start = Callable[..., KubernetesPlant]  # the fixture `start`
 
 def decide_until(plant: KubernetesPlant, done: Callable[[], Any]) -> None:
     """Step the plant, with every agent requesting its full demand, until ``done()`` is true."""
-    eventually(lambda: plant.apply(plant.allocate(plant.observe().max_request)) and done())
+    eventually(lambda: plant.apply(plant.allocate(plant.observe().askable)) and done())
 
 
 def cpu_quota(team: Team) -> float:

@@ -59,7 +59,7 @@ def test_agents_know_what_their_neighbours_may_ask_for_every_few_decisions() -> 
         second = host(2, 3)
         assert first.get_status(0)["known_states"] == 0
         for step in range(5):
-            now = replace(state, step=step, max_request=np.full_like(state.max_request, step))
+            now = replace(state, step=step, askable=np.full_like(state.askable, step))
             for one in (first, second):
                 one.decide(Inputs(now.of(one.numbers), 1.0))
         shared, newest = (dict.fromkeys(plant.env.resource_ids, amount) for amount in (3.0, 4.0))

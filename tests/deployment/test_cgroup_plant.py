@@ -69,6 +69,7 @@ def kill_deploy(groups: Path, root: Path, signal_to_guard: int) -> None:
     assert killed.returncode == -signal.SIGKILL, killed.stderr
 
 
+@pytest.mark.slow
 def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
     plant.actuate(np.array([[1.5, 2.0], [0.0, 0.0]]))
@@ -82,6 +83,7 @@ def test_limits_are_written_in_the_kernel_format(groups: Path) -> None:
         CgroupPlant(str(groups / "search"), problem(cpu=2.0), 1.0)
 
 
+@pytest.mark.slow
 def test_existing_limit_is_an_upper_bound_and_is_restored(groups: Path, caplog) -> None:
     write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     plant = CgroupPlant(str(groups), problem(cpu=2.0), 0.01)
@@ -104,6 +106,7 @@ def test_shadow_mode_changes_nothing(groups: Path) -> None:
     assert {path: path.stat().st_ctime_ns for path in groups.rglob("*")} == before
 
 
+@pytest.mark.slow
 def test_deleted_group_does_not_affect_the_others(groups: Path) -> None:
     plant = CgroupPlant(str(groups), problem(cpu=2.0, memory=4.0), 0.01)
     plant.actuate(np.ones((2, 2)))
@@ -131,6 +134,7 @@ def test_memory_demand_ignores_cache_and_grows_only_with_stalls_at_the_limit(gro
     assert plant.measure().demand[:, 0] == pytest.approx([1.1, 2.1])
 
 
+@pytest.mark.slow
 def test_memory_still_in_use_is_not_given_to_another_group(groups: Path) -> None:
     write_files(groups / "search", memory_current=3 * GIB)
     plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
@@ -143,6 +147,7 @@ def test_memory_still_in_use_is_not_given_to_another_group(groups: Path) -> None
     plant.close()
 
 
+@pytest.mark.slow
 def test_first_limits_leave_room_for_memory_in_use(groups: Path) -> None:
     write_files(groups / "search", memory_current=3 * GIB)
     plant = CgroupPlant(str(groups), problem(memory=4.0), 0.01)
@@ -169,12 +174,14 @@ def test_demand_is_estimated_without_pressure_information(
     assert demand[0, 0] == 0.01 < demand[1, 0]
 
 
+@pytest.mark.slow
 def test_guard_survives_sigterm_and_restores_the_limits(groups: Path, root: Path) -> None:
     write_files(groups / "ads", cpu_max=EXISTING_LIMIT)
     kill_deploy(groups, root, signal.SIGTERM)
     eventually(lambda: limits(groups) == ["max 100000", EXISTING_LIMIT])
 
 
+@pytest.mark.slow
 def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root: Path) -> None:
     (groups / "selectors.py").write_text("raise SystemExit")
     command = [sys.executable, "-P", "-c", KILLED, str(groups), "0"]
@@ -183,6 +190,7 @@ def test_the_guard_imports_nothing_from_the_working_directory(groups: Path, root
     eventually(lambda: limits(groups) == ["max 100000"] * 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["clean", "deploy"])
 def test_limits_are_restored_even_after_the_guard_is_killed(
     groups: Path, root: Path, then: str, capsys
@@ -203,6 +211,7 @@ def test_limits_are_restored_even_after_the_guard_is_killed(
     assert capsys.readouterr().out == "Nothing to remove\n"
 
 
+@pytest.mark.slow
 def test_later_run_takes_over_the_groups(groups: Path) -> None:
     first, second = (CgroupPlant(str(groups), problem(cpu=2.0), 0.01) for _ in range(2))
     first.actuate(np.full((2, 1), 0.5))
@@ -215,6 +224,7 @@ def test_later_run_takes_over_the_groups(groups: Path) -> None:
     assert limits(groups) == ["max 100000"] * 2
 
 
+@pytest.mark.slow
 def test_limits_are_restored_without_extended_attributes(groups: Path, monkeypatch, caplog) -> None:
     def refuse(*_: object) -> None:
         raise OSError(errno.EOPNOTSUPP, "Operation not supported")
@@ -276,15 +286,15 @@ def test_real_processes_are_limited_to_their_grants() -> None:
 def test_real_memory_counts_as_demand_but_page_cache_does_not(tmp_path: Path) -> None:
     with Groups(["search", "ads"]) as real_groups:
         plant = CgroupPlant(str(real_groups.folder), problem(memory=2.0), 1.0)
-        plant.apply(plant.allocate(plant.observe().max_request))
+        plant.apply(plant.allocate(plant.observe().askable))
         real_groups.start("search", f"while :; do dd if=/dev/zero of={tmp_path}/file bs=1M count=400; done")
         real_groups.start("ads", "dd if=/dev/zero bs=200M count=1 | sleep 600")
         peak_demand = 0.0
 
         def has_its_memory() -> bool:
             nonlocal peak_demand
-            plant.apply(plant.allocate(plant.observe().max_request))
-            peak_demand = max(peak_demand, plant.observe().max_request[0, 0])
+            plant.apply(plant.allocate(plant.observe().askable))
+            peak_demand = max(peak_demand, plant.observe().askable[0, 0])
             return plant.observe().step > 15 and plant._measurement.used[1, 0] > 0.19
 
         eventually(has_its_memory, 200.0)

@@ -53,6 +53,7 @@ def test_other_policies_only_get_a_warning(tmp_path, caplog, slack, baseline, in
     assert "reports no price: add --price FILE" in warning
 
 
+@pytest.mark.slow
 def test_the_default_interval_of_slack_agents_is_the_trainings_step(tmp_path, price) -> None:
     section = traced(tmp_path, slack=True, replay={"timezone": "Europe/Berlin"})
     own = open_plant(OWN, section, 0, 0.0, shadow=False, price_file=price)

@@ -20,13 +20,13 @@ R = 2
 MEMBERS = [np.array([0, 1]), np.array([2]), np.array([3])]
 
 
-def state(max_request: float = 5.0, capacity: float = 8.0, present: list[bool] | None = None) -> PlantState:
+def state(askable: float = 5.0, capacity: float = 8.0, present: list[bool] | None = None) -> PlantState:
     here = np.array(present or [True] * N)
     return PlantState(
         step=7,
         observations=np.arange(N * 3, dtype=np.float32).reshape(N, 3),
         present=here,
-        max_request=np.full((N, R), max_request) * here[:, None],
+        askable=np.full((N, R), askable) * here[:, None],
         fair_share=np.full((N, R), capacity / N),
         capacity=np.full((1, R), capacity),
         weights=np.array([1.0, 2.0, 4.0, 1.0]),
@@ -86,7 +86,7 @@ def test_who_was_shown_something_not_finite_gets_the_fair_share_and_nobody_else_
     assert decided.fallbacks == {"not_finite": 1}
 
 
-@pytest.mark.parametrize("name", ["max_request", "fair_share", "weights", "capacity"])
+@pytest.mark.parametrize("name", ["askable", "fair_share", "weights", "capacity"])
 def test_amounts_of_a_plant_that_are_not_finite_are_refused(name: str) -> None:
     amounts = getattr(state(), name).copy()
     amounts[0] = np.nan
@@ -137,6 +137,7 @@ def test_absent_agents_ask_for_nothing_and_do_not_count() -> None:
 ANSWERS = st.lists(st.floats(allow_nan=True), min_size=1, max_size=3).map(answer)
 
 
+@pytest.mark.slow
 @given(
     st.dictionaries(st.integers(0, 2), ANSWERS),
     st.sets(st.integers(0, 2)),
@@ -148,6 +149,6 @@ def test_whatever_comes_what_is_asked_for_makes_sense(answers, dead, quorum, pre
     decided = put(answers, quorum, dead, present=present)
     assert np.isfinite(decided.requests).all()
     assert (decided.requests >= 0.0).all()
-    assert (decided.requests <= given_state.max_request).all()
+    assert (decided.requests <= given_state.askable).all()
     if decided.fallbacks:
         assert (decided.requests.sum(axis=0) <= 8.0 * (1 + 1e-9)).all()

@@ -45,6 +45,7 @@ def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> De
     return Deployment(plant, policy, config.coordination, Options(**options))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("protocol", "processes"), [("none", 1), ("centralized", 2), ("distributed_consensus", 2)]
 )
@@ -84,6 +85,7 @@ def policy_with_state(kind):
     return config, JointPolicy([actor], team)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["recurrent", "messages", "centralized", "distributed_consensus"])
 def test_nothing_outlives_an_episode(kind):
     config, policy = policy_with_state(kind)
@@ -97,6 +99,7 @@ def test_nothing_outlives_an_episode(kind):
             np.testing.assert_allclose(grants, expected.info["grants"][0], rtol=1e-4, atol=1e-4)
 
 
+@pytest.mark.slow
 def test_agents_that_hear_of_others_by_messages_only_decide_as_in_evaluation() -> None:
     config = talking_config(message_delay=1.0)
     policy = talking_policy(config)
@@ -112,6 +115,7 @@ def test_agents_that_hear_of_others_by_messages_only_decide_as_in_evaluation() -
     assert summary.missed_messages == 0
 
 
+@pytest.mark.slow
 def test_processes_that_hang_or_die_cost_their_own_part_and_come_back(tmp_path: Path) -> None:
     hang = tmp_path / "hang"
     config = config_of("distributed_consensus", sync_interval=4)
@@ -153,6 +157,7 @@ def test_processes_that_hang_or_die_cost_their_own_part_and_come_back(tmp_path: 
     assert summary.longest_step < 3.0 + 3.0  # the message timeout, and a machine that is busy
 
 
+@pytest.mark.slow
 def test_what_agents_and_the_plant_raise_is_counted_and_ends_nothing() -> None:
     config = config_of()
     plant = Flaky(config.environment, 3)
@@ -164,6 +169,7 @@ def test_what_agents_and_the_plant_raise_is_counted_and_ends_nothing() -> None:
         assert deployment.run(5, stop=lambda: True).decisions == 5  # none more
 
 
+@pytest.mark.slow
 def test_where_all_are_a_little_too_slow_their_late_answers_count() -> None:
     config = config_of(message_timeout=1.0)
     with deploy(config, Fixed(seconds=1.1), agents_per_actor=4) as deployment:
@@ -175,6 +181,7 @@ def test_where_all_are_a_little_too_slow_their_late_answers_count() -> None:
         assert deployment.fleet.deaths == 0
 
 
+@pytest.mark.slow
 def test_nobody_is_replaced_for_being_silent_for_less_than_a_start_takes() -> None:
     config = config_of(message_timeout=0.02)
     with deploy(config, Fixed(seconds=0.3), agents_per_actor=4, interval=0.05) as deployment:
@@ -182,6 +189,7 @@ def test_nobody_is_replaced_for_being_silent_for_less_than_a_start_takes() -> No
         assert deployment.fleet.deaths == 0
 
 
+@pytest.mark.slow
 def test_the_pace_is_kept_until_there_is_reason_to_stop() -> None:
     begun = time.monotonic()
     Deployment._pause(begun + 0.3, lambda: False)
@@ -189,6 +197,7 @@ def test_the_pace_is_kept_until_there_is_reason_to_stop() -> None:
     Deployment._pause(time.monotonic() + 1e6, lambda: True)  # else it would never end
 
 
+@pytest.mark.slow
 def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
     config = config_of()
     figures = []
@@ -206,6 +215,7 @@ def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
     assert not deployment.problems
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("coupling", ["additive", "leontief"])
 def test_the_shadow_estimates_what_the_agents_would_have_earned(coupling: str) -> None:
     problem = Config().with_value("environment.contention", 0.0).with_value("environment.coupling", coupling)
@@ -219,6 +229,7 @@ def test_the_shadow_estimates_what_the_agents_would_have_earned(coupling: str) -
     assert gain(Greedy()) > 0.1
 
 
+@pytest.mark.slow
 def test_a_plant_that_forgets_to_return_something_is_told() -> None:
     class Forgetful(SimulatedPlant):
         def apply(self, grants: np.ndarray) -> Any:
@@ -233,6 +244,7 @@ def test_a_plant_that_forgets_to_return_something_is_told() -> None:
         deployment.run(3)
 
 
+@pytest.mark.slow
 def test_a_full_disk_ends_no_deployment() -> None:
     def report(step: int, figures: dict[str, float]) -> None:
         raise OutputError("events: No space left on device")
@@ -245,6 +257,7 @@ def test_a_full_disk_ends_no_deployment() -> None:
         assert deployment.problems == {"events: No space left on device": 3}
 
 
+@pytest.mark.slow
 def test_only_agents_with_a_process_have_a_status() -> None:
     config = config_of()
     with deploy(config, FairShare()) as deployment:
@@ -253,6 +266,7 @@ def test_only_agents_with_a_process_have_a_status() -> None:
             deployment.get_status("agent_9")
 
 
+@pytest.mark.slow
 def test_chaos_goes_wrong_at_its_rates_and_the_plant_is_never_overloaded() -> None:
     chaos = ChaosSpec.parse("kill_agents=20,kill_bus=20,drop=0.1,delay=0.001,partitions=20,seed=5")
     config = config_of("distributed_consensus", message_timeout=1.0)
@@ -264,6 +278,7 @@ def test_chaos_goes_wrong_at_its_rates_and_the_plant_is_never_overloaded() -> No
         assert deployment.summary().over_capacity == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("option", "message"),
     [
@@ -279,6 +294,7 @@ def test_wrong_options_are_named(option: dict, message: str) -> None:
         Options(**option)
 
 
+@pytest.mark.slow
 def test_processes_that_do_not_start_in_time_are_counted_and_none_is_left() -> None:
     with pytest.raises(
         FleetError,

@@ -71,6 +71,7 @@ def test_a_process_that_cannot_start_again_is_not_tried_all_the_time(world: Worl
         assert 3 <= world.starts <= 6
 
 
+@pytest.mark.slow
 def test_a_process_that_hangs_for_too_long_is_replaced(world: World) -> None:
     with make_fleet() as fleet:
         assert fleet.ask({0: None}, 1.0) == {}  # type: ignore[dict-item]

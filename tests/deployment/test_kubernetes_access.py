@@ -70,6 +70,7 @@ def forward(plane: ControlPlane, request: Request) -> None:
         request.reply(response.data, response.status)
 
 
+@pytest.mark.slow
 def test_client_certificate_loads_without_a_temporary_file(
     kubernetes, log_in: Any, tmp_path: Path, monkeypatch
 ) -> None:
@@ -91,6 +92,7 @@ def test_client_certificate_loads_without_a_temporary_file(
     assert lists_namespaces()
 
 
+@pytest.mark.slow
 def test_credential_plugin_is_rerun_when_its_token_expires(
     kubernetes: ControlPlane, log_in, tmp_path: Path
 ) -> None:
@@ -208,6 +210,7 @@ def test_insecure_skip_tls_verify_connects_without_a_warning(kubernetes, log_in:
     assert not recwarn.list
 
 
+@pytest.mark.slow
 def test_tls_is_tunnelled_through_the_kubeconfig_proxy(kubernetes: ControlPlane, log_in: Any) -> None:
     seen = []
     logins = []
@@ -229,6 +232,7 @@ def test_tls_is_tunnelled_through_the_kubeconfig_proxy(kubernetes: ControlPlane,
     assert logins == ["Basic bWU6cEBzcw=="]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("body", [b"<html>Log in</html>", {"hello": 1}, {"metadata": {}, "items": [{}]}])
 def test_non_kubernetes_server_is_rejected(body: Any) -> None:
     with serving(lambda request: request.reply(body)) as url:
@@ -236,6 +240,7 @@ def test_non_kubernetes_server_is_rejected(body: Any) -> None:
             KubernetesPlant(url, problem(cpu=1.0), 0.0)
 
 
+@pytest.mark.slow
 def test_transient_errors_are_retried_and_the_guard_cleans_up_after_an_outage(
     kubernetes: ControlPlane, monkeypatch
 ) -> None:
@@ -269,6 +274,7 @@ def test_transient_errors_are_retried_and_the_guard_cleans_up_after_an_outage(
     team.delete()
 
 
+@pytest.mark.slow
 def test_missing_permission_to_wake_controllers_only_warns(kubernetes, monkeypatch, caplog) -> None:
     def respond(request: Request) -> None:
         if request.path.endswith("/status"):
@@ -306,6 +312,7 @@ def full_namespace(plane: ControlPlane, respond: Any, monkeypatch: pytest.Monkey
     team.delete()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("refused", "message"),
     [
@@ -330,6 +337,7 @@ def test_lost_eviction_permissions_warn_only_once(kubernetes, monkeypatch, caplo
     assert len(re.findall(message, caplog.text)) == 1
 
 
+@pytest.mark.slow
 def test_eviction_survives_expired_and_broken_watches(kubernetes, monkeypatch, caplog) -> None:
     """The first response follows Kubernetes API concepts, section "Efficient detection of changes"."""
     expired = {
@@ -351,6 +359,7 @@ def test_eviction_survives_expired_and_broken_watches(kubernetes, monkeypatch, c
     assert caplog.text.count("Cannot watch for pods above a quota") == 1
 
 
+@pytest.mark.slow
 def test_pod_is_rechecked_after_a_server_error(kubernetes, monkeypatch) -> None:
     failures = []
 
@@ -368,6 +377,7 @@ def test_pod_is_rechecked_after_a_server_error(kubernetes, monkeypatch) -> None:
     assert not failures
 
 
+@pytest.mark.slow
 def test_no_quota_is_set_without_permission_to_delete_it(kubernetes: ControlPlane, monkeypatch) -> None:
     def respond(request: Request) -> None:
         if request.command == "DELETE":
@@ -388,6 +398,7 @@ def test_no_quota_is_set_without_permission_to_delete_it(kubernetes: ControlPlan
     team.delete()
 
 
+@pytest.mark.slow
 def test_clean_continues_after_one_namespace_fails(kubernetes, monkeypatch) -> None:
     teams = [Team(kubernetes, name) for name in "abc"]
 

@@ -18,6 +18,7 @@ NODE = "/api/v1/nodes/only"
 CLAIM = {"resourceClaims": [{"name": "gpus", "resourceClaimName": "eight"}]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("extra_spec", "warning"),
     [
@@ -45,6 +46,7 @@ def test_blind_spot_warning_is_logged_once_per_namespace(
     assert caplog.text.count(warning) == 2
 
 
+@pytest.mark.slow
 def test_resource_claims_are_ignored_if_the_problem_has_no_devices(
     teams: list[Team], start: Start, caplog
 ) -> None:
@@ -53,6 +55,7 @@ def test_resource_claims_are_ignored_if_the_problem_has_no_devices(
     assert "resource claims" not in caplog.text
 
 
+@pytest.mark.slow
 def test_unschedulable_pods_share_one_warning(teams, start: Start, caplog) -> None:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}
     for team in teams:
@@ -73,6 +76,7 @@ def node(kubernetes: ControlPlane) -> Iterator[None]:
     kubernetes.request("DELETE", NODE)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("node")
 @pytest.mark.parametrize(
     ("spec", "warnings"),
@@ -95,6 +99,7 @@ def test_cordoned_or_tainted_node_triggers_a_warning(
     assert caplog.text.count("offer 0 of nvidia.com/gpu, and 8 more on cordoned or tainted nodes") == warnings
 
 
+@pytest.mark.slow
 def test_permanently_failed_job_indexes_are_not_demand(teams, start: Start) -> None:
     search = teams[0]
     search.run(

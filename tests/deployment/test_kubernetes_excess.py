@@ -59,6 +59,7 @@ def create_excess_pod(team: Team, name: str) -> None:
     eventually(lambda: team.reset_quota_usage() and team.try_pod(name, 1))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["pods", "replicasets", "jobs"])
 def test_excess_pod_is_evicted_without_waiting_for_a_decision(teams, start: Start, caplog, kind) -> None:
     search, ads = teams
@@ -80,6 +81,7 @@ def test_excess_pod_is_evicted_without_waiting_for_a_decision(teams, start: Star
     assert search.get("pods/plain")
 
 
+@pytest.mark.slow
 def test_pod_above_its_quota_stays_if_capacity_is_spare(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
@@ -89,6 +91,7 @@ def test_pod_above_its_quota_stays_if_capacity_is_spare(teams, start: Start, cap
     assert (search.get("pods/extra"), search.held()) == (None, 2.0)
 
 
+@pytest.mark.slow
 def test_pod_within_its_quota_is_not_evicted_for_another_namespaces_excess(
     teams, start: Start, caplog
 ) -> None:
@@ -112,6 +115,7 @@ def test_pod_within_its_quota_is_not_evicted_for_another_namespaces_excess(
         }
 
 
+@pytest.mark.slow
 def test_terminating_evicted_pod_does_not_cause_another_eviction(teams, start: Start, caplog) -> None:
     search = teams[0]
     fill_cluster(teams, start, cpu=3.0)
@@ -130,6 +134,7 @@ def test_terminating_evicted_pod_does_not_cause_another_eviction(teams, start: S
     search.plane.request("DELETE", search.path("pods/stopping?gracePeriodSeconds=0"), tolerate=(404,))
 
 
+@pytest.mark.slow
 def test_only_a_pod_that_requests_the_scarce_resource_is_evicted(teams, start: Start, caplog) -> None:
     search = teams[0]
     gpu = {"cpu": "1", "nvidia.com/gpu": "1"}
@@ -149,6 +154,7 @@ def test_only_a_pod_that_requests_the_scarce_resource_is_evicted(teams, start: S
     assert sorted(pod["metadata"]["name"] for pod in search.items("pods")) == ["first", "no-gpu", "second"]
 
 
+@pytest.mark.slow
 def test_pods_that_exactly_fill_a_quota_are_not_evicted(teams, start: Start, caplog) -> None:
     search, ads = teams
     assert search.try_pod("first", {"cpu": "1", "memory": "1.2Gi"})
@@ -168,6 +174,7 @@ def test_pods_that_exactly_fill_a_quota_are_not_evicted(teams, start: Start, cap
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["first", "fraction", "limit-only"]
 
 
+@pytest.mark.slow
 def test_evictions_are_rate_limited_per_namespace(teams, start: Start, caplog, monkeypatch) -> None:
     monkeypatch.setattr(eviction, "MAX_EVICTIONS", 1)
     fill_cluster(teams, start)
@@ -177,6 +184,7 @@ def test_evictions_are_rate_limited_per_namespace(teams, start: Start, caplog, m
     assert (teams[0].get("pods/first"), teams[0].held()) == (None, 2.0)
 
 
+@pytest.mark.slow
 def test_pods_created_before_the_quota_took_effect_are_not_evicted(teams, start: Start, monkeypatch) -> None:
     def loses_a_pod(team: Team) -> bool:
         team.reset_quota_usage()
@@ -205,6 +213,7 @@ def test_pods_created_before_the_quota_took_effect_are_not_evicted(teams, start:
     assert search.get("pods/early")
 
 
+@pytest.mark.slow
 def test_pod_older_than_the_age_limit_is_not_evicted(teams, start: Start, caplog, monkeypatch) -> None:
     monkeypatch.setattr(eviction, "MAX_POD_AGE", -1.0)
     fill_cluster(teams, start)
@@ -214,6 +223,7 @@ def test_pod_older_than_the_age_limit_is_not_evicted(teams, start: Start, caplog
     assert teams[0].get("pods/extra")
 
 
+@pytest.mark.slow
 def test_only_the_run_that_owns_the_quota_evicts(teams, start: Start, caplog) -> None:
     search, ads = teams
     fill_cluster(teams, start)
@@ -224,6 +234,7 @@ def test_only_the_run_that_owns_the_quota_evicts(teams, start: Start, caplog) ->
     assert (search.held(), ads.held()) == (2.0, 1.0)
 
 
+@pytest.mark.slow
 def test_without_eviction_an_excess_pod_is_counted_and_other_quotas_shrink(kubernetes, teams, caplog) -> None:
     search, ads = teams
     config = problem([search.name, ads.name], cpu=3.0)
@@ -263,6 +274,7 @@ def resize(team: Team, name: str, cpu: int, reason: str = "") -> None:
         team.patch(f"pods/{name}/status", {"status": {"conditions": [condition]}})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "reason", "charged"),
     [(1, 3, "Infeasible", 1), (1, 3, "Deferred", 3), (3, 1, "", 3)],
@@ -288,6 +300,7 @@ def test_resized_pod_is_charged_like_the_quota_and_causes_no_wrong_eviction(
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["lawful", "resized"]
 
 
+@pytest.mark.slow
 def test_pod_outside_the_quota_scope_warns_and_causes_no_wrong_eviction(teams, start, caplog) -> None:
     search = teams[0]
     plant = fill_cluster(teams, start)
@@ -301,6 +314,7 @@ def test_pod_outside_the_quota_scope_warns_and_causes_no_wrong_eviction(teams, s
     assert [pod["metadata"]["name"] for pod in search.items("pods")] == ["ignored", "lawful"]
 
 
+@pytest.mark.slow
 def test_missing_eviction_permission_fails_before_the_first_write(kubernetes, teams, start: Start) -> None:
     teams.append(Team(kubernetes, "lab"))
     with pytest.raises(PlantError, match=rf"kubernetes-eviction\.yaml lists .* off in '{teams[2].name}'"):
@@ -310,6 +324,7 @@ def test_missing_eviction_permission_fails_before_the_first_write(kubernetes, te
     decide_until(start(cpu=3.0, evict=True), teams[2].quota)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [[], ["--evict"]])
 def test_deploy_requests_evictions_only_with_the_evict_flag(
     kubernetes, teams, tmp_path, monkeypatch, options

@@ -37,6 +37,7 @@ from tests.deployment.kubernetes_teams import (
 from tests.real_kubernetes import eventually
 
 
+@pytest.mark.slow
 def test_demand_is_existing_pods_plus_the_controllers_missing_pods(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
@@ -59,6 +60,7 @@ def test_demand_is_existing_pods_plus_the_controllers_missing_pods(
     assert ads.held() == 0.0
 
 
+@pytest.mark.slow
 def test_daemon_sets_count_as_demand_and_missing_node_capacity_warns(
     kubernetes, teams, start: Start, caplog
 ) -> None:
@@ -82,6 +84,7 @@ def test_daemon_sets_count_as_demand_and_missing_node_capacity_warns(
         kubernetes.request("DELETE", "/api/v1/nodes/only")
 
 
+@pytest.mark.slow
 def test_pod_usage_matches_the_kubernetes_quota_count(teams: list[Team], start: Start) -> None:
     def container(name: str, cpu: str, **kwargs: Any) -> dict[str, Any]:
         return {
@@ -119,6 +122,7 @@ def test_pod_usage_matches_the_kubernetes_quota_count(teams: list[Team], start: 
     assert used[0].tolist() == [7.85, 1610617736 / 2**30, 2.0]
 
 
+@pytest.mark.slow
 def test_nothing_starts_while_running_pods_exceed_the_capacity(teams, start: Start, caplog) -> None:
     search, ads = teams
     search.run("deployments", "web", 1, replicas=5)
@@ -135,6 +139,7 @@ def test_nothing_starts_while_running_pods_exceed_the_capacity(teams, start: Sta
     assert search.held() == 2.0
 
 
+@pytest.mark.slow
 def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start: Start) -> None:
     search, ads = teams
     ads.run("deployments", "web", 1, replicas=4)
@@ -142,13 +147,14 @@ def test_report_names_the_team_whose_pods_block_another(teams: list[Team], start
     plant = start(cpu=4.0)
     decide_until(plant, lambda: search.quota() and ads.quota())
     search.run("deployments", "web", 1, replicas=2)
-    decide_until(plant, lambda: plant.observe().max_request[0, 0] == 2.0)
+    decide_until(plant, lambda: plant.observe().askable[0, 0] == 2.0)
     with Deployment(plant, HEURISTICS["greedy"](), CoordinationConfig()) as deployment:
         worst = deployment.run(3).got_least[0]
     assert (worst.agent, worst.resource, worst.share) == (search.name, "cpu", 0.0)
     assert worst.why == f"{ads.name} held more than its own grant"
 
 
+@pytest.mark.slow
 def test_jobs_get_their_share_and_close_restores_the_cluster(teams: list[Team], start: Start) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"pods": "50"}})
@@ -169,6 +175,7 @@ def test_jobs_get_their_share_and_close_restores_the_cluster(teams: list[Team], 
     assert [team.limits() for team in teams] == before
 
 
+@pytest.mark.slow
 def test_controllers_are_woken_when_their_pods_fit_and_on_close(kubernetes, teams, start: Start) -> None:
     def woken(events: list[dict[str, Any]]) -> set[str]:
         return {
@@ -191,6 +198,7 @@ def test_controllers_are_woken_when_their_pods_fit_and_on_close(kubernetes, team
     assert search.limits() == before
 
 
+@pytest.mark.slow
 def test_rounding_error_in_a_grant_does_not_shrink_the_quota(teams: list[Team], start: Start) -> None:
     search = teams[0]
     search.run("replicasets", "web", {"memory": "700G"}, replicas=1)
@@ -199,6 +207,7 @@ def test_rounding_error_in_a_grant_does_not_shrink_the_quota(teams: list[Team], 
     assert search.get("resourcequotas/camac-dra")["spec"]["hard"] == {"requests.memory": "700G"}
 
 
+@pytest.mark.slow
 def test_idle_controller_gets_at_most_an_equal_share_of_headroom(teams, start: Start) -> None:
     for team in teams:
         team.run("replicasets", "web", 1, replicas=0)
@@ -206,11 +215,12 @@ def test_idle_controller_gets_at_most_an_equal_share_of_headroom(teams, start: S
     assert max(map(cpu_quota, teams)) <= 4.0
 
 
+@pytest.mark.slow
 def test_bare_pods_are_admitted_one_at_a_time_next_to_a_greedy_team(teams: list[Team], start: Start) -> None:
     search, ads = teams
     assert ads.try_pod("first", 1)
     plant = start(cpu=4.0)
-    assert plant.observe().max_request[1, 0] == 2.0
+    assert plant.observe().askable[1, 0] == 2.0
     decide_until(plant, lambda: cpu_quota(search) <= 2.0 <= cpu_quota(ads) <= 4.0)
     search.run("deployments", "web", 1, replicas=2)
     decide_until(plant, lambda: search.held() == 2.0)
@@ -218,13 +228,14 @@ def test_bare_pods_are_admitted_one_at_a_time_next_to_a_greedy_team(teams: list[
     assert not ads.try_pod("third", 1)
 
 
+@pytest.mark.slow
 def test_tighter_external_quota_caps_demand(teams: list[Team], start: Start, caplog) -> None:
     search, ads = teams
     search.create("resourcequotas", "theirs", {"hard": {"cpu": "1"}})
     eventually(lambda: search.quota("theirs"))
     search.run("replicasets", "web", 1, replicas=4)
     plant = start(cpu=4.0)
-    assert plant.observe().max_request[0, 0] == 1.0
+    assert plant.observe().askable[0, 0] == 1.0
     assert "wants more cpu than its own quota 'theirs' allows" in caplog.text
     decide_until(plant, lambda: search.quota() and ads.quota())
     ads.run("replicasets", "web", 1, replicas=4)
@@ -232,6 +243,7 @@ def test_tighter_external_quota_caps_demand(teams: list[Team], start: Start, cap
     assert not search.try_pod("plain", {}), "the external quota still requires requests"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("wrong", ["0", "2"])
 def test_miscounted_quota_is_recounted(teams: list[Team], start: Start, wrong: str) -> None:
     def used() -> str:
@@ -249,6 +261,7 @@ def test_miscounted_quota_is_recounted(teams: list[Team], start: Start, wrong: s
     assert search.limits() == []
 
 
+@pytest.mark.slow
 def test_no_controller_is_woken_until_an_undercount_is_corrected(
     teams: list[Team], start: Start, monkeypatch
 ) -> None:
@@ -277,6 +290,7 @@ def test_no_controller_is_woken_until_an_undercount_is_corrected(
     decide_until(plant, is_woken)
 
 
+@pytest.mark.slow
 def test_capacity_is_reassigned_only_after_the_lowered_quota_takes_effect(
     teams, start: Start, monkeypatch, caplog
 ) -> None:
@@ -304,6 +318,7 @@ def test_capacity_is_reassigned_only_after_the_lowered_quota_takes_effect(
     decide_until(plant, ads.held)
 
 
+@pytest.mark.slow
 def test_misspelled_namespace_and_unknown_resource_are_rejected(teams: list[Team]) -> None:
     name = teams[0].name
     with pytest.raises(PlantError, match=f"got none named '{name}x'. Did you mean '{name}'"):
@@ -317,6 +332,7 @@ def test_quantity_with_an_unknown_unit_is_rejected() -> None:
         Resources(["memory"]).amounts({"memory": "2GB"})
 
 
+@pytest.mark.slow
 def test_terminating_namespace_is_treated_as_absent(teams: list[Team], start: Start, caplog) -> None:
     search, ads = teams
     plant = start(cpu=4.0)
@@ -329,6 +345,7 @@ def test_terminating_namespace_is_treated_as_absent(teams: list[Team], start: St
     assert f"{ads.name!r} of {search.plane.url} is being deleted" in caplog.text
 
 
+@pytest.mark.slow
 def test_kueue_label_triggers_a_warning(teams: list[Team], start: Start, caplog) -> None:
     spec = {"suspend": True, "template": {"spec": pod_spec(1)}}
     teams[0].create("jobs", "job", spec, labels={"kueue.x-k8s.io/queue-name": "main"})
@@ -336,6 +353,7 @@ def test_kueue_label_triggers_a_warning(teams: list[Team], start: Start, caplog)
     assert "uses Kueue" in caplog.text
 
 
+@pytest.mark.slow
 def test_later_run_takes_over_the_quotas(teams: list[Team], start: Start) -> None:
     first = start(cpu=4.0, memory=4.0)
     decide_until(first, teams[0].quota)
@@ -349,6 +367,7 @@ def test_later_run_takes_over_the_quotas(teams: list[Team], start: Start) -> Non
     assert teams[0].limits() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("grant", [1.0, 3.0], ids=["lowering", "raising"])
 def test_decision_in_progress_does_not_undo_a_takeover(teams, start: Start, monkeypatch, grant) -> None:
     search = teams[0]
@@ -368,6 +387,7 @@ def test_decision_in_progress_does_not_undo_a_takeover(teams, start: Start, monk
     assert all(team.get("resourcequotas/camac-dra") for team in teams)
 
 
+@pytest.mark.slow
 def test_leftover_quota_is_reused_when_no_new_quota_is_allowed(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {"requests.cpu": "0"}})
@@ -376,6 +396,7 @@ def test_leftover_quota_is_reused_when_no_new_quota_is_allowed(teams, start: Sta
     decide_until(start(cpu=4.0), lambda: 0.0 < cpu_quota(search) <= 4.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["clean", "deploy"])
 def test_quotas_left_by_the_first_release_are_removed(teams: list[Team], start: Start, then: str) -> None:
     search, ads = teams
@@ -392,6 +413,7 @@ def test_quotas_left_by_the_first_release_are_removed(teams: list[Team], start: 
     assert left[2:] == [None, {"hard": {"pods": "9"}}]
 
 
+@pytest.mark.slow
 def test_no_quota_is_written_if_one_namespace_refuses_it(teams: list[Team], tmp_path: Path, capsys) -> None:
     search, ads = teams
     ads.create("resourcequotas", "theirs", {"hard": {"resourcequotas": "1"}})
@@ -410,6 +432,7 @@ def test_no_quota_is_written_if_one_namespace_refuses_it(teams: list[Team], tmp_
     assert search.limits() == []
 
 
+@pytest.mark.slow
 def test_manifest_command_runs_in_shadow_mode_with_only_list_requests(
     kubernetes, teams, tmp_path: Path, monkeypatch
 ) -> None:
@@ -429,6 +452,7 @@ def test_manifest_command_runs_in_shadow_mode_with_only_list_requests(
     assert eventually(lambda: kubernetes.request("GET", pods)["items"]), "admitted as a restricted pod"
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_learning_agents_defer_a_job_until_its_deadline_at_a_high_price(teams, tmp_path: Path) -> None:
     config = shifting(tmp_path, [team.name for team in teams])

@@ -38,6 +38,7 @@ def with_policy(kubernetes: ControlPlane, teams: list[Team]) -> Iterator[Team]:
         kubernetes.request("DELETE", f"{path}/{meta['name']}")
 
 
+@pytest.mark.slow
 def test_pods_that_a_policy_or_a_scoped_quota_refused_stay_refused(with_policy, teams, start: Start) -> None:
     def admissions() -> list[list[bool]]:
         requests = [{}, {"memory": "1Mi"}, {GPU: "1"}, {"cpu": "1"}]
@@ -52,6 +53,7 @@ def test_pods_that_a_policy_or_a_scoped_quota_refused_stay_refused(with_policy, 
     eventually(lambda: admissions() == [[False, False, False, True]] * 2)
 
 
+@pytest.mark.slow
 def test_pods_without_requests_warn_and_are_admitted_unchanged(teams, start: Start, caplog) -> None:
     search = teams[0]
     assert search.try_pod("before", {})
@@ -65,6 +67,7 @@ def test_pods_without_requests_warn_and_are_admitted_unchanged(teams, start: Sta
     assert search.get("pods/after")["spec"]["containers"][0]["resources"] == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("capacities", [{"gpu": 1.0}, {"cpu": 4.0, "gpu": 1.0}], ids=["alone", "with cpu"])
 def test_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capacities) -> None:
     search = teams[0]
@@ -79,6 +82,7 @@ def test_pod_that_requests_only_a_gpu_is_limited(teams, start: Start, capacities
     assert search.limits() == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spec", "is_refused"),
     [
@@ -111,6 +115,7 @@ def test_workloads_that_a_quota_would_refuse_fail_before_the_first_write(
     decide_until(plant, lambda: search.quota() and search.admits(spec))
 
 
+@pytest.mark.slow
 def test_later_workload_with_incomplete_requests_warns_and_allows_a_restart(
     teams, start: Start, caplog
 ) -> None:
@@ -126,6 +131,7 @@ def test_later_workload_with_incomplete_requests_warns_and_allows_a_restart(
     start(cpu=4.0, memory=4.0).check_writable()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("then", ["clean", "deploy"])
 def test_default_requests_of_an_earlier_release_are_removed(with_policy, start: Start, then) -> None:
     search = with_policy
@@ -143,6 +149,7 @@ def test_default_requests_of_an_earlier_release_are_removed(with_policy, start: 
     eventually(lambda: not search.admits(pod_spec({})))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("left_behind", [False, True], ids=["stopped", "crashed"])
 def test_workloads_that_relied_on_old_default_requests_fail_the_check(teams, start, left_behind) -> None:
     search = teams[0]
@@ -158,6 +165,7 @@ def test_workloads_that_relied_on_old_default_requests_fail_the_check(teams, sta
         start(cpu=4.0, memory=4.0).check_writable()
 
 
+@pytest.mark.slow
 def test_inherited_quota_on_other_resources_does_not_skip_the_request_check(teams, start: Start) -> None:
     search = teams[0]
     search.create("resourcequotas", "camac-dra", {"hard": {f"requests.{GPU}": "1"}})
@@ -169,6 +177,7 @@ def test_inherited_quota_on_other_resources_does_not_skip_the_request_check(team
     search.patch("pods/old", {"metadata": {"finalizers": None}})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("key", ["resourcequotas", "count/resourcequotas"])
 def test_too_few_quota_slots_fail_before_the_first_write(teams, start: Start, key) -> None:
     search, ads = teams
@@ -179,6 +188,7 @@ def test_too_few_quota_slots_fail_before_the_first_write(teams, start: Start, ke
     assert search.limits() == []
 
 
+@pytest.mark.slow
 def test_namespace_without_quota_or_permissions_does_not_block_the_others(
     teams, start: Start, caplog
 ) -> None:
@@ -197,6 +207,7 @@ def test_namespace_without_quota_or_permissions_does_not_block_the_others(
     decide_until(plant, ads.quota)
 
 
+@pytest.mark.slow
 def test_template_completed_by_admission_passes_the_request_check(teams, start: Start) -> None:
     search = teams[0]
     defaults = {"limits": [{"type": "Container", "defaultRequest": {"memory": "1Mi"}}]}
@@ -210,6 +221,7 @@ def test_template_completed_by_admission_passes_the_request_check(teams, start: 
     decide_until(start(cpu=4.0, memory=4.0), search.quota)
 
 
+@pytest.mark.slow
 def test_missing_pod_level_request_triggers_a_warning(teams, start: Start, caplog) -> None:
     search = teams[0]
     spec = {**pod_spec({}), "resources": {"requests": {"memory": "1Mi"}}}
@@ -219,6 +231,7 @@ def test_missing_pod_level_request_triggers_a_warning(teams, start: Start, caplo
     assert search.admits(spec)
 
 
+@pytest.mark.slow
 def test_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
     teams, start: Start, caplog
 ) -> None:
@@ -231,6 +244,7 @@ def test_limit_added_to_the_managed_quota_still_applies_to_best_effort_pods(
     )
 
 
+@pytest.mark.slow
 def test_run_with_other_resources_replaces_both_quotas(teams, start: Start) -> None:
     search = teams[0]
     decide_until(start(cpu=4.0, gpu=1.0), lambda: search.quota("camac-dra-devices"))
@@ -239,6 +253,7 @@ def test_run_with_other_resources_replaces_both_quotas(teams, start: Start) -> N
     assert "scopeSelector" not in quota["spec"]
 
 
+@pytest.mark.slow
 def test_pod_overhead_is_charged_like_the_managed_quota(kubernetes, teams, start) -> None:
     search = teams[0]
     runtime = {
@@ -256,6 +271,7 @@ def test_pod_overhead_is_charged_like_the_managed_quota(kubernetes, teams, start
     assert plant.measure().used[0, 0] == 1.25
 
 
+@pytest.mark.slow
 def test_close_succeeds_when_a_terminating_namespace_has_lost_its_permissions(teams, start) -> None:
     search, ads = teams
     plant = start(cpu=4.0)
@@ -266,6 +282,7 @@ def test_close_succeeds_when_a_terminating_namespace_has_lost_its_permissions(te
     assert search.limits() == []
 
 
+@pytest.mark.slow
 def test_manifests_grant_reads_everywhere_and_writes_only_where_applied(
     kubernetes: ControlPlane, teams
 ) -> None:
@@ -296,6 +313,7 @@ def test_manifests_grant_reads_everywhere_and_writes_only_where_applied(
     eventually(lambda: own_rights(lab.name) == reading)
 
 
+@pytest.mark.slow
 def test_no_quota_is_written_if_one_namespace_lacks_write_permission(kubernetes, teams, start: Start) -> None:
     teams.append(Team(kubernetes, "lab", rights=()))
     with pytest.raises(

@@ -66,6 +66,7 @@ def contents(folder: Path) -> dict[Path, bytes]:
 # In the actor
 
 
+@pytest.mark.slow
 def test_decisions_go_on_while_an_update_hangs(trained: Path, seen: np.ndarray) -> None:
     learner = learner_of(trained)
     release = threading.Event()
@@ -84,6 +85,7 @@ def test_decisions_go_on_while_an_update_hangs(trained: Path, seen: np.ndarray) 
     assert calls == [True], "the updates that were due meanwhile are skipped"
 
 
+@pytest.mark.slow
 def test_an_update_pauses_during_a_decision(trained: Path, seen: np.ndarray) -> None:
     learner = learner_of(trained)
     deciding = threading.Event()
@@ -107,6 +109,7 @@ def test_an_update_pauses_during_a_decision(trained: Path, seen: np.ndarray) -> 
     assert background.collect(SECONDS).state["optimizer_steps"].min() > 0
 
 
+@pytest.mark.slow
 def test_a_failed_update_is_reported_and_decisions_go_on(trained: Path, seen: np.ndarray) -> None:
     learner = learner_of(trained)
     learner.update = lambda pause: 1 / 0
@@ -117,6 +120,7 @@ def test_a_failed_update_is_reported_and_decisions_go_on(trained: Path, seen: np
     assert store.problems == {"an update failed: ZeroDivisionError: division by zero": 1}
 
 
+@pytest.mark.slow
 def test_missed_decisions_leave_a_gap_in_the_history(trained: Path, seen: np.ndarray) -> None:
     background = BackgroundLearner(learner_of(trained))
     decide(background, range(2), seen)
@@ -135,6 +139,7 @@ def progress_of(store: LearningStore, agent: int, steps: int) -> Progress:
     return Progress(state)
 
 
+@pytest.mark.slow
 def test_the_saved_agents_load_and_resume(trained: Path, tmp_path: Path) -> None:
     with store_of(trained, tmp_path) as store:
         store.add(np.array([1]), progress_of(store, 1, 40))
@@ -146,6 +151,7 @@ def test_the_saved_agents_load_and_resume(trained: Path, tmp_path: Path) -> None
             np.testing.assert_array_equal(again.state_of(EVERYONE)["acting.output_bias"][1], biases[1][0])
 
 
+@pytest.mark.slow
 def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> None:
     for steps in (10, 20, 30):
         with store_of(trained, tmp_path) as store:
@@ -155,6 +161,7 @@ def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> 
         assert store.state_of(EVERYONE)["steps"].max() == 30
 
 
+@pytest.mark.slow
 def test_a_folder_belongs_to_one_deployment_and_one_checkpoint(trained: Path, tmp_path: Path) -> None:
     with store_of(trained, tmp_path), pytest.raises(CheckpointError, match="another process"):
         store_of(trained, tmp_path)
@@ -162,6 +169,7 @@ def test_a_folder_belongs_to_one_deployment_and_one_checkpoint(trained: Path, tm
         store_of(checkpoints_in(trained / "checkpoints")[0], tmp_path)
 
 
+@pytest.mark.slow
 def test_a_full_disk_is_reported_and_keeps_the_last_checkpoint(
     trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -200,6 +208,7 @@ def test_agents_that_cannot_learn_in_place_are_refused(
     assert not (tmp_path / "log").exists()
 
 
+@pytest.mark.slow
 def test_learned_agents_are_no_training_to_resume(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -208,6 +217,7 @@ def test_learned_agents_are_no_training_to_resume(
     assert "deploy --learn --checkpoint" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_evaluation_says_that_learned_agents_may_have_seen_the_time(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -224,6 +234,7 @@ def test_evaluation_says_that_learned_agents_may_have_seen_the_time(
         assert [SEEN_TIME in screen, SEEN_TIME in page] == [checkpoint == tmp_path] * 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("rule", "granted"), [("fair_share", 10.0), ("cheap_hours", 25.0)])
 def test_without_a_price_only_rules_that_follow_it_run_at_once(
     trained: Path, rule: str, granted: float
@@ -241,6 +252,7 @@ def test_without_a_price_only_rules_that_follow_it_run_at_once(
         assert deployment.step().grants[0, 0] == pytest.approx(granted)
 
 
+@pytest.mark.slow
 def test_due_work_runs_at_a_price_above_the_cost_of_lateness(trained: Path) -> None:
     class Expensive(MeasuredPlant):
         def measure(self) -> Measurement:
@@ -259,6 +271,7 @@ def test_due_work_runs_at_a_price_above_the_cost_of_lateness(trained: Path) -> N
 # On Ray
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_actors_learn_as_arrays_do_and_leave_a_checkpoint(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
@@ -289,6 +302,7 @@ def test_actors_learn_as_arrays_do_and_leave_a_checkpoint(
     assert next(row["share"] for row in rows if row["name"] == "trained") > shares["trained"] + 0.5
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_a_killed_actor_comes_back_with_what_it_had_learned(trained: Path) -> None:
     policy = load_policy(trained)
@@ -333,6 +347,7 @@ def dear_plant(environment: Any, seed: int) -> DearPlant:
     return DearPlant(environment, 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_on_a_real_plant_the_same_command_resumes_and_a_lost_price_holds_nothing_back(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]

@@ -26,6 +26,7 @@ F32 = np.dtype(np.float32)
 class TestAgainstEvaluation:
     """Hosts that see own rows only decide as evaluation does, which is shown the neighbours' rows."""
 
+    @pytest.mark.slow
     @pytest.mark.parametrize("per_actor", [1, 2, 4])
     @pytest.mark.parametrize(
         "problem",

@@ -13,6 +13,7 @@ from experiments.process_group_plant import ProcessGroupPlant, cpu_seconds, exam
 pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="reads /proc")
 
 
+@pytest.mark.slow
 def test_workers_use_no_more_cpu_than_their_grants() -> None:
     plant = ProcessGroupPlant(example_config(2, 0.5), interval=0.5, load=3.0)
     try:
@@ -34,6 +35,7 @@ def test_workers_use_no_more_cpu_than_their_grants() -> None:
     assert not any(worker.is_alive() for worker in plant._workers)
 
 
+@pytest.mark.slow
 def test_workers_are_not_stopped_in_shadow_mode() -> None:
     plant = ProcessGroupPlant(example_config(2, 0.5), interval=0.5, load=3.0)
     try:

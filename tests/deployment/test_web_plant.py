@@ -29,6 +29,7 @@ def _no_proxies(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.delenv(name)
 
 
+@pytest.mark.slow
 def test_state_is_fetched_and_grants_are_posted() -> None:
     state: dict[str, Any] = {"demand": {"search": {"cpu": 3, "gpu": 1}}, "capacity": {"gpu": 2}}
     seen = []
@@ -42,19 +43,20 @@ def test_state_is_fetched_and_grants_are_posted() -> None:
     with serving(respond) as url:
         plant = WebPlant(f"{url}/plant/", problem(cpu=8.0, gpu=4.0), 0.0)
         now = plant.observe()
-        assert now.max_request.tolist() == [[3.0, 1.0], [0.0, 0.0]]
+        assert now.askable.tolist() == [[3.0, 1.0], [0.0, 0.0]]
         assert now.capacity.tolist() == [[8.0, 2.0]]
         state["demand"] = {"ads": {"cpu": 1}}
-        outcome = plant.apply(plant.allocate(now.max_request))
+        outcome = plant.apply(plant.allocate(now.askable))
         grants = {"search": {"cpu": 3.0, "gpu": 1.0}, "ads": {"cpu": 0.0, "gpu": 0.0}}
         assert seen == [("POST", "/plant/grants", {"grants": grants})]
         assert outcome.served.tolist() == [[3.0, 1.0], [0.0, 0.0]]
-        assert plant.observe().max_request.tolist() == [[0.0, 0.0], [1.0, 0.0]]
+        assert plant.observe().askable.tolist() == [[0.0, 0.0], [1.0, 0.0]]
         state["demand"] = {"sales": {"cpu": 1}}
         with pytest.raises(PlantError, match=r"demand must name only known agents .*, got 'sales'"):
             plant.watch()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("state", "message"),
     [
@@ -79,6 +81,7 @@ def test_malformed_state_is_rejected(state: Any, message: str) -> None:
         WebPlant(url, problem(cpu=8.0), 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "headers", "message"),
     [
@@ -96,6 +99,7 @@ def test_error_statuses_redirects_and_truncated_bodies_raise(
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
+@pytest.mark.slow
 def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(http_client, "MAX_RESPONSE_BYTES", 10)
     with serving(lambda request: request.reply(IDLE)) as url:
@@ -103,6 +107,7 @@ def test_oversized_response_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
+@pytest.mark.slow
 def test_invalid_or_unreachable_url_raises() -> None:
     with serving(print) as closed:
         pass
@@ -116,6 +121,7 @@ def test_invalid_or_unreachable_url_raises() -> None:
             WebPlant(url, problem(cpu=1.0), 0.0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "start", [b"HTTP/1.0 200 OK\r\n\r\n", b"HTTP/1.0 200 OK\r\nSlow:"], ids=["body", "header"]
 )
@@ -131,6 +137,7 @@ def test_trickling_response_hits_the_deadline(monkeypatch: pytest.MonkeyPatch, s
         WebPlant(url, problem(cpu=8.0), 0.0)
 
 
+@pytest.mark.slow
 def test_busy_service_is_retried_after_the_requested_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     statuses = [429, 503, 200]
     pauses = []
@@ -141,6 +148,7 @@ def test_busy_service_is_retried_after_the_requested_delay(monkeypatch: pytest.M
     assert pauses == [0.0, 3.0, 3.0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("as_date", [False, True])
 def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> None:
     seen = []
@@ -152,6 +160,7 @@ def test_nothing_is_sent_until_a_long_retry_after_has_passed(as_date: bool) -> N
     assert len(seen) == 1
 
 
+@pytest.mark.slow
 def test_connection_closed_by_the_server_is_replaced() -> None:
     def respond(request: Request) -> None:
         request.protocol_version = "HTTP/1.1"  # implies keep-alive, but the server still closes
@@ -248,6 +257,7 @@ def test_streamed_lines_are_delivered_as_they_arrive() -> None:
     assert lines == [b"first\n", b"second\n"]
 
 
+@pytest.mark.slow
 def test_loopback_requests_carry_the_token_and_bypass_the_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
     proxied = []
     tokens = []
@@ -266,6 +276,7 @@ def test_loopback_requests_carry_the_token_and_bypass_the_proxy(monkeypatch: pyt
             WebPlant(url, problem(cpu=8.0), 0.0)
 
 
+@pytest.mark.slow
 def test_proxy_receives_the_absolute_url_and_proxy_credentials() -> None:
     seen = []
 
@@ -303,12 +314,14 @@ def test_proxy_is_chosen_from_the_environment_variables(
     assert find_proxy(url) == proxy
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("price", "shown"), [(0.5, [0.5, 0.5]), ({"gpu": -2}, [0.0, -2.0])])
 def test_price_can_be_one_number_or_per_resource(price: Any, shown: list[float]) -> None:
     with serving(lambda request: request.reply({**IDLE, "price": price})) as url:
         assert WebPlant(url, problem(cpu=8.0, gpu=4.0), 0.0).env.state.price.ravel().tolist() == shown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "bad", ["low", True, {}, {"GPU": 1}, {"gpu": None}, [1], pytest.param(10**400, id="huge")]
 )

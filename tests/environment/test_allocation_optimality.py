@@ -73,6 +73,7 @@ def instances(
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("strategy", ["max_min", "weighted_max_min"])
 @settings(max_examples=25, deadline=None, derandomize=True)
 @given(instance=instances())
@@ -89,6 +90,7 @@ def test_max_min_matches_sequential_linear_programmes(
         np.testing.assert_allclose(grants[:, resource], levels * weights, atol=1e-5)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=3))
 def test_drf_matches_sequential_linear_programmes(instance: tuple[np.ndarray, ...]) -> None:
@@ -140,6 +142,7 @@ def assert_kkt_conditions(
 SIZES = st.just(0.0) | st.integers(1, 8).map(float) | st.floats(-6, 6).map(lambda power: 10.0**power)
 
 
+@pytest.mark.slow
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(data=st.data())
 def test_proportional_fair_meets_the_optimality_conditions(data: st.DataObject) -> None:
@@ -159,6 +162,7 @@ def test_proportional_fair_meets_the_optimality_conditions(data: st.DataObject) 
         )
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=1))
 def test_proportional_fair_matches_a_general_solver(instance: tuple[np.ndarray, ...]) -> None:
@@ -273,6 +277,7 @@ def served_one_rank_at_a_time(
     return grants
 
 
+@pytest.mark.slow
 @settings(max_examples=50, deadline=None, derandomize=True)
 @given(instance=instances(max_resources=3), data=st.data())
 def test_first_come_matches_serving_one_rank_at_a_time(

@@ -242,12 +242,14 @@ def assert_holds(problem: Problem, *wanted: Holds) -> None:
             assert distance <= TOLERANCE * max(problem.size, 1e-9), f"{strategy} is not {name}"
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
 def test_properties_hold_over_any_groups(problem: Problem) -> None:
     assert_holds(problem, Holds.ALWAYS)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=True))
 def test_properties_hold_over_disjoint_groups(problem: Problem) -> None:
@@ -338,6 +340,7 @@ def test_every_property_has_a_check_and_every_exception_a_counterexample() -> No
 # Beyond the table ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
 def test_drf_is_work_conserving_for_bundles(problem: Problem) -> None:
@@ -353,6 +356,7 @@ def test_drf_is_work_conserving_for_bundles(problem: Problem) -> None:
             assert usable[agent, drawn].min() <= TOLERANCE
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(problem=problems(disjoint=False))
 def test_ranked_mechanisms_are_work_conserving_without_ties(problem: Problem) -> None:
@@ -365,6 +369,7 @@ def test_ranked_mechanisms_are_work_conserving_without_ties(problem: Problem) ->
 EXTREMES = st.just(0.0) | st.floats(5e-324, 1e150) | st.floats(-300, 150).map(lambda power: 10.0**power)
 
 
+@pytest.mark.slow
 @settings(max_examples=120, deadline=None, derandomize=True)
 @given(data=st.data())
 def test_grants_fit_at_every_order_of_magnitude(data: st.DataObject) -> None:

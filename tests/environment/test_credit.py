@@ -22,6 +22,7 @@ from tests.environment.reference import Events, Limits, ReferenceEnvironment
 MARGINAL: dict[str, Any] = {"credit": "marginal", "max_episode_length": 6}
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None)
 @given(
     size=st.sampled_from([(1, 1), (2, 1), (7, 1), (7, 3)]),
@@ -50,6 +51,7 @@ def test_closed_form_matches_the_reference(
     assert_matches_reference(config, 2, seed)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("num_groups", [1, 3])
 @pytest.mark.parametrize("costs", [(0.003, 1.0), (2.0, 0.1)])
 def test_closed_form_matches_the_reference_for_many_agents(
@@ -117,6 +119,7 @@ def test_credit_is_unit_invariant_even_with_total_outages() -> None:
 
 
 # The reference does not model maximum bids, so highest_bid has its own test below.
+@pytest.mark.slow
 @pytest.mark.parametrize("mechanism", sorted({*STRATEGIES} - {"weighted_random", "highest_bid"}))
 @pytest.mark.parametrize("overlapping", [False, True])
 def test_credit_matches_the_reference_for_every_deterministic_mechanism(

@@ -27,6 +27,7 @@ def halves(requests: np.ndarray, capacity: np.ndarray, groups: Groups, weights: 
     return requests
 
 
+@pytest.mark.slow
 @given(
     arrays(float, (2, 3, 1), elements=st.floats(0.0, 1e6, allow_subnormal=False)),
     arrays(float, (1, 2, 1), elements=st.floats(0.0, 1e6, allow_subnormal=False)),

@@ -16,6 +16,7 @@ from camac_dra.utils.errors import ConfigurationError
 WORKSHOP = str(Path(__file__).with_name("workshop.yaml"))
 
 
+@pytest.mark.slow
 def test_custom_scenario_is_trained_and_compared_with_heuristics(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -48,6 +49,7 @@ def test_scenario_settings_are_validated() -> None:
             VectorEnvironment(build_config(WORKSHOP, {"environment.dynamics.options": options}))
 
 
+@pytest.mark.slow
 def test_agents_learn_to_choose_by_action_features(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -67,6 +67,7 @@ def run_baseline(problem: dict[str, Any], rule: str) -> tuple[VectorEnvironment,
     return env, episodes[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", RULES)
 def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path) -> None:
     for seed in range(3):
@@ -78,6 +79,7 @@ def test_each_baseline_matches_the_planning_simulator(rule: str, tmp_path: Path)
         assert metrics["lost_share"] > 0.01
 
 
+@pytest.mark.slow
 def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> None:
     for seed in range(3):
         work = work_of(seed, steps=30)
@@ -90,6 +92,7 @@ def test_least_slack_is_optimal_when_all_values_are_equal(tmp_path: Path) -> Non
         assert max(earned.values()) <= best.efficiency[0] * (1.0 + 1e-9)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10_000), st.integers(1, 6))
 def test_backlog_is_never_older_than_the_deadline(seed: int, patience: int) -> None:
     """Each batch of arrivals is served oldest first, and is lost when its deadline passes."""

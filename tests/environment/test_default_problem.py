@@ -45,6 +45,7 @@ BANDS: dict[str, tuple[Heuristic, float, float]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BANDS)
 def test_heuristics_earn_their_share_of_the_optimum(name: str, optimum: np.ndarray) -> None:
     policy, low, high = BANDS[name]

@@ -23,6 +23,7 @@ def test_diameter_matches_networkx_on_random_graphs(size: int, density: float, s
     assert diameter_of(graph) == nx.diameter(graph)
 
 
+@pytest.mark.slow
 @given(st.integers(3, 50), st.integers(1, 49))
 def test_diameter_matches_networkx_on_rings_with_a_chord_or_tail(size: int, end: int) -> None:
     assume(end < size)
@@ -33,6 +34,7 @@ def test_diameter_matches_networkx_on_rings_with_a_chord_or_tail(size: int, end:
     assert diameter_of(graph) == nx.diameter(graph)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("graph", "expected"),
     [

@@ -126,6 +126,7 @@ def test_the_environments_of_these_tests_are_proper_ones() -> None:
     parallel_api_test(Walk(cut=3), num_cycles=30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("space", SPACES)
 def test_it_does_what_the_environments_do(space: Callable[[], spaces.Space]) -> None:
     made: list[Walk] = []

@@ -47,6 +47,7 @@ def as_rllib_scales(space: spaces.Space, unit: np.ndarray) -> np.ndarray:
     return ArrayEnvRunner._for_env(runner, unit)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("alike", [True, False])
 def test_continuous_actions_stay_in_any_box_and_reach_its_bounds(alike: bool) -> None:
     rng = np.random.default_rng(0)

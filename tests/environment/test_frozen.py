@@ -42,6 +42,7 @@ def problem(name: str, root: Path, folder: Path) -> Any:
     return section
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "granted", "rewarded"),
     [

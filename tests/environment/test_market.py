@@ -81,6 +81,7 @@ def test_nested_groups_have_separate_prices() -> None:
     assert 0.0 < c <= 1.5  # only the transformer's price
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(5))
 def test_agent_in_two_groups_pays_both_prices(seed: int) -> None:
     rng = np.random.default_rng(seed)

@@ -69,6 +69,7 @@ def test_large_complete_graph_is_summed_without_listing_edges() -> None:
     np.testing.assert_allclose(sums, np.broadcast_to([0.0, size - 1.0, 0.0], (1, size, 3)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["fully_connected", "grid"])
 @pytest.mark.parametrize("size", [7, 70])
 def test_sums_lag_by_the_delay_rounded_up(kind: str, size: int) -> None:

@@ -40,6 +40,7 @@ def test_objectives_have_a_documented_order() -> None:
     assert OBJECTIVES == ("service", "cost", "fairness")
 
 
+@pytest.mark.slow
 @settings(max_examples=20, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     section=sections(),
@@ -151,6 +152,7 @@ def assert_marginal_by_definition(config: EnvironmentConfig, seed: int, **kwargs
         np.testing.assert_allclose(result.rewards, credited @ FACTORS, rtol=1e-9, atol=1e-9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("backlog_limit", [None, 0.4])
 @pytest.mark.parametrize("num_groups", [1, 3])
 def test_closed_form_credit_matches_the_definition_per_objective(
@@ -168,6 +170,7 @@ def test_closed_form_credit_matches_the_definition_per_objective(
     assert_marginal_by_definition(config, seed=4)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "kwargs",
     [

@@ -119,6 +119,7 @@ def rollout(config: EnvironmentConfig) -> Any:
         observations = env.step(random_actions(config, NUM_ENVS, rng)).observations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("synthetic", [{}, EVENTFUL], ids=["calm", "eventful"])
 @pytest.mark.parametrize("constraints", KINDS.values(), ids=KINDS)
 @pytest.mark.parametrize("topology", ["fully_connected", "ring"])
@@ -211,6 +212,7 @@ CONNECTED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
 @pytest.mark.parametrize(("topology", "size", "weight", "delay"), CONNECTED)
 def test_new_edges_take_effect_in_the_next_step(

@@ -61,6 +61,7 @@ def solved(request: pytest.FixtureRequest) -> tuple[EnvironmentConfig, Episodes,
 Solved = tuple[EnvironmentConfig, Episodes, OracleSolution, float]
 
 
+@pytest.mark.slow
 def test_oracle_grants_earn_the_reported_value(solved: Solved) -> None:
     config, _, solution, _ = solved
     np.testing.assert_allclose(
@@ -89,6 +90,7 @@ def test_oracle_grants_are_feasible_at_every_step(solved: Solved) -> None:
         assert (solution.grants[:, :, constraints.access == 0.0] == 0.0).all()
 
 
+@pytest.mark.slow
 def test_solving_in_parts_gives_the_same_bound(solved: Solved, monkeypatch: pytest.MonkeyPatch) -> None:
     _, episodes, solution, _ = solved
     monkeypatch.setattr(queue_plan, "CALL_CELLS", 1)
@@ -96,6 +98,7 @@ def test_solving_in_parts_gives_the_same_bound(solved: Solved, monkeypatch: pyte
     np.testing.assert_allclose(apart.efficiency, solution.efficiency, rtol=1e-6, atol=1e-6)
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
 def test_random_requests_never_beat_the_bound(section: dict[str, Any], seed: int) -> None:
@@ -190,6 +193,7 @@ def best_by_enumeration(
     return best(0, np.zeros(len(weights)))
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(data=st.data())
 def test_small_problems_agree_with_enumeration(data: st.DataObject) -> None:

@@ -65,6 +65,7 @@ def test_it_passes_pettingzoos_seed_and_aec_tests() -> None:
         api_test(parallel_to_aec(parallel_env(SMALL)), num_cycles=30)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", CONFIGS)
 def test_the_same_seed_gives_the_same_whole_episodes(config: dict[str, Any]) -> None:
     first = list(whole_episodes(config, 3))

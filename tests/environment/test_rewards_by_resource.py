@@ -54,6 +54,7 @@ def make(given: dict[str, Any], wanted: bool, reward_function: str = "efficiency
     return env
 
 
+@pytest.mark.slow
 @settings(max_examples=40, deadline=None)
 @given(given=problems, reward_function=st.sampled_from(["efficiency", "fairness", "hybrid"]))
 def test_per_resource_rewards_add_up_to_the_rewards(given: dict[str, Any], reward_function: str) -> None:

@@ -37,6 +37,7 @@ def test_it_passes_rllibs_environment_checks(config: dict[str, Any]) -> None:
         assert env.get_observation_space(agent).contains(row)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("config", [{**SMALL, **CHURN}, {**SMALL, "action_type": "continuous"}])
 def test_stock_rllib_samples_whole_episodes(config: dict[str, Any]) -> None:
     sampler = runner(config)
@@ -90,6 +91,7 @@ def test_it_does_what_the_core_does() -> None:
         assert env.episode_measures == result.episodes[0]
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_episodes_in_rllib_too() -> None:
     def first_observations(seed: int) -> list[Any]:
         sampler = runner(SMALL, seed=seed)
@@ -103,6 +105,7 @@ def test_the_same_seed_gives_the_same_episodes_in_rllib_too() -> None:
     assert first_observations(1) != first_observations(2)
 
 
+@pytest.mark.slow
 def test_copies_differ_in_rllib_without_a_seed() -> None:
     sampler = runner(SMALL, num_envs=3, seed=None)
     try:
@@ -125,6 +128,7 @@ def test_workers_differ_without_a_seed_and_plain_dicts_take_the_configured_one()
     assert np.array_equal(plain["agent_0"], RLlibEnvironment(SMALL).reset(seed=3)[0]["agent_0"])
 
 
+@pytest.mark.slow
 def test_an_agent_that_comes_back_gets_its_reward_in_rllibs_episode() -> None:
     sampler = runner({**SMALL, **CHURN, "max_episode_length": 60}, num_envs=1)
     try:

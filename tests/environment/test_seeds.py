@@ -29,6 +29,7 @@ ADAPTERS: dict[str, Callable[[], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", INVALID_SEEDS, ids=repr)
 @pytest.mark.parametrize("adapter", ADAPTERS)
 def test_reset_rejects_invalid_seeds(adapter: str, seed: Any) -> None:

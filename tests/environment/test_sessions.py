@@ -616,6 +616,7 @@ def test_state_restores_the_days_being_played(week: str, tmp_path: Path) -> None
 # The data that come with the package
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("year", "sessions", "stations", "amount"), [(2019, 3523, 52, 354363.236), (2021, 1813, 40, 272170.717)]
 )
@@ -630,6 +631,7 @@ def test_builtin_sessions(year: int, sessions: int, stations: int, amount: float
     assert dynamics.lead_steps.tolist() == [6.0, 12.0, 24.0, 36.0]
 
 
+@pytest.mark.slow
 def test_smart_grid_trains_on_one_year_and_is_tested_on_the_other(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "smart_grid.yaml").environment
     trained, tested = (

@@ -60,6 +60,7 @@ EVENTS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("events", EVENTS.values(), ids=EVENTS)
 @pytest.mark.parametrize("num_envs", [1, 2])
 def test_dynamics_resume_exactly(events: dict[str, Any], num_envs: int) -> None:
@@ -74,6 +75,7 @@ def test_dynamics_resume_exactly_across_chunks(monkeypatch: pytest.MonkeyPatch) 
 NETWORKS = [(0.0, 0.0), (2.0, 0.0), (0.0, 0.4), (2.0, 0.4)]  # delay and loss
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("observation_type", "network"),
     [("full", NETWORKS[0]), *itertools.product(["partial", "graph"], NETWORKS)],
@@ -91,6 +93,7 @@ def test_observations_resume_exactly(observation_type: str, network: tuple[float
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("observation_type", ["partial", "graph"])
 @pytest.mark.parametrize("network", NETWORKS)
 def test_changed_topology_resumes_exactly(observation_type: str, network: tuple[float, float]) -> None:
@@ -129,6 +132,7 @@ def test_neighbour_sums_of_large_graphs_resume_exactly(size: tuple[str, int]) ->
     assert_resumes_exactly(problem(EVENTFUL, topology=size[0], num_agents=size[1]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mechanism", STRATEGIES)
 def test_mechanisms_resume_exactly(mechanism: str) -> None:
     assert_resumes_exactly(problem(EVENTFUL, mechanism=mechanism, action_type="continuous"))

@@ -26,6 +26,7 @@ ANY_REWARD = [
 ]
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), reward=st.sampled_from(ANY_REWARD), seed=st.integers(0, 2**20))
 def test_whole_episodes_agree_with_the_reference(section: Any, reward: Any, seed: int) -> None:
@@ -36,6 +37,7 @@ def test_whole_episodes_agree_with_the_reference(section: Any, reward: Any, seed
     assert_matches_reference(config, 2 if deterministic else 1, seed)
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
 def test_episodes_under_an_agreement_agree_with_the_reference(section: Any, seed: int) -> None:
@@ -134,6 +136,7 @@ def test_bundle_is_limited_by_its_scarcest_resource() -> None:
     assert_step(env, [1, 1], grants=grants, served=served, backlog=served, rewards=[value, value])
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
 def test_arrivals_equal_served_plus_lost_plus_backlog(section: Any, seed: int) -> None:
@@ -153,6 +156,7 @@ def test_arrivals_equal_served_plus_lost_plus_backlog(section: Any, seed: int) -
     np.testing.assert_allclose(arrived / scale, (served + lost + info["backlog"]) / scale, rtol=0, atol=1e-11)
 
 
+@pytest.mark.slow
 @settings(max_examples=30, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20))
 def test_grants_are_feasible_for_any_requests(section: Any, seed: int) -> None:

@@ -28,12 +28,14 @@ def cells_below(points: np.ndarray, reference: int) -> int:
     )
 
 
+@pytest.mark.slow
 @given(points=clouds(), reference=st.integers(-1, 1))
 def test_the_hypervolume_is_what_counting_cells_gives(points: np.ndarray, reference: int) -> None:
     corner = np.full(points.shape[1], reference)
     assert hypervolume(points, corner) == pytest.approx(cells_below(points, reference), abs=1e-9)
 
 
+@pytest.mark.slow
 @given(points=clouds(), scale=st.floats(0.1, 10.0), seed=st.integers(0, 100))
 def test_hypervolumes_scale_and_do_not_depend_on_order(points: np.ndarray, scale: float, seed: int) -> None:
     objectives = points.shape[1]

@@ -95,6 +95,7 @@ def policy_and_environment(observations, actions, **manifest):
     return JointPolicy([actor], team), env
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_act_gives_an_agent_the_action_that_evaluation_gives_it(seed):
     rng = np.random.default_rng(seed)
@@ -177,6 +178,7 @@ def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
             np.testing.assert_allclose(action, own.received[agent], atol=1e-6)
 
 
+@pytest.mark.slow
 def test_it_learns_from_the_hidden_state_with_which_it_sampled():
     algorithm = build_algorithm(build_config(RECURRENT), visiting)
     fragment = algorithm.env_runner.sample()

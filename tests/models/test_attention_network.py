@@ -76,6 +76,7 @@ def test_shapes(options: dict[str, Any]) -> None:
 OPTIONS = [{}, {"output_size": 4, "hidden_sizes": (8,)}]
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.booleans(), min_size=5, max_size=5),
     st.sampled_from([0.0, -3.0, 1e30]),
@@ -95,6 +96,7 @@ def test_masked_entities_have_no_influence(seen: list[bool], junk: float, option
     assert weights is None or not weights.any()
 
 
+@pytest.mark.slow
 @given(st.permutations(range(5)), st.sampled_from(OPTIONS), st.integers(0, 50))
 def test_the_order_of_entities_does_not_matter(order: list[int], options: dict[str, Any], seed: int) -> None:
     network = make(**options)

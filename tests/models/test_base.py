@@ -309,11 +309,13 @@ assert not any(name == "ray" for name in sys.modules)
 """
 
 
+@pytest.mark.slow
 def test_a_file_put_into_the_package_is_found_by_its_class(tmp_path: Path) -> None:
     (tmp_path / "gated_linear.py").write_text(CUSTOM_MODEL)
     subprocess.run([sys.executable, "-c", USE.format(folder=str(tmp_path))], check=True, timeout=120)
 
 
+@pytest.mark.slow
 def test_heuristics_need_no_torch() -> None:
     code = "import sys, camac_dra.models.heuristics; sys.exit('torch' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)

@@ -40,6 +40,7 @@ def walk(agent: DQNAgent, steps: int) -> list[float]:
     return losses
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{"double": False}, {"dueling": False}, {}])
 def test_it_learns_the_best_values(options: dict[str, bool]) -> None:
     agent = learner(**options)

@@ -72,6 +72,7 @@ def test_layers_are_as_defined(layer: Any) -> None:
     torch.testing.assert_close(found, layer_by_definition(layer, x, adjacency), rtol=1e-4, atol=1e-5)
 
 
+@pytest.mark.slow
 @given(st.permutations(range(7)), st.integers(0, 30), st.sampled_from(KINDS))
 def test_numbering_agents_otherwise_numbers_outputs_otherwise(order: list[int], seed: int, kind: str) -> None:
     network = make(kind)

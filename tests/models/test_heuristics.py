@@ -96,6 +96,7 @@ PROBLEMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", PROBLEMS)
 @pytest.mark.parametrize("name", HEURISTICS)
 def test_requests_are_amounts_and_episodes_repeat_themselves(name: str, case: str) -> None:
@@ -120,6 +121,7 @@ def test_requests_are_amounts_and_episodes_repeat_themselves(name: str, case: st
     )  # the same object, once more
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", [case for case in PROBLEMS if case != "bundles"])
 def test_none_earns_more_than_the_oracle(case: str) -> None:
     config = PROBLEMS[case]
@@ -221,6 +223,7 @@ def step_value(env: VectorEnvironment, requests: np.ndarray) -> np.ndarray:
     return value
 
 
+@pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20), lead=st.integers(0, 3))
 def test_no_feasible_requests_are_worth_more_in_this_step(
@@ -278,6 +281,7 @@ def test_the_most_valuable_and_the_most_urgent_go_first() -> None:
 # Receding horizon ---------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_who_knows_tariff_and_demand_is_optimal() -> None:
     steady = CONSTANT | {"load": 0.7, "price_amplitude": 0.9, "day_length": 24.0}
     config = problem(steady, max_episode_length=30)
@@ -402,6 +406,7 @@ def test_a_day_of_each_copys_own_is_expected_of_a_trace(tmp_path: Path) -> None:
     np.testing.assert_allclose(found, came, atol=0.2)
 
 
+@pytest.mark.slow
 def test_the_planner_that_looks_ahead_beats_the_one_that_does_not_by_far() -> None:
     config = problem({"day_length": 20.0}, num_agents=6, max_episode_length=100)
     ahead, at_once = (play(policy, config)["efficiency"] for policy in (RecedingHorizon(), CentralMyopic()))

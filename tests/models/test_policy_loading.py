@@ -124,6 +124,7 @@ LOADED: dict[str, tuple[BaseModel, dict[str, Any]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", LOADED)
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 def test_models_take_over_the_weights_of_checkpoints(save: Saver, kind: str, policies: str) -> None:
@@ -160,6 +161,7 @@ def test_values_of_loaded_models_are_returns(save: Saver) -> None:
     assert model.update(states[0].numpy(), 1, 0.5, states[1].numpy(), False) >= 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("model", "settings", "match"),
     [
@@ -340,6 +342,7 @@ assert load_policy({model!r}).act(np.zeros(6)) in range(4)
 """
 
 
+@pytest.mark.slow
 def test_neither_needs_ray(save: Saver, tmp_path: Path) -> None:
     run = save().parent.parent
     DQNAgent(6, 4).save(tmp_path / "model.pt")

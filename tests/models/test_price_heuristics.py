@@ -44,12 +44,14 @@ def daily(folder: Path, **settings: Any) -> Config:
     return priced(folder, prices.tolist(), demand, 48, "2h", **{"patience": patience, **settings})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
 def test_work_moves_to_the_cheap_hours(tmp_path: Path, name: str) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 1), 4.0), 48)
     assert use(name, config) == [0.0, 8.0] * 3
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
 def test_work_does_not_wait_for_hours_that_are_too_small(tmp_path: Path, name: str) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 1), 9.0), 48)
@@ -59,6 +61,7 @@ def test_work_does_not_wait_for_hours_that_are_too_small(tmp_path: Path, name: s
     assert ledger.use.max() <= 10.0 + 1e-9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
 def test_tuning_never_sees_held_out_time(tmp_path: Path, name: str) -> None:
     first_steps = []
@@ -82,6 +85,7 @@ def test_the_rank_limit_falls_with_the_slack() -> None:
     assert PriceRank().max_slack(settings, window, 5).ravel().tolist() == [2, 0, 3, 4]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_the_grid_search_scores_as_the_environment_does(tmp_path: Path, variant: str) -> None:
     config = daily(tmp_path, **VARIANTS[variant])
@@ -94,6 +98,7 @@ def test_the_grid_search_scores_as_the_environment_does(tmp_path: Path, variant:
     assert score == pytest.approx(ledger.objective.sum())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_the_planner_lies_between_running_at_once_and_the_optimum(tmp_path: Path, variant: str) -> None:
     config = daily(tmp_path, **VARIANTS[variant])
@@ -104,6 +109,7 @@ def test_the_planner_lies_between_running_at_once_and_the_optimum(tmp_path: Path
     assert 0.6 < (planner - at_once) / (optimum - at_once) <= 1.0 + 1e-9
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("capacity", [14.0, 40.0])
 def test_pooled_agents_have_the_same_optimum(tmp_path: Path, capacity: float) -> None:
     config = daily(tmp_path, resource_limits={"cpu": capacity, "gpu": 20.0}, constraints=GROUP).held_out()

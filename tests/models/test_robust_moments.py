@@ -57,6 +57,7 @@ def assert_moments_of(values: np.ndarray, moments: RunningMoments) -> None:
     assert moments.mean[0] == pytest.approx(exact.mean(), rel=0.0, abs=1e-4 * exact.std())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("combine", [added, merged])
 @pytest.mark.parametrize("unit", [1.0, 1e-30, 1e-9, 1e20])
 @pytest.mark.parametrize("kind", ORDINARY)
@@ -65,6 +66,7 @@ def test_data_without_outliers_has_its_plain_moments(kind: str, unit: float, com
     assert_moments_of(values, combine(np.array_split(values, 20)))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("combine", [added, merged])
 @pytest.mark.parametrize("outlier", [1e9, -1e30])
 @pytest.mark.parametrize(("size", "fragments"), [(1, 60), (10, 1), (160, 5), (150_000, 2)])

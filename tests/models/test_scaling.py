@@ -13,6 +13,7 @@ from camac_dra.models.scaling import ObservationScaler, ReturnScaler, RunningMom
 from camac_dra.utils.errors import TrainingDivergedError
 
 
+@pytest.mark.slow
 @given(
     sizes=st.lists(st.integers(0, 40), min_size=1, max_size=6),
     shift=st.floats(-1e3, 1e3),

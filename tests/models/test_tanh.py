@@ -42,6 +42,7 @@ USES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
 @pytest.mark.parametrize("use", USES)
 def test_it_is_torchs_tanh(use):

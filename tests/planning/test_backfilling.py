@@ -52,6 +52,7 @@ def reference(log: np.ndarray, capacity: float) -> tuple[np.ndarray, dict[int, f
     return start, reservations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("third", "wait"),
     [
@@ -98,6 +99,7 @@ def test_a_large_job_array_runs_in_waves():
     np.testing.assert_array_equal(waits, 60 * (np.arange(len(ones)) // 5_000))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
 def test_random_logs_match_the_reference_and_keep_its_promises(seed):
     log = random_log(seed)

@@ -91,6 +91,7 @@ def test_episode_length_and_count_are_derived_from_the_demand(
     assert (schedule.episode_length, schedule.num_episodes) == (length, episodes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("file", "year", "mean"),
     [

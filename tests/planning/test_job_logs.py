@@ -55,6 +55,7 @@ def said(plan) -> str:
     return " ".join(plan.text().split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("patience", "units"), [(None, 16), ("2h", 16), ("179min", 8), ("4h", 8), ("1d", 8)])
 def test_a_job_waits_for_a_whole_job_to_end(tmp_path, patience, units):
     found = figures(write(tmp_path, pairs()), patience=patience)
@@ -87,6 +88,7 @@ def test_patience_may_differ_by_team(tmp_path):
     assert figures(path, patience="search=1h,maps=4h")["enough"] == 16
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patience", ["4h", "24h"])
 def test_steps_resolve_the_patience_and_shifting_the_log_changes_nothing(tmp_path, patience):
     log = random_log()
@@ -142,6 +144,7 @@ def test_a_job_without_a_limit_gets_the_longest_and_none_is_cut_off(tmp_path):
     assert jobs.limit[-3:].tolist() == [86_400, 10_800, 86_400]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "columns",
     [
@@ -238,6 +241,7 @@ def test_cells_that_sacct_cut_short_are_named(tmp_path):
     assert any("names may have become one" in note for note in read_demand(write(tmp_path, log)).notes)
 
 
+@pytest.mark.slow
 def test_a_very_short_patience_is_exact_for_jobs_and_rough_for_pausable_work(tmp_path):
     plan = make_plan(write(tmp_path, random_log()), patience="10s")
     assert plan.case.step_seconds == 900

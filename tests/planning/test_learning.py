@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import numpy as np
+import pytest
 
 from camac_dra.planning.optimum import best_worth
 from camac_dra.planning.queues import play
@@ -12,6 +13,7 @@ from camac_dra.planning.rules import WAYS
 from tests.planning.test_queues import work_of
 
 
+@pytest.mark.slow
 def test_nothing_is_better_than_the_optimum_which_urgent_work_first_reaches_where_all_is_worth_the_same() -> (
     None
 ):

@@ -159,6 +159,7 @@ def test_quotas_beside_requests_are_not_added_up(tmp_path: Path) -> None:
     assert {name: work.quotas.tolist() for name, work in case.work.items()} == {"tokens": [90.0, 70.0]}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rows", ["with 0", "missing"])
 def test_hours_of_each_night_in_which_nobody_asks_are_no_gaps(tmp_path: Path, rows: str) -> None:
     """But an hour without rows by day is one."""
@@ -192,6 +193,7 @@ def test_quotas_are_in_the_column_of_the_resource(by_turns: str, tmp_path: Path)
     assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 14.0
 
 
+@pytest.mark.slow
 def test_a_resource_may_be_wanted_in_some_weeks_only(tmp_path: Path) -> None:
     rows = [f"{hour},{team},A100,{2 + n % 3}" for n, hour in enumerate(HOURS) for team in "ab"]
     rows += [f"{hour},{team},old,{1 + n % 2}" for n, hour in enumerate(HOURS[:150]) for team in "ab"]
@@ -231,6 +233,7 @@ def test_several_resources_have_an_answer_each(tmp_path: Path) -> None:
         assert {name: one["enough"] for name, one in found.items()} == {"A100": 8.0, "L4": 4.0}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["A100.80GB", "cores, fast", "a=b: c"])
 def test_the_commands_to_try_a_pool_run_whatever_its_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
@@ -247,6 +250,7 @@ def test_the_commands_to_try_a_pool_run_whatever_its_name(
     assert list(json.loads(Path("f.json").read_text())["granted"]) == [name]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("units", "more", "said"),
     [

@@ -41,6 +41,7 @@ def assert_same(one: Outcome, other: Outcome) -> None:
         np.testing.assert_allclose(values, getattr(other, name), rtol=1e-9, atol=1e-8, err_msg=name)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_steady_spans_give_the_outcome_of_single_steps(rule: str) -> None:
     for seed in range(20):
@@ -89,6 +90,7 @@ def test_threads_keep_the_order_of_capacities(monkeypatch: pytest.MonkeyPatch) -
     assert_same(play(work, rule, capacities), serial)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_bisection_finds_the_need_that_a_scan_from_the_top_finds(
     rule: str, monkeypatch: pytest.MonkeyPatch
@@ -106,6 +108,7 @@ def test_a_lucky_capacity_of_learned_bids_is_not_the_need() -> None:
     assert capacity._first(np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False) == 7
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("share", [0.99, 1.0])
 def test_rounding_errors_do_not_decide_a_share_that_is_reached_exactly(share: float) -> None:
     for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
@@ -137,6 +140,7 @@ def test_the_share_in_time_is_that_of_work_played_by_its_age(rule: str) -> None:
         np.testing.assert_allclose(shares, expected, atol=1e-9)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
 def test_what_the_gpu_teams_need_is_right_within_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
@@ -145,6 +149,7 @@ def test_what_the_gpu_teams_need_is_right_within_one_per_cent(rule: str) -> None
     assert in_time(work, rule, 0.99 * needed) < 0.99 <= in_time(work, rule, 1.01 * needed)
 
 
+@pytest.mark.slow
 @given(st.integers(0, 10_000), st.sampled_from(list(WAYS)), st.booleans())
 def test_served_late_waiting_and_lost_add_up_to_what_was_demanded(seed: int, rule: str, idle: bool) -> None:
     work = work_of(seed, steps=20)

@@ -67,6 +67,7 @@ def test_the_same_quotas_in_other_forms(text: str) -> None:
     assert first_resource(read(text)) == {"maps": 12, "ads": 8}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [
@@ -118,6 +119,7 @@ def test_a_sum_by_chance_in_a_long_list_stays_a_team() -> None:
     assert "If it is a subtotal" in quotas.notes[1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
 def test_subtotals_are_left_out_wherever_they_stand(seed: int) -> None:
     rng = random.Random(seed)
@@ -198,6 +200,7 @@ def read_column(heading: str, total: int) -> Quotas:
     return read_quotas(heading, demand, demand.agents)
 
 
+@pytest.mark.slow
 def test_a_column_of_the_demand_gets_the_same_checks() -> None:
     assert read_column("limit", 20).notes[0] == "quotas    column limit: maps 12, ads 8; 20 in all"
     with pytest.raises(TraceError, match="must be 20"):

@@ -46,6 +46,7 @@ def said(plan) -> str:
     return " ".join(plan.text().split())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("heading", "every", "headline", "paid_a_year"),
     [
@@ -222,6 +223,7 @@ def test_a_last_week_without_its_weekend_is_no_growth(tmp_path):
     assert plan.answers[0].grew == 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "heading",
     ["gpu_days", "man_hours", "requests", "credits", "gpu_hours_per_day", "billed_gpu_hours", "kWh/day"],
@@ -231,6 +233,7 @@ def test_daily_amounts_are_paid_for_once_a_day(tmp_path, heading):
     assert plan.answers[0].saved == 240 * 365
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("heading", "cell"),
     [("kWhDelivered", 50), ("Energy (kW-h)", 50), ("totalMWh", 0.05), ("Energy", "50 kWh")],
@@ -284,6 +287,7 @@ def test_quotas_that_could_hide_a_shortage_are_refused(tmp_path, text, message):
         make_plan(by_turns(tmp_path, "gpus", "h"), quotas=str(tmp_path / "quotas.csv"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("heading", "each"),
     [
@@ -348,6 +352,7 @@ def test_steps_that_hide_the_peak_of_sessions_get_a_warning(tmp_path):
     assert "Steps are longer than many sessions" in make_plan(write(tmp_path, sessions()), step="1d").text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("demand", "quota", "each"),
     [

@@ -96,6 +96,7 @@ def test_no_capacity_helps_a_team_without_a_quota(quotas):
     assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(None, None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fixed", [False, True])
 @pytest.mark.parametrize("seed", range(10))
 def test_a_few_per_cent_more_than_a_need_pass_too(seed, fixed):

@@ -23,6 +23,7 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.slow
 def test_a_released_version_excludes_this_one_until_it_is_killed(tmp_path: Path) -> None:
     command = [sys.executable, "-c", RELEASED, tmp_path / LOCK]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as released:

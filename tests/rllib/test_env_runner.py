@@ -33,6 +33,7 @@ def mean(found: Any) -> float:
     return float(found.peek())
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("name", "kind"), [("PPO", MultiAgentEnvRunner), ("PPOArrays", ArrayEnvRunner)])
 def test_both_env_runners_report_the_same(name: str, kind: type[MultiAgentEnvRunner]) -> None:
     """The same figures, under the same names."""
@@ -54,6 +55,7 @@ def test_both_env_runners_report_the_same(name: str, kind: type[MultiAgentEnvRun
     assert sum(returns) == pytest.approx(mean(metrics["episode_return_mean"]), rel=1e-5)
 
 
+@pytest.mark.slow
 def test_callbacks_find_what_each_agent_asked_for_and_got() -> None:
     found = []
 
@@ -81,6 +83,7 @@ class Masked:
         return ForeignVectorEnvironment(Forbidding, num_envs, seed)
 
 
+@pytest.mark.slow
 def test_arrays_have_masks_and_never_impossible_actions() -> None:
     config = small("PPOArrays").environment(Masked).callbacks(RLlibCallback)
     config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
@@ -96,6 +99,7 @@ def test_arrays_have_masks_and_never_impossible_actions() -> None:
     assert masks[np.arange(len(actions)), actions].all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("normalised", [True, False])
 def test_actions_are_scaled_as_rllib_is_told(normalised: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """The environment takes numbers from 0 to 1; what a network says is from -1 to 1 only if normalised."""
@@ -117,6 +121,7 @@ def test_actions_are_scaled_as_rllib_is_told(normalised: bool, monkeypatch: pyte
     np.testing.assert_allclose(np.stack(played), expected, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_what_is_not_learned_from_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
     """The figures of a step take many times what a learner gets of it."""
     kept = []
@@ -137,6 +142,7 @@ def test_what_is_not_learned_from_is_not_kept(monkeypatch: pytest.MonkeyPatch) -
     assert max(most) <= 3
 
 
+@pytest.mark.slow
 def test_callbacks_hear_whose_environment_was_made() -> None:
     found = []
     config = small("PPOArrays").callbacks(
@@ -213,6 +219,7 @@ def test_an_algorithm_that_tune_makes_by_name_is_refused() -> None:
         ArrayEnvRunner(config=config)
 
 
+@pytest.mark.slow
 def test_the_seed_of_the_problem_decides_the_episodes() -> None:
     def first(seed: int) -> list[Any]:
         runner = ArrayEnvRunner(config=small("PPOArrays").environment(env_config={"seed": seed}))
@@ -240,11 +247,13 @@ def test_conflicts_of_other_problems_are_not_settled() -> None:
         MultiAgentEnvRunner(config=config)
 
 
+@pytest.mark.slow
 def test_networks_that_remember_are_refused_with_arrays() -> None:
     with pytest.raises(CapabilityError, match=r"model\.recurrent_size: must be null with arrays"):
         ArrayEnvRunner(config=small("PPOArrays", recurrent_size=4))
 
 
+@pytest.mark.slow
 def test_only_networks_of_the_project_scale_what_they_see() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").rl_module(rl_module_spec=RLModuleSpec()))
     with pytest.raises(CapabilityError, match="ObservationScaling needs networks of network_spec, got a Def"):
@@ -260,6 +269,7 @@ def test_a_resolver_that_grants_too_much_is_refused(name: str) -> None:
         kind(config=small(name, strategy=lambda requests, *_: requests))
 
 
+@pytest.mark.slow
 def test_copies_without_a_seed_differ() -> None:
     """Two runners play other episodes than each other, and the same under the same seed."""
     starts = []

@@ -37,6 +37,7 @@ def assert_learned_on_the_gpu(cuda):
     assert set(cuda.optimizer_steps) == {True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", RUNS)
 def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(algorithm, cuda, tmp_path, monkeypatch):
     monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver

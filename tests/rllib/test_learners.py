@@ -8,6 +8,7 @@ from ray.rllib.policy.sample_batch import MultiAgentBatch, SampleBatch
 from camac_dra.rllib.learners import minibatches
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("reshuffle", [True, False])
 def test_each_epoch_has_every_row_once_in_random_order(reshuffle):
     torch.manual_seed(0)

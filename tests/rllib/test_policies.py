@@ -169,6 +169,7 @@ SAVED: dict[str, Callable[[], AlgorithmConfig]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", SAVED)
 def test_the_checkpoint_decides_as_the_algorithm_does(case: str, build: Build, tmp_path: Path) -> None:
     algorithm = build(SAVED[case]())
@@ -177,6 +178,7 @@ def test_the_checkpoint_decides_as_the_algorithm_does(case: str, build: Build, t
     assert ("sampled" in load_policy(tmp_path / "saved").action_modes) == (case != "dueling")
 
 
+@pytest.mark.slow
 def test_raw_actions_keep_their_spread(build: Build, tmp_path: Path) -> None:
     algorithm = build(raw_actions(continuous()))
     save_policies(algorithm, tmp_path / "saved")
@@ -215,6 +217,7 @@ REFUSED: dict[str, Callable[[], AlgorithmConfig]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", REFUSED)
 def test_what_a_checkpoint_cannot_hold_is_refused(message: str, build: Build, tmp_path: Path) -> None:
     algorithm = build(REFUSED[message]())
@@ -223,6 +226,7 @@ def test_what_a_checkpoint_cannot_hold_is_refused(message: str, build: Build, tm
     assert not (tmp_path / "saved").exists()
 
 
+@pytest.mark.slow
 def test_observations_that_are_scaled_twice_are_refused(build: Build, tmp_path: Path) -> None:
     algorithm = build(filtered(unscaled()).callbacks(ObservationScaling))
     algorithm.train()

@@ -74,6 +74,7 @@ def test_it_trains_stops_and_goes_on(
         assert experiment.algorithm.counters.env_steps >= 32 * 5
 
 
+@pytest.mark.slow
 def test_a_resumed_run_plays_other_episodes(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "test.yaml", {"training.trainer": "rllib"})
     team = check_training_setup(config)

@@ -33,6 +33,7 @@ def scale(runner: Any, samples: list[Any]) -> None:
     callback.on_train_result(algorithm=algorithm)
 
 
+@pytest.mark.slow
 def test_each_module_scales_by_the_arrays_of_its_own_agents() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", "per_agent").callbacks([]))
     (episodes,) = runner.sample(num_timesteps=40)
@@ -45,6 +46,7 @@ def test_each_module_scales_by_the_arrays_of_its_own_agents() -> None:
     np.testing.assert_allclose(found, expected, rtol=0.2)
 
 
+@pytest.mark.slow
 def test_each_module_scales_by_the_episodes_of_its_own_agents() -> None:
     runner = MultiAgentEnvRunner(config=small("PPO", "by_group").callbacks([]))
     samples = runner.sample(num_timesteps=20)
@@ -55,6 +57,7 @@ def test_each_module_scales_by_the_episodes_of_its_own_agents() -> None:
         np.testing.assert_allclose(module.actor.observation_scaler.mean, seen.mean(0), rtol=1e-4, atol=1e-6)
 
 
+@pytest.mark.slow
 def test_an_observation_that_is_not_finite_stops_training() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").callbacks([]))
     (episodes,) = runner.sample(num_timesteps=20)
@@ -64,6 +67,7 @@ def test_an_observation_that_is_not_finite_stops_training() -> None:
     assert not runner.module["shared"].actor.observation_scaler.scales
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", ["Dropout", "BatchNorm1d"])
 def test_modules_learn_with_the_probabilities_of_sampling(layer: str) -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", type=ModeDependent, options={"layer": layer}))

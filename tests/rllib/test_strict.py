@@ -69,6 +69,7 @@ def train(trainer: Any, iterations: int = 25) -> None:
         trainer.train()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["PPO", "APPO"])
 def test_gradients_that_are_not_finite_stop_the_run(algorithm: str) -> None:
     with training(algorithm, {"model.type": f"{__name__}.NanGradients"}) as trainer:
@@ -79,6 +80,7 @@ def test_gradients_that_are_not_finite_stop_the_run(algorithm: str) -> None:
 
 
 # RLlib's DQN turns NaN targets into zeros, so its loss stays finite.
+@pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "spoiled"), [("DQN", "weights"), ("SAC", "the loss")])
 def test_targets_that_are_not_finite_stop_the_run(algorithm: str, spoiled: str) -> None:
     def spoil_targets(learner: Any) -> None:
@@ -93,6 +95,7 @@ def test_targets_that_are_not_finite_stop_the_run(algorithm: str, spoiled: str) 
             trainer.train()
 
 
+@pytest.mark.slow
 def test_weights_that_are_not_finite_are_not_handed_out() -> None:
     with training("PPO", {}) as trainer:
         trainer.rllib.learner_group.foreach_learner(
@@ -102,6 +105,7 @@ def test_weights_that_are_not_finite_are_not_handed_out() -> None:
             trainer.get_training_state()
 
 
+@pytest.mark.slow
 def test_an_error_in_the_learner_thread_is_raised() -> None:
     with (
         training("IMPALA", {"model.type": f"{__name__}.FailsToLearn"}) as trainer,
@@ -110,6 +114,7 @@ def test_an_error_in_the_learner_thread_is_raised() -> None:
         train(trainer)
 
 
+@pytest.mark.slow
 def test_a_minibatch_of_padding_is_no_divergence() -> None:
     # An episode's last observation gets a sequence of its own here, without a row to learn from.
     settings = {
@@ -153,6 +158,7 @@ def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
             trainer.train()
 
 
+@pytest.mark.slow
 def test_an_aborted_iteration_leaves_the_weights_that_were_validated(monkeypatch: pytest.MonkeyPatch) -> None:
     with training("PPO", {}) as trainer:
         trainer.train()

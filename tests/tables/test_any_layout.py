@@ -44,6 +44,7 @@ def random_layout(rng: np.random.Generator, amounts: np.ndarray, agents: list[st
     return title + text, f"{date} {'wide' if wide else 'long'} {separator!r}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_known_demand_is_read_back(tmp_path: Path, seed: int) -> None:
     rng = np.random.default_rng(seed)
@@ -56,6 +57,7 @@ def test_known_demand_is_read_back(tmp_path: Path, seed: int) -> None:
     np.testing.assert_allclose(demand.amounts[:, :, 0], amounts, err_msg=chosen)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(60))
 def test_damaged_tables_are_read_or_raise_trace_error(tmp_path: Path, seed: int) -> None:
     """Truncate, splice and overwrite valid tables; the only allowed exception is `TraceError`."""
@@ -106,6 +108,7 @@ def random_table(rng: np.random.Generator) -> pd.DataFrame:
     return table
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(100), 251, 307])
 def test_random_tables_are_read_or_rejected_and_close_calls_can_be_resolved(
     tmp_path: Path, seed: int
@@ -131,6 +134,7 @@ def test_options_accept_column_numbers(tmp_path: Path) -> None:
         read_demand(tmp_path / "table.csv", Columns(amount="9"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

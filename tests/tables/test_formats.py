@@ -62,6 +62,7 @@ def test_bracketed_timestamps_are_not_taken_for_json(tmp_path: Path) -> None:
     assert (demand.agents, demand.amounts.sum()) == (["a", "b"], 213.0)
 
 
+@pytest.mark.slow
 def test_parquet_file_with_too_many_cells_is_rejected(tmp_path: Path) -> None:
     """Constant columns are tiny on disk but large in memory."""
     rows = pa.array(np.zeros(3_000_000, np.int8))
@@ -168,6 +169,7 @@ def test_grid_engine_accounting_file_is_read(tmp_path: Path) -> None:
     np.testing.assert_allclose(demand.amounts[1:99].sum(axis=(1, 2)), 8.0)
 
 
+@pytest.mark.slow
 def test_minute_headings_without_a_date_form_one_day(tmp_path: Path) -> None:
     calls = np.random.default_rng(0).poisson(1.0, (20, 1440))
     table = pd.DataFrame(calls, columns=range(1, 1441))

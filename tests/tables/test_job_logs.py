@@ -56,6 +56,7 @@ def read_sacct(
     return read_demand(folder / "log")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ids", IDS)
 @pytest.mark.parametrize("fields", [FIELDS, ("JobID", "User", "Start", "End", "AllocCPUS")])
 def test_job_steps_add_no_demand(tmp_path: Path, ids: str, fields: Sequence[str]) -> None:
@@ -66,6 +67,7 @@ def test_job_steps_add_no_demand(tmp_path: Path, ids: str, fields: Sequence[str]
         np.testing.assert_array_equal(demand.amounts, expected.amounts)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("id_fields", [("JobID",), ("JobIDRaw",), ("JobID", "JobIDRaw")])
 def test_steps_of_a_missing_job_add_no_demand(tmp_path: Path, id_fields: Sequence[str]) -> None:
     fields = (*id_fields, *FIELDS[1:])

@@ -91,6 +91,7 @@ def test_mixed_date_orders_are_rejected_with_an_example_of_each(tmp_path: Path, 
         demand_of(tmp_path, {"date": dates, "calls": counts()})
 
 
+@pytest.mark.slow
 def test_skipped_hour_is_filled_in_hour_ending_tables(tmp_path: Path) -> None:
     ends = pd.date_range("2021-03-10 01:00", periods=200, freq="h").drop(pd.Timestamp("2021-03-14 03:00"))
     demand = demand_of(tmp_path, {"hour ending": ends, "load": 2 * counts(199)})
@@ -232,6 +233,7 @@ def test_coordinate_is_ignored_and_units_next_to_a_capacity_may_be_free(tmp_path
         demand_of(tmp_path, spaces, amount="free:fs")
 
 
+@pytest.mark.slow
 def test_week_headings_are_times_unless_there_is_a_time_column(tmp_path: Path) -> None:
     weeks = {f"W{n}": counts(30, seed=n) for n in range(52)}
     table = {"product": [f"P{n}" for n in range(30)], **weeks, "MIN": np.min([*weeks.values()], axis=0)}

@@ -63,16 +63,19 @@ def hour_columns(first: object, others: object) -> dict[str, object]:
     return {"date": DAYS, **{f"{hour:02d}:00": others if hour else first for hour in range(24)}}
 
 
+@pytest.mark.slow
 def test_hour_columns_are_converted_to_one_unit(tmp_path: Path) -> None:
     assert demand_of(tmp_path, hour_columns("500 Wh", "1.5 kWh")).amounts[:2].ravel().tolist() == [0.5, 1.5]
 
 
+@pytest.mark.slow
 def test_ambiguous_decimals_in_hour_columns_are_rejected(tmp_path: Path) -> None:
     with pytest.raises(TraceError, match=r"line 2: amount may mean thousands or decimals.* got '1\.500'"):
         demand_of(tmp_path, hour_columns("1.500", "2.500"))
     assert demand_of(tmp_path, hour_columns("1.500", "2.500"), decimal=",").amounts[0, 0, 0] == 1500
 
 
+@pytest.mark.slow
 def test_text_cell_in_hour_columns_is_reported(tmp_path: Path) -> None:
     notes = demand_of(tmp_path, hour_columns([2, "broken", *[2] * 28], 3)).notes
     assert "1 of 720 rows has no number in 'amount', such as line 3 ('broken'): left out." in notes

@@ -61,6 +61,7 @@ def notes_of(prices: Prices) -> str:
     return "\n".join(prices.notes)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [
@@ -95,6 +96,7 @@ def weekly(day: int, hour: int) -> float:
 WEEK = [(day, hour) for day in range(7) for hour in range(24)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "lines",
     [
@@ -121,6 +123,7 @@ def test_finer_prices_are_averaged_and_coarser_ones_hold() -> None:
     assert values(aligned(dated([5, 6, 7], "2024-02-01", "MS"))) == [6.0] * 96
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_step_price_is_the_time_weighted_mean(seed: int) -> None:
     rng = np.random.default_rng(seed)

@@ -64,6 +64,7 @@ def test_wide_table_with_decimal_commas_is_read(tmp_path: Path) -> None:
     assert (demand.agents, demand.amounts[0, :, 0].tolist()) == (["maps", "search", "ads"], [3.0, 4.5, 0.5])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "lasted"),
     [
@@ -104,6 +105,7 @@ FORMS = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("form", FORMS)
 def test_different_formats_give_the_same_demand(tmp_path: Path, form: str) -> None:
     when, separator, amount, encoding = FORMS[form]
@@ -219,6 +221,7 @@ def year_of_demand(zone: str, minutes: int) -> pd.DataFrame:
     return pd.DataFrame({"time": times, "north": day + 1.0, "south": 2.0 * day + 5.0})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("long", [False, True], ids=["wide", "long"])
 @pytest.mark.parametrize("minutes", [60, 30, 15])
 @pytest.mark.parametrize("zone", ZONES)
@@ -270,6 +273,7 @@ EXACT = pytest.mark.parametrize(
 )
 
 
+@pytest.mark.slow
 @EXACT
 def test_times_with_an_offset_need_no_clock_correction(tmp_path: Path, form: Any) -> None:
     rows = year_of_demand("Europe/Berlin", 60)
@@ -281,6 +285,7 @@ def test_times_with_an_offset_need_no_clock_correction(tmp_path: Path, form: Any
     assert not [note for note in demand.notes if "Clocks" in note or "no row" in note]
 
 
+@pytest.mark.slow
 @EXACT
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "America/New_York"])
 @pytest.mark.parametrize("every", ["D", "W", "6h"])
@@ -292,6 +297,7 @@ def test_long_steps_stay_even_when_clocks_change(tmp_path: Path, every: str, zon
     assert "Clocks changed for daylight saving: times are shifted to keep the steps even." in demand.notes
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("every", ["1h", "2h", "3h", "12h"])
 @pytest.mark.parametrize("zone", ["Europe/Berlin", "Australia/Lord_Howe"])  # there, by half an hour
 def test_local_steps_keep_their_length_after_a_clock_change(tmp_path: Path, zone: str, every: str) -> None:
@@ -471,6 +477,7 @@ def test_ambiguous_or_malformed_tables_are_rejected_with_their_line(
         demand_of(tmp_path, text)
 
 
+@pytest.mark.slow
 def test_generated_configuration_replays_the_trace(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -144,6 +144,7 @@ def test_readings_of_the_parts_of_an_agent_add_up(tmp_path: Path) -> None:
     assert {*demand_of(tmp_path, table, agent="team").amounts.ravel()} == {3.0}
 
 
+@pytest.mark.slow
 def test_a_counter_may_drop_out_or_be_corrected(tmp_path: Path) -> None:
     readings = 5000 + (10 + counts(most=9)).cumsum()
     readings[100:104], readings[200] = 0, readings[199] - 1

@@ -18,6 +18,7 @@ def demand_of(folder: Path, table: pd.DataFrame, **columns: str) -> Demand:
     return read_demand(folder / "table.csv", Columns(**columns))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", [0, 3, 41], ids=["from 0", "after some use", "a used meter"])
 def test_counter_reset_is_handled(tmp_path: Path, first: int) -> None:
     used = np.random.default_rng(0).integers(0, 4, 400)
@@ -117,6 +118,7 @@ def test_na_and_none_are_valid_agent_names(tmp_path: Path) -> None:
     assert demand.amounts[:2, :, 0].tolist() == [[1, 2, 3, 4], [1, 2, 3, 0]]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("year", ["2042", "1924"])
 @pytest.mark.parametrize("rows", [30, 400])
 def test_a_mistyped_year_is_left_out(tmp_path: Path, year: str, rows: int) -> None:
@@ -257,6 +259,7 @@ def test_single_typo_creates_no_agent_or_resource(tmp_path: Path) -> None:
     assert (demand.agents, demand.resources, demand.amounts.sum()) == (["a", "b"], ["n"], 800.0)
 
 
+@pytest.mark.slow
 def test_omitted_idle_nights_are_not_gaps(tmp_path: Path) -> None:
     """Night-time demand is low, and hours without calls have no row instead of a 0."""
     by_day = (HOURS.hour > 6) & (HOURS.hour < 22)
@@ -332,6 +335,7 @@ def free_spaces(kept: float) -> pd.DataFrame:
     return shown.assign(time=event_times)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kept", [1.0, 0.2], ids=["all", "changes"])
 def test_slowly_changing_values_at_uneven_times_are_levels(tmp_path: Path, kept: float) -> None:
     demand = demand_of(tmp_path, free_spaces(kept))

@@ -243,6 +243,7 @@ EXPECTED = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", EXPECTED)
 def test_sample_tables_are_read_correctly(name: str) -> None:
     demand = read_demand(SAMPLES / f"{name}.csv")
@@ -277,6 +278,7 @@ def reformatted(name: str, way: str) -> bytes:
     return saved.getvalue().encode("utf-16" if way == "Unicode text" else "utf-8-sig")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "way", ["capitals", "lower case", "columns reversed", "newest first", "dates with points", "Unicode text"]
 )

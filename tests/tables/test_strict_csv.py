@@ -126,6 +126,7 @@ print(large - small)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
 def test_text_does_not_stay_in_memory(tmp_path: Path) -> None:
     row = f"2024-03-01T08:00:00+01:00,{'somebody with a long name' * 12},1.5\n"
@@ -160,6 +161,7 @@ print(large - small)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="relies on the unit of ru_maxrss on Linux")
 def test_replay_keeps_only_the_demand_in_memory(tmp_path: Path) -> None:
     for name, steps in (("small", 20), ("large", 600)):

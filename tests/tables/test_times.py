@@ -27,6 +27,7 @@ def demand_of(folder: Path, **columns: object) -> Demand:
     return read_text(folder, pd.DataFrame(columns).to_csv(index=False))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("times", "form"),
     [

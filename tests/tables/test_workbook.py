@@ -149,6 +149,7 @@ def test_workbook_with_an_excessive_compression_ratio_is_rejected(tmp_path: Path
         read_demand(tmp_path / "book.xlsx")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(30))
 def test_workbooks_with_damaged_parts_are_read_or_rejected(tmp_path: Path, seed: int) -> None:
     rng = np.random.default_rng(seed)

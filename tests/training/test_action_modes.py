@@ -98,6 +98,7 @@ def evaluated(run, folder, *options):
     return json.loads(file.read_text())
 
 
+@pytest.mark.slow
 def test_validation_scores_both_modes_and_the_checkpoint_records_the_better(run):
     last = metrics_of(run)["evaluations"][-1]
     assert last["score_most_likely"] == 0.0
@@ -105,6 +106,7 @@ def test_validation_scores_both_modes_and_the_checkpoint_records_the_better(run)
     assert read_manifest(find_checkpoint(run, prefer_best=True)).action_mode == "sampled"
 
 
+@pytest.mark.slow
 def test_evaluate_uses_the_checkpoint_mode_unless_overridden(run, tmp_path, capsys):
     followed = evaluated(run, tmp_path)
     assert followed["action_mode"] == "sampled"
@@ -117,6 +119,7 @@ def test_evaluate_uses_the_checkpoint_mode_unless_overridden(run, tmp_path, caps
     assert (overridden["action_mode"], overridden["rows"][0]["reward"]) == ("most_likely", 0.0)
 
 
+@pytest.mark.slow
 def test_act_uses_the_checkpoint_mode_unless_overridden(run):
     policy = load_policy(run)
     policy.seed(0)
@@ -128,6 +131,7 @@ def test_act_uses_the_checkpoint_mode_unless_overridden(run):
         policy.act(OBSERVATION, action_mode="greedy")
 
 
+@pytest.mark.slow
 def test_copies_of_a_seeded_policy_sample_the_same_actions_as_the_joint_policy(run):
     policy = load_policy(run)
     policy.seed(3)
@@ -138,22 +142,26 @@ def test_copies_of_a_seeded_policy_sample_the_same_actions_as_the_joint_policy(r
     assert any(sum(actions) == 1 for actions in apart)
 
 
+@pytest.mark.slow
 def test_unseeded_policies_sample_independently(run):
     first, second = ([policy.act(OBSERVATION) for _ in range(200)] for policy in map(load_policy, [run, run]))
     assert first != second
 
 
+@pytest.mark.slow
 def test_episode_batches_sample_different_actions(run):
     policy = load_policy(run)
     returns = run_policy(policy, ForeignFactory.of(policy.config.environment), 64, 0).reward
     assert returns[:32].tolist() != returns[32:].tolist()
 
 
+@pytest.mark.slow
 def test_the_progress_line_shows_training_and_validation_on_one_scale(trained):
     reward, validation = map(float, re.fullmatch(r"reward (\S+)  validation (\S+)", trained[1][-1]).groups())
     assert reward == pytest.approx(validation, abs=2.5)
 
 
+@pytest.mark.slow
 def test_progress_line_shows_efficiency_rather_than_credited_reward(small):
     display = Remarks()
     _, run = train(small(environment__credit="marginal"), display)
@@ -162,6 +170,7 @@ def test_progress_line_shows_efficiency_rather_than_credited_reward(small):
     assert display.shown[-1].startswith(f"reward {curves['efficiency'][-1]:.4g}  validation")
 
 
+@pytest.mark.slow
 def test_the_latest_of_equally_good_checkpoints_is_the_best(small):
     constant = {"environment__reward_fn": f"{__name__}.constant_reward", "training__checkpoint_interval": 50}
     _, run = train(small(**constant, training__evaluation_interval=1))
@@ -174,6 +183,7 @@ def constant_reward(*_):
     return 1.0
 
 
+@pytest.mark.slow
 def test_dqn_has_no_sampled_mode(small, capsys):
     _, run = train(small(model__type="dqn", training__num_episodes=8))
     assert "score_sampled" not in metrics_of(run)["evaluations"][-1]
@@ -208,6 +218,7 @@ def set_mode(run, mode):
     file.write_text(json.dumps({**json.loads(file.read_text()), "action_mode": mode}))
 
 
+@pytest.mark.slow
 def test_policy_keeps_its_mode_when_loaded_for_more_agents(finished):
     set_mode(finished, "sampled")
     problem = load_policy(finished).config.environment.with_value("num_agents", 5)
@@ -218,6 +229,7 @@ def test_policy_keeps_its_mode_when_loaded_for_more_agents(finished):
     assert evaluate(policy, problem, 2, 0).efficiency.tolist() != sampled.tolist()
 
 
+@pytest.mark.slow
 def test_unknown_mode_in_a_manifest_is_reported_as_damage(finished):
     checkpoint = find_checkpoint(finished, prefer_best=True)
     set_mode(finished, "boldest")
@@ -225,6 +237,7 @@ def test_unknown_mode_in_a_manifest_is_reported_as_damage(finished):
         load_policy(checkpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
 def test_deploy_uses_the_checkpoint_mode_and_matches_evaluate(finished, tmp_path):
     set_mode(finished, "sampled")

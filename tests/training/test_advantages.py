@@ -124,6 +124,7 @@ def test_inputs_are_not_modified(active: bool) -> None:
     assert (values == 1).all()
 
 
+@pytest.mark.slow
 def test_advantages_ignore_the_values_of_empty_charging_stations(root: Path) -> None:
     env = VectorEnvironment(build_config(root / "rllib_configs" / "smart_grid.yaml", {}).environment, 2, 0)
     env.reset()

@@ -18,6 +18,7 @@ from tests.training.small_runs import assert_equal_states
 INACTIVE_AGENTS = {"absent": True, "terminate": True}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "environment", "settings"),
     [
@@ -56,6 +57,7 @@ def test_algorithm_learns_the_toy_task(
     assert np.mean(distances[-3:]) < 0.7 * distances[0]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_same_seed_gives_the_same_curve(make: Make, kind: str, policies: str) -> None:
@@ -65,6 +67,7 @@ def test_the_same_seed_gives_the_same_curve(make: Make, kind: str, policies: str
     assert curve(make(INACTIVE_AGENTS, kind, policies=policies, seed=8, **EVERYTHING), 1) != curve(two, 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "settings"),
     [
@@ -123,6 +126,7 @@ def test_training_does_not_use_the_global_generators(make: Make) -> None:
     assert before[1] == np.random.get_state()[1].tolist()  # noqa: NPY002
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_non_finite_rewards_stop_training_at_the_last_good_state(make: Make, kind: str) -> None:
     algorithm = make({"poison": 25}, kind, **EVERYTHING)
@@ -136,6 +140,7 @@ def test_non_finite_rewards_stop_training_at_the_last_good_state(make: Make, kin
     assert_equal_states(algorithm.learner.get_state(), good)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("quantity", ["loss", "gradient"])
 @pytest.mark.parametrize("kind", KINDS)
 def test_an_update_that_diverges_is_rolled_back(
@@ -270,6 +275,7 @@ def test_epsilon_decays_once_per_vector_step(make: Make) -> None:
     assert epsilons == pytest.approx([0.8, 0.4, 0.2, 0.1, 0.1])
 
 
+@pytest.mark.slow
 def test_dqn_solves_cart_pole(make: Make) -> None:
     """Episodes last at most 200 steps, and a mean of 195 counts as solved."""
     algorithm = make(

@@ -62,6 +62,7 @@ def build(config: Config) -> ArrayAlgorithm:
     return build_algorithm(config, partial(VectorEnvironment, config.environment))
 
 
+@pytest.mark.slow
 def test_trained_bids_increase_with_the_prize_value() -> None:
     config = problem()
     algorithm = build(config)

@@ -214,6 +214,7 @@ def test_tables_match_precomputed_values(finished_runs: list[Run], tmp_path: Pat
     assert rows[1][1:] == ["50.0 [50, 50]", "40.0", "60.0 rule"]
 
 
+@pytest.mark.slow
 def test_csv_files_load_in_pandas_and_the_report_names_the_best_algorithm(
     finished_runs: list[Run], tmp_path: Path
 ) -> None:
@@ -278,6 +279,7 @@ def test_report_needs_both_baselines_and_a_finished_run(finished_runs: list[Run]
             BenchmarkResults.of(left)
 
 
+@pytest.mark.slow
 def test_run_stopped_before_its_first_checkpoint_restarts(small: Any) -> None:
     config = small(training__name="early")
     with Experiment.start(config) as stopped:

@@ -72,6 +72,7 @@ def test_under_a_protocol_dqn_decides_by_resource_unless_a_model_is_given(root: 
     assert trainer.config.environment.action_type == "discrete"
 
 
+@pytest.mark.slow
 def test_runs_are_chosen_judged_and_resumed_under_the_protocol(agreed: Config) -> None:
     with Experiment.start(agreed) as experiment:
         agreement: Any = experiment.algorithm.env_runner.env.agreement
@@ -98,6 +99,7 @@ def test_runs_are_chosen_judged_and_resumed_under_the_protocol(agreed: Config) -
         resume(path, coordination__protocol="gossip")
 
 
+@pytest.mark.slow
 def test_a_run_that_goes_on_agrees_as_before(small: Any) -> None:
     settings = {"coordination__protocol": "gossip", "training__name": "whole", "training__num_episodes": 16}
     _, whole = train(small(**settings))
@@ -139,6 +141,7 @@ def test_references_of_a_comparison_are_the_problems_own(agreed: Config) -> None
     assert together.rows["greedy"].share_of_oracle > alone.rows["greedy"].share_of_oracle  # type: ignore[operator]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["centralized", "distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", ["proportional", "weighted", "max_weight"])
 def test_every_protocol_serves_greed_as_the_perfect_agreement_does(protocol: str, objective: str) -> None:

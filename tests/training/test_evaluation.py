@@ -174,6 +174,7 @@ def compared() -> tuple[EnvironmentConfig, Comparison]:
     return config, compare([make() for make in HEURISTICS.values()], config, EPISODES, SEED)
 
 
+@pytest.mark.slow
 def test_all_policies_are_measured_against_the_same_optimum(compared: Any) -> None:
     config, comparison = compared
     solution = solve_oracle(record_episodes(config, EPISODES, SEED))
@@ -185,6 +186,7 @@ def test_all_policies_are_measured_against_the_same_optimum(compared: Any) -> No
         )
 
 
+@pytest.mark.slow
 def test_comparison_serialises_to_json(compared: Any) -> None:
     _, comparison = compared
     data = json.loads(json.dumps(comparison.to_dict(), allow_nan=False))
@@ -200,6 +202,7 @@ def printed(comparison: Comparison, width: int = 200) -> str:
     return console.file.getvalue()  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 def test_the_table_has_a_line_for_each_policy(compared: Any) -> None:
     _, comparison = compared
     text = printed(comparison)
@@ -306,6 +309,7 @@ def test_empty_policy_list_and_zero_episodes_are_rejected() -> None:
         evaluate(HEURISTICS["greedy"](), problem(), 0, SEED)
 
 
+@pytest.mark.slow
 def test_stepwise_scenario_optimum_is_solved_within_the_time_limit() -> None:
     with time_limit(20.0):
         assert reference_points(build_config("edge").environment, 1, 0).optimum is not None

@@ -35,6 +35,7 @@ def divergence(algorithm: ArrayAlgorithm) -> float:
     return abs(algorithm.train()["learners"]["shared"]["kl_from_sampling"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("layer", IN_TRAINING_MODE)
 def test_ppo_learns_with_the_probabilities_of_sampling_and_names_the_layer_once(
     make: Make, layer: str, caplog: pytest.LogCaptureFixture

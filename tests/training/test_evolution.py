@@ -35,6 +35,7 @@ def make(environment: dict[str, Any] | None = None, **settings: Any) -> ArrayAlg
     return build_algorithm(config, partial(ToyVectorEnvironment, length=8, **(environment or {})))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
 @pytest.mark.parametrize("environment", [{}, BOX])
 def test_evolution_learns_the_toy_task(environment: dict[str, Any], policies: str) -> None:

@@ -43,6 +43,7 @@ from tests.training.small_runs import (
 # Output files
 
 
+@pytest.mark.slow
 def test_metrics_have_the_specified_structure_and_the_curves(finished: Path) -> None:
     metrics = json.loads((finished / "metrics.json").read_text())
     training = metrics["training"]
@@ -60,6 +61,7 @@ def test_metrics_have_the_specified_structure_and_the_curves(finished: Path) -> 
     assert metrics["status"] == "complete"
 
 
+@pytest.mark.slow
 def test_run_records_its_provenance_and_configuration(finished: Path, small: Any) -> None:
     (session,) = json.loads((finished / "provenance.json").read_text())["sessions"]
     assert session["seeds"] == {"training": 0, "evaluation": 1_000_000, "selection": 1_000_001}
@@ -69,6 +71,7 @@ def test_run_records_its_provenance_and_configuration(finished: Path, small: Any
     assert written == given
 
 
+@pytest.mark.slow
 def test_tensorboard_events_are_logged_once_per_step(finished: Path) -> None:
     steps = event_steps(finished)
     assert steps["training/loss"] == [80 * i for i in range(1, ITERATIONS + 1)]
@@ -76,6 +79,7 @@ def test_tensorboard_events_are_logged_once_per_step(finished: Path) -> None:
     assert {"training/jain", "timing/agent_steps_per_second"} <= steps.keys()
 
 
+@pytest.mark.slow
 def test_metrics_are_logged_per_policy_and_per_agent(small: Any) -> None:
     _, run = train(small(training__policies="per_agent"))
     metrics = metrics_of(run)
@@ -89,6 +93,7 @@ def test_metrics_are_logged_per_policy_and_per_agent(small: Any) -> None:
         assert [latest[name] for name in agents] == pytest.approx([column[-1] for column in points])
 
 
+@pytest.mark.slow
 def test_divergence_error_names_the_policy(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     with Experiment.start(small(training__policies="per_agent")) as experiment:
         learner = experiment.algorithm.learner
@@ -105,6 +110,7 @@ def test_divergence_error_names_the_policy(small: Any, monkeypatch: pytest.Monke
             experiment.train()
 
 
+@pytest.mark.slow
 def test_latest_and_best_checkpoints_are_kept(finished: Path) -> None:
     scores = {e["iteration"]: e["score"] for e in metrics_of(finished)["evaluations"]}
     best = max(scores, key=lambda iteration: (scores[iteration], iteration))
@@ -113,6 +119,7 @@ def test_latest_and_best_checkpoints_are_kept(finished: Path) -> None:
     assert read_checkpoint(finished / "checkpoints" / f"iteration_{best:06d}").score == scores[best]
 
 
+@pytest.mark.slow
 def test_seed_determines_the_run(small: Any, finished: Path) -> None:
     _, again = train(small(training__name="again"))
     assert_same_training(finished, again)
@@ -123,6 +130,7 @@ def test_seed_determines_the_run(small: Any, finished: Path) -> None:
 # Reasons to stop
 
 
+@pytest.mark.slow
 def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     scores = iter([1.0, 3.0, 2.0, 3.0, 2.5, 9.0])
 
@@ -147,6 +155,7 @@ def test_early_stopping_waits_for_its_patience(small: Any, monkeypatch: pytest.M
         assert read_checkpoint(experiment.best_checkpoint()).iteration == 4  # the later of two
 
 
+@pytest.mark.slow
 def test_time_limit_applies_across_sessions(small: Any) -> None:
     status, run = train(small(training__time_limit=1e-6))
     assert status is Status.OUT_OF_TIME
@@ -158,12 +167,14 @@ def test_time_limit_applies_across_sessions(small: Any) -> None:
     assert metrics_of(longer)["curves"]["iteration"] == [1, 2]
 
 
+@pytest.mark.slow
 def test_final_evaluation_runs_even_without_an_evaluation_interval(small: Any) -> None:
     _, run = train(small(training__evaluation_interval=None, training__checkpoint_interval=1))
     assert [evaluation["iteration"] for evaluation in metrics_of(run)["evaluations"]] == [ITERATIONS]
     assert read_checkpoint(run / "checkpoints" / f"iteration_{ITERATIONS:06d}").score is not None
 
 
+@pytest.mark.slow
 def test_divergence_stops_and_keeps_the_last_good_checkpoint(small: Any) -> None:
     _, run = train(small(model__activation="relu", training__grad_clip=None), SignalAfter(3))
     with pytest.raises(
@@ -198,6 +209,7 @@ def rewarded_by(config: Config, reward_fn: Any) -> Config:
     return config.model_copy(update={"environment": environment})
 
 
+@pytest.mark.slow
 def test_reward_failure_during_training_keeps_the_last_good_checkpoint(small: Any) -> None:
     config = small(environment__credit="team", training__checkpoint_interval=1)
     calls = int(1.5 * 80 * config.environment.num_agents)  # within the second iteration
@@ -294,6 +306,7 @@ def test_duplicate_or_invalid_run_names_are_rejected(small: Any) -> None:
     assert [path.name for path in run.parent.iterdir()] == ["mine"]
 
 
+@pytest.mark.slow
 def test_unnamed_runs_started_together_get_separate_folders(small: Any) -> None:
     runs = {train(small(training__num_episodes=4))[1] for _ in range(2)}
     assert len(runs) == 2
@@ -315,6 +328,7 @@ def test_folder_creation_errors_are_reported(small: Any, monkeypatch: pytest.Mon
         Experiment.start(small())
 
 
+@pytest.mark.slow
 def test_full_disk_stops_the_run_and_keeps_the_last_checkpoint(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -361,6 +375,7 @@ def test_failed_setup_leaves_no_folder(
     assert not (tmp_path / "runs").exists()
 
 
+@pytest.mark.slow
 def test_non_finite_model_buffer_is_rejected_with_a_remedy(small):
     causal = {"model__type": "tests.training.custom_model.Causal", "training__num_episodes": 4}
     with pytest.raises(ModelError, match=r"Causal\.mask must be finite .* persistent=False"):

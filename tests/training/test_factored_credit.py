@@ -153,6 +153,7 @@ def trained_probability(factored: bool) -> float:
     return float(logits.softmax(0)[2])
 
 
+@pytest.mark.slow
 def test_component_learns_despite_noisy_rewards_of_other_components() -> None:
     assert trained_probability(True) > 0.95
     assert trained_probability(False) < 0.8  # drowned out by the other component's noise

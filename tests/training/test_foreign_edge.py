@@ -22,6 +22,7 @@ from tests.training.test_foreign_training import foreign
 STRICT = f"{HERE}.Strict"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "box"),
     [("actor_critic", [0.1, 0.3, "float64"]), ("sac", [-2, 3, "int32"])],

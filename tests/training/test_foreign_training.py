@@ -61,6 +61,7 @@ PURSUIT = {"max_cycles": 20, "x_size": 6, "y_size": 6, "n_evaders": 4, "n_pursue
 KNIGHTS = "pettingzoo.butterfly.knights_archers_zombies.knights_archers_zombies.parallel_env"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("factory", "length", "settings", "agents", "row", "actions"),
     [
@@ -122,6 +123,7 @@ def test_pettingzoo_environments_can_be_trained(
     assert "return per agent" in (run / "comparison.txt").read_text()
 
 
+@pytest.mark.slow
 def test_terminated_agents_are_excluded_from_the_batch() -> None:
     config = foreign(
         Path("unused"), KNIGHTS, 200, environment__factory_options={"max_zombies": 6, "spawn_delay": 2}
@@ -148,6 +150,7 @@ def policy_with_constant_value(algorithm: ArrayAlgorithm, value: float) -> Any:
 # Heterogeneous and departing agents
 
 
+@pytest.mark.slow
 def test_heterogeneous_departing_agents_learn_a_near_optimal_policy(tmp_path: Path) -> None:
     config = foreign(
         tmp_path,
@@ -190,6 +193,7 @@ def test_targets_bootstrap_on_truncation_but_not_on_termination() -> None:
         assert columns["targets"].tolist() == pytest.approx([*(earned + after)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("algorithm", "options"),
     [
@@ -250,6 +254,7 @@ def test_baselines_with_an_infos_parameter_receive_infos() -> None:
     assert run_baseline("greatest", greatest, factory, 20, 0).per_agent.mean() > 7.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["actor_critic", "sac"])
 @pytest.mark.parametrize("alike", [True, False])
 def test_continuous_actions_may_have_several_axes(algorithm: str, alike: bool, tmp_path: Path) -> None:
@@ -293,6 +298,7 @@ MAPS: dict[str, dict[str, Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MAPS)
 def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) -> None:
     config = foreign(
@@ -320,6 +326,7 @@ def test_custom_network_learns_from_images_and_grids(kind: str, tmp_path: Path) 
     assert_same_training(run, resume(halfway, training__name="rest")[1])
 
 
+@pytest.mark.slow
 def test_old_checkpoints_without_a_rows_key_read_grids_as_rows(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -357,6 +364,7 @@ class Constant:
         return np.ones(env.observations.shape[:2], np.int64)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("episodes", [1, 5, 33])
 def test_policies_and_baselines_run_on_the_same_episodes(episodes: int) -> None:
     factory = ForeignFactory(f"{HERE}.Signals", {"length": 9}, max_episode_length=7)
@@ -393,6 +401,7 @@ def test_absent_agents_are_excluded_from_returns() -> None:
     assert np.isfinite(by_policy.per_agent).all()
 
 
+@pytest.mark.slow
 def test_cli_commands_handle_a_third_party_environment(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -427,6 +436,7 @@ def test_cli_commands_handle_a_third_party_environment(
 # Resuming
 
 
+@pytest.mark.slow
 def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
     config = {"factory": SPREAD, "length": 25, "training__num_episodes": 24, "training__fragment_length": 20}
     _, whole = train(foreign(tmp_path, training__name="whole", **config))
@@ -437,6 +447,7 @@ def test_resumed_run_matches_an_uninterrupted_run(tmp_path: Path) -> None:
     assert_same_training(whole, resumed)
 
 
+@pytest.mark.slow
 def test_unrestorable_episodes_restart_with_a_warning(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -456,6 +467,7 @@ def test_unrestorable_episodes_restart_with_a_warning(
     )
 
 
+@pytest.mark.slow
 def test_a_policy_is_loaded_without_importing_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -82,6 +82,7 @@ def test_the_runs_cover_every_model_type(tmp_path: Path) -> None:
     assert {config_of(name, tmp_path).model.type for name in RUNS} >= set(KNOWN_MODELS)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
 def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(
     name: str, cuda: SimulatedCuda, tmp_path: Path
@@ -125,6 +126,7 @@ MODELS: dict[str, Callable[[], BaseModel]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", MODELS)
 def test_a_trainer_learns_on_the_gpu_and_leaves_the_model_on_the_cpu(
     name: str, cuda: SimulatedCuda, tmp_path: Path

@@ -30,6 +30,7 @@ def demand(folder: Path) -> None:
     (folder / "quotas.csv").write_text("team,gpus\nresearch,5\nweb,2\nidle,1\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("patience", [[], ["--patience", "large=6h,1h", "--quotas", "quotas.csv"]])
 def test_held_out_period_is_one_episode_and_demand_shares_sum_to_one(
     patience: list[str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -56,6 +56,7 @@ def evaluate_returns(policy: JointPolicy, env: Any) -> np.ndarray:
             return np.array([episode["reward"] for episode in result.episodes])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1, 2])
 def test_centralized_critic_solves_the_two_step_game(learn: Any, seed: int) -> None:
     policy, _ = learn(
@@ -70,6 +71,7 @@ def test_centralized_critic_solves_the_two_step_game(learn: Any, seed: int) -> N
     np.testing.assert_array_equal(evaluate_returns(policy, two_step_game(1, 0)), [8.0])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("recurrent_size", "low", "high"), [(16, 0.95, 1.0), (None, 0.4, 0.6)])
 def test_only_a_recurrent_policy_solves_the_cue_task(
     learn: Any, recurrent_size: int | None, low: float, high: float
@@ -85,6 +87,7 @@ def test_only_a_recurrent_policy_solves_the_cue_task(
     assert low <= evaluate_returns(policy, CueTask(EPISODES, 0)).mean() <= high
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["attention", "gnn"])
 def test_attention_finds_the_marked_neighbour_and_ignores_masked_rows(learn: Any, kind: str) -> None:
     policy, _ = learn(
@@ -100,6 +103,7 @@ def test_attention_finds_the_marked_neighbour_and_ignores_masked_rows(learn: Any
     assert evaluate_returns(policy, MarkedNeighbourTask(EPISODES, 0)).mean() > 0.95
 
 
+@pytest.mark.slow
 def test_policy_avoids_masked_actions_and_learns_the_best_valid_one(learn: Any) -> None:
     policy, sampled = learn(
         ForbiddenActionTask, fragment_length=4, batch_size=256, entropy_coeff=0.05, env_steps=7_680

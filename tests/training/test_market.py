@@ -117,6 +117,7 @@ def test_hindsight_targets_match_a_resimulation_with_a_longer_queue(events: dict
         np.testing.assert_allclose(targets[first, ..., 2], expected, atol=1e-5)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body", [None, "attention", "gnn", "communication", "tests.training.custom_model.CustomModel"]
 )
@@ -195,6 +196,7 @@ def test_leontief_coupling_is_rejected() -> None:
         problem(coupling="leontief")
 
 
+@pytest.mark.slow
 def test_trained_agents_beat_the_greedy_baseline_with_agreement() -> None:
     config = build_config(
         None,

@@ -100,6 +100,7 @@ def config_of(kind: str, folder: Path, **training: Any) -> Config:
     return Config.model_validate({"environment": environment, "model": model, "training": given})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
 def test_it_learns_from_what_was_sampled_goes_on_and_acts_as_saved(kind: str, tmp_path: Path) -> None:
     with Experiment.start(config_of(kind, tmp_path / "runs", name="whole")) as experiment:
@@ -129,6 +130,7 @@ def assert_alike(one: JointPolicy, other: JointPolicy, config: Config) -> None:
         observations = env.step(actions).observations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["factored_gru", "by_group"])
 def test_absent_agents_stay_out_of_batches(kind: str, tmp_path: Path) -> None:
     plain = config_of(kind, tmp_path, num_episodes=8).model_dump()
@@ -175,12 +177,14 @@ def naive_values(module: Any, fragment: Any) -> np.ndarray:
     return values
 
 
+@pytest.mark.slow
 def test_one_sequence_is_enough_to_learn_from(tmp_path: Path) -> None:
     one = {"num_envs": 1, "num_episodes": 2, "policies": "per_agent"}
     with Experiment.start(config_of("gru", tmp_path, **one)) as experiment:
         assert experiment.algorithm.train()["learners"]
 
 
+@pytest.mark.slow
 def test_values_of_what_is_remembered_are_those_of_stepping(tmp_path: Path) -> None:
     with Experiment.start(config_of("gru", tmp_path, num_episodes=8)) as experiment:
         assert experiment.train() is Status.COMPLETE
@@ -239,6 +243,7 @@ def test_options_that_a_model_does_not_take_are_refused(tmp_path: Path) -> None:
         Experiment.start(config.model_copy(update={"model": model}))
 
 
+@pytest.mark.slow
 def test_a_model_may_have_layers_that_it_does_not_use(tmp_path: Path) -> None:
     config = config_of("policy_gradient", tmp_path, num_episodes=4)
     model = config.model.model_copy(update={"type": "tests.training.custom_model.Spare"})
@@ -246,6 +251,7 @@ def test_a_model_may_have_layers_that_it_does_not_use(tmp_path: Path) -> None:
         assert experiment.train() is Status.COMPLETE
 
 
+@pytest.mark.slow
 def test_whose_memory_it_is_must_be_said(tmp_path: Path) -> None:
     config = config_of("gru", tmp_path, num_episodes=4)
     _, run = train(config)

@@ -58,6 +58,7 @@ class Tiny(BaseModel):
         return self.layer(state)
 
 
+@pytest.mark.slow
 def test_newly_registered_algorithm_learns(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(schema.ALGORITHMS, "cross_entropy", f"{__name__}.CrossEntropy")
     assert validated({"model": {"type": "cross_entropy"}}).model.type == "cross_entropy"

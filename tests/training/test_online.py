@@ -42,6 +42,7 @@ def train_on(learner: OnlineLearner, observations: np.ndarray) -> dict[str, np.n
     return learner.get_state()
 
 
+@pytest.mark.slow
 def test_learning_agents_find_the_new_cheap_hours(policy: JointPolicy) -> None:
     before = {name: value.clone() for name, value in policy.actors[0].state_dict().items()}
     rows = evaluate_against_baselines(policy, policy.config, []).savings.rows
@@ -51,6 +52,7 @@ def test_learning_agents_find_the_new_cheap_hours(policy: JointPolicy) -> None:
     torch.testing.assert_close(policy.actors[0].state_dict(), before, rtol=0, atol=0)
 
 
+@pytest.mark.slow
 def test_every_episode_starts_from_the_trained_weights(policy: JointPolicy) -> None:
     learning = LearningPolicy(policy)
     env = VectorEnvironment(policy.config.environment.held_out(), 2)
@@ -59,6 +61,7 @@ def test_every_episode_starts_from_the_trained_weights(policy: JointPolicy) -> N
     np.testing.assert_allclose(learning.requests(env), policy.requests(env), atol=1e-5)
 
 
+@pytest.mark.slow
 def test_agent_learns_independently_of_the_other_agents(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
@@ -71,12 +74,14 @@ def test_agent_learns_independently_of_the_other_agents(
         np.testing.assert_allclose(together[name][[1]], values, atol=1e-3, err_msg=name)
 
 
+@pytest.mark.slow
 def test_restored_learner_continues_exactly(policy: JointPolicy, observations: np.ndarray) -> None:
     resumed = learner_of(policy)
     resumed.set_state(train_on(learner_of(policy), observations[:65]))
     np.testing.assert_equal(train_on(resumed, observations[65:]), train_on(learner_of(policy), observations))
 
 
+@pytest.mark.slow
 def test_the_first_update_needs_a_day_and_the_history_is_bounded(
     policy: JointPolicy, observations: np.ndarray
 ) -> None:
@@ -90,6 +95,7 @@ def test_the_first_update_needs_a_day_and_the_history_is_bounded(
     assert stored.tolist() == [*range(1001 - 28 * 24, 1001)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rate", [1e3, 1e30])
 def test_diverged_candidates_are_rejected(policy: JointPolicy, rate: float) -> None:
     in_training = VectorEnvironment(policy.config.environment)
@@ -103,6 +109,7 @@ def test_diverged_candidates_are_rejected(policy: JointPolicy, rate: float) -> N
     assert np.isfinite(state["candidate.output_weight"]).all()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("factor", [np.nan, np.inf, 1e9, -1e9])
 def test_learning_tolerates_faulty_prices_in_the_history(
     policy: JointPolicy, observations: np.ndarray, factor: float
@@ -114,18 +121,21 @@ def test_learning_tolerates_faulty_prices_in_the_history(
     assert all(np.isfinite(values).all() for name, values in state.items() if name != "history")
 
 
+@pytest.mark.slow
 def test_updates_are_rejected_in_the_first_two_days(policy: JointPolicy, observations: np.ndarray) -> None:
     learner = learner_of(policy)
     assert train_on(learner, observations[:47])["accepted"].tolist() == [0, 0, 0]
     assert train_on(learner, observations[47:48])["accepted"].tolist() == [1, 1, 1]
 
 
+@pytest.mark.slow
 def test_updates_are_rejected_in_a_nearly_full_pool(policy: JointPolicy, observations: np.ndarray) -> None:
     crowded = observations.copy()
     crowded[:, :, Column.POOL_LOAD] = 3.0 * (np.array([0.7, 0.9, 0.9]) - 0.7)
     assert (train_on(learner_of(policy), crowded)["accepted"] > 0).tolist() == [True, False, False]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("known", [slice(4), slice(30), slice(0, None, 2), np.arange(168) % 6 > 0])
 def test_updates_are_rejected_with_few_or_intermittent_prices(
     policy: JointPolicy, observations: np.ndarray, known: slice | np.ndarray
@@ -136,17 +146,20 @@ def test_updates_are_rejected_with_few_or_intermittent_prices(
     assert train_on(learner_of(policy), patchy)["accepted"].tolist() == [0, 0, 0]
 
 
+@pytest.mark.slow
 def test_updates_that_save_nothing_are_rejected(policy: JointPolicy, observations: np.ndarray) -> None:
     cannot_wait = observations.copy()
     cannot_wait[:, 0, Column.PATIENCE] = 1.0
     assert (train_on(learner_of(policy), cannot_wait)["accepted"] > 0).tolist() == [False, True, True]
 
 
+@pytest.mark.slow
 def test_updates_are_accepted_with_one_minute_steps(policy: JointPolicy, observations: np.ndarray) -> None:
     learner = OnlineLearner(agent_networks(policy, [0]), [0], OnlineSettings(1440, 0.03, 0))
     assert train_on(learner, np.tile(observations[:, :1], (35, 1, 1)))["accepted"][0] > 0
 
 
+@pytest.mark.slow
 def test_updates_are_rejected_without_known_prices(policy: JointPolicy, observations: np.ndarray) -> None:
     unknown = observations.copy()
     unknown[:, :, Column.PRICE_KNOWN] = 0.0

@@ -27,6 +27,7 @@ def test_previews_are_added_only_if_needed_and_cheap(settings: dict[str, Any], p
     assert sum(preview_due(config, i, i - 1, i, 24) for i in range(1, 25)) == previews
 
 
+@pytest.mark.slow
 def test_previews_and_reference_line_do_not_change_training(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:

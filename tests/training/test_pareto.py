@@ -49,6 +49,7 @@ def trained(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return names
 
 
+@pytest.mark.slow
 def test_a_sweep_trains_a_policy_for_each_weight(root: Path, tmp_path: Path, trained: list[str]) -> None:
     study = ParetoStudy(config(root), tmp_path)
     points = study.sweep(WEIGHTS, [0])
@@ -68,6 +69,7 @@ def test_a_sweep_trains_a_policy_for_each_weight(root: Path, tmp_path: Path, tra
     assert trained[2:] == ["sweep_1-0-0_seed1"]
 
 
+@pytest.mark.slow
 def test_a_conditioned_policy_is_trained_once_and_told_each_weight(
     root: Path, tmp_path: Path, trained: list[str]
 ) -> None:
@@ -92,6 +94,7 @@ def test_a_conditioned_policy_is_trained_once_and_told_each_weight(
     assert len(trained) == 1
 
 
+@pytest.mark.slow
 def test_an_interrupted_training_goes_on(root: Path, tmp_path: Path, trained: list[str]) -> None:
     study = ParetoStudy(config(root), tmp_path / "whole")
     study.sweep(WEIGHTS[:1], [0])
@@ -155,6 +158,7 @@ def run_script(root: Path, monkeypatch: pytest.MonkeyPatch, *arguments: str) -> 
     return run_command(runpy.run_path(str(script))["main"])
 
 
+@pytest.mark.slow
 def test_the_script_writes_the_front_and_its_hypervolume(
     root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -42,6 +42,7 @@ KINDS: list[dict[str, Any]] = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS, ids=str)
 def test_a_saved_policy_acts_as_the_trained_one(config: Any, kind: dict[str, Any]) -> None:
     setup = config(**kind)
@@ -76,6 +77,7 @@ def test_requests_are_what_the_actions_mean(config: Any) -> None:
     assert np.array_equal(requests, env.requests_from_actions(policy.actions(observations)))
 
 
+@pytest.mark.slow
 def test_a_run_gives_its_best_policy_and_a_checkpoint_its_own(config: Any) -> None:
     setup = config(training__evaluation_interval=1, training__checkpoint_interval=1)
     with Experiment.start(setup) as experiment:
@@ -86,6 +88,7 @@ def test_a_run_gives_its_best_policy_and_a_checkpoint_its_own(config: Any) -> No
     assert best.score == held_out_measures(setup, load_policy(experiment.run.path))["score"]
 
 
+@pytest.mark.slow
 def test_policies_of_other_environments_and_networks_are_refused(config: Any) -> None:
     setup = config()
     with Experiment.start(setup) as experiment:

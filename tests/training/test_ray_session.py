@@ -135,6 +135,7 @@ def test_an_address_where_nobody_answers_is_a_message(
         pass
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "message"),
     [

@@ -97,6 +97,7 @@ def test_update_count_follows_num_epochs(make: Make) -> None:
     assert algorithm.learner.updates == 5 * 120 * 3 // 50  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("env_steps", "times", "steps"),
     [(400, 8, 10), (4_000, 2, 12), (40_000, 1, 50)],  # one epoch gives 37, 375 and 3,750 updates

@@ -37,6 +37,7 @@ def _restore_environment(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setenv(name, os.environ.get(name, "0"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_the_command_line_trains_and_evaluates(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], kind: str
@@ -67,6 +68,7 @@ def assert_policy_copies_agree(run: Path) -> None:
         observations = env.step(actions).observations
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["dqn", "sac"])
 def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Path, kind: str) -> None:
     def config(name: str, **more: Any) -> Any:
@@ -85,6 +87,7 @@ def test_resume_with_a_saved_replay_buffer_is_bit_exact(root: Path, tmp_path: Pa
     assert_same_training(whole, cut)
 
 
+@pytest.mark.slow
 def test_resume_without_a_saved_replay_buffer_warns(root: Path, tmp_path: Path) -> None:
     options = {**KINDS["dqn"], "training.output_dir": str(tmp_path), "training.name": "run"}
     display = SignalAfter(2)

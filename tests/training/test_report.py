@@ -52,6 +52,7 @@ def checked(text: str) -> Checker:
     return checker
 
 
+@pytest.mark.slow
 def test_run_writes_a_self_contained_page(tmp_path: Path, root: Path) -> None:
     settings = {
         "training.output_dir": str(tmp_path),
@@ -71,6 +72,7 @@ def test_run_writes_a_self_contained_page(tmp_path: Path, root: Path) -> None:
     assert all(ElementTree.fromstring(picture).tag.endswith("svg") for picture in pictures)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("evaluated", "rule"), [("fair_share", "greedy_agreed"), ("greedy_agreed", "fair_share")]
 )
@@ -108,6 +110,7 @@ def test_page_reports_a_tie_with_a_simple_rule() -> None:
     assert page.findings[0].title[1] == "A simple rule does as well."
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("earned", "heading"),
     [
@@ -154,6 +157,7 @@ def test_recorded_capacity_is_the_total_over_all_groups(groups: int) -> None:
     assert trace.capacity.tolist() == [[100.0, 50.0]] * 3
 
 
+@pytest.mark.slow
 def test_shadow_report_compares_allocations_when_capacity_is_saturated(tmp_path: Path, root: Path) -> None:
     """The totals are then equal, but the per-agent grants differ."""
     config = ["--config", str(root / "rllib_configs" / "test.yaml"), "--log", str(tmp_path / "log")]

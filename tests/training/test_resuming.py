@@ -34,6 +34,7 @@ from tests.training.small_runs import (
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("policies", "number"), [("shared", signal.SIGINT), ("per_agent", signal.SIGTERM)])
 def test_a_signal_saves_and_resuming_is_as_if_it_had_not_come(small: Any, policies: str, number: int) -> None:
     options = {"training__policies": policies, "training__optimizer": "rmsprop"}
@@ -70,6 +71,7 @@ CASES: dict[str, tuple[str, dict[str, Any]]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CASES)
 def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path, tmp_path: Path) -> None:
     """More iterations before and after than a market learns from at once."""
@@ -92,6 +94,7 @@ def test_every_algorithm_goes_on_as_if_it_had_not_stopped(name: str, root: Path,
     assert display.said[:-1] == (again if name == "market" else [])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("part", "name"), [("env_runner", "sample"), ("learner", "learn")])
 def test_an_iteration_that_a_signal_cuts_short_is_made_whole_when_the_run_goes_on(
     small: Any, monkeypatch: pytest.MonkeyPatch, part: str, name: str
@@ -117,6 +120,7 @@ def test_an_iteration_that_a_signal_cuts_short_is_made_whole_when_the_run_goes_o
     assert_same_training(whole, cut)
 
 
+@pytest.mark.slow
 def test_an_evaluation_that_a_signal_ends_is_made_when_the_run_goes_on(
     small: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,6 +140,7 @@ def test_an_evaluation_that_a_signal_ends_is_made_when_the_run_goes_on(
     assert_same_training(whole, cut)
 
 
+@pytest.mark.slow
 def test_a_market_without_its_last_episodes_goes_on_and_says_so(small: Any) -> None:
     """Checkpoints of earlier versions do not know from where they began."""
     _, run = train(small(model__type="market"), SignalAfter(3))
@@ -155,6 +160,7 @@ def test_the_handlers_of_signals_are_put_back(small: Any) -> None:
     assert [signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)] == before
 
 
+@pytest.mark.slow
 def test_going_back_sets_later_checkpoints_aside_and_doubles_nothing(small: Any) -> None:
     _, whole = train(small(training__name="whole", training__keep_checkpoints=9))
     _, back = train(small(training__name="back", training__keep_checkpoints=9))
@@ -168,6 +174,7 @@ def test_going_back_sets_later_checkpoints_aside_and_doubles_nothing(small: Any)
     assert sessions[1]["resumed_from"].endswith("iteration_000002")
 
 
+@pytest.mark.slow
 def test_the_global_generators_go_on_too(small: Any) -> None:
     """A user's reward function may draw from them."""
     options = {"environment__reward_fn": f"{__name__}.noisy_reward", "environment__credit": "team"}
@@ -178,6 +185,7 @@ def test_the_global_generators_go_on_too(small: Any) -> None:
     assert_same_training(whole, cut)
 
 
+@pytest.mark.slow
 def test_a_reward_function_that_cannot_be_imported_is_asked_for_again(small: Any) -> None:
     config = small(environment__credit="team")
     lonely = lambda agent_id, allocation, resources: float(allocation.sum())  # noqa: E731
@@ -196,6 +204,7 @@ def noisy_reward(agent_id: str, allocation: np.ndarray, resources: np.ndarray) -
     return float(np.random.random())  # noqa: NPY002
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["copied", "runs/first/kept/copied"])
 def test_a_checkpoint_elsewhere_starts_a_run_of_its_own(small: Any, tmp_path: Path, place: str) -> None:
     _, run = train(small(training__name="first"), SignalAfter(3))
@@ -206,6 +215,7 @@ def test_a_checkpoint_elsewhere_starts_a_run_of_its_own(small: Any, tmp_path: Pa
     assert metrics_of(second)["curves"]["iteration"] == list(range(1, ITERATIONS + 1))
 
 
+@pytest.mark.slow
 def test_a_finished_run_can_be_prolonged(finished: Path) -> None:
     status, _ = resume(finished, training__num_episodes=4 * (ITERATIONS + 2))
     assert status is Status.COMPLETE
@@ -213,6 +223,7 @@ def test_a_finished_run_can_be_prolonged(finished: Path) -> None:
     assert build_config(finished / "config.yaml").training.num_episodes == 4 * (ITERATIONS + 2)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("schedule", ["constant", "linear"])
 def test_another_learning_rate_acts_from_the_first_update_on(small: Any, schedule: str) -> None:
     _, run = train(small(training__learning_rate_schedule=schedule), SignalAfter(2))
@@ -227,6 +238,7 @@ def test_another_learning_rate_acts_from_the_first_update_on(small: Any, schedul
     assert rates[2:] == pytest.approx(expected)
 
 
+@pytest.mark.slow
 def test_what_the_state_belongs_to_cannot_be_changed(finished: Path) -> None:
     with pytest.raises(ConfigurationError, match=r"--environment.contention: cannot be changed when a run"):
         Experiment.resume(finished, {"environment.contention": 0.5})
@@ -236,6 +248,7 @@ def test_what_the_state_belongs_to_cannot_be_changed(finished: Path) -> None:
         Experiment.resume(finished, {"training.num_episodes": 0})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "option"), [("evaluation_episodes", "--episodes 40"), ("evaluation_seed", "--seed 40")]
 )
@@ -252,6 +265,7 @@ def test_other_held_out_episodes_are_for_evaluate(
     assert "trained" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_a_checkpoint_of_another_environment_is_refused(finished: Path) -> None:
     checkpoint = finished / "checkpoints" / "iteration_000006"
     record = json.loads((checkpoint / "manifest.json").read_text())
@@ -261,6 +275,7 @@ def test_a_checkpoint_of_another_environment_is_refused(finished: Path) -> None:
         Experiment.resume(finished)
 
 
+@pytest.mark.slow
 def test_one_process_at_a_time(finished: Path) -> None:
     with Experiment.resume(finished), pytest.raises(CheckpointError, match="another process is working in"):
         Experiment.resume(finished)

@@ -76,6 +76,7 @@ def test_total_and_daily_savings_match_expected_values(config: Config) -> None:
     assert list(comparison.rows) == ["trained"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("highest", "warned"), [(20.0, False), (21.0, True)])
 def test_price_above_the_late_penalty_causes_a_warning(tmp_path: Path, highest: float, warned: bool) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 24 + [highest, 1.0] * 24, np.full((96, 1), 4.0), 48)
@@ -91,6 +92,7 @@ def test_dropping_all_work_saves_nothing(config: Config) -> None:
     assert row["share"] == pytest.approx(-188 * 18 / 192)
 
 
+@pytest.mark.slow
 def test_table_lists_all_baselines_and_reports_a_loss(config: Config) -> None:
     comparison = compared(config, 4.0, names=None, learning=Scripted("learning", 1.0, 7.0))
     assert comparison.savings is not None
@@ -103,17 +105,20 @@ def test_table_lists_all_baselines_and_reports_a_loss(config: Config) -> None:
     assert "--policy cheap_hours" in text
 
 
+@pytest.mark.slow
 def test_win_without_the_strong_baselines_is_not_overstated(config: Config) -> None:
     page = build_comparison_page(config, Scripted("trained"), compared(config, 1.0, 7.0), "t")
     assert page.findings[0].title == ["Trained agents: 37.5 % less cost.", "No rule tried here does as well."]
 
 
+@pytest.mark.slow
 def test_planner_counts_as_a_baseline(config: Config) -> None:
     assert "less than the best rule or planner, receding_horizon" in table_text(
         compared(config, 1.0, 7.0, names="receding_horizon")
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("price", [0.0, 1.0, 3.0])
 def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> None:
     comparison = compared(priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24), 4.0, names=None)
@@ -121,6 +126,7 @@ def test_a_flat_price_leaves_nothing_to_save(tmp_path: Path, price: float) -> No
     assert "There is nothing to save" in table_text(comparison)
 
 
+@pytest.mark.slow
 def test_precomputed_baselines_give_the_same_comparison(config: Config) -> None:
     baselines = pickle.loads(pickle.dumps(run_baselines(config, ["price_rank"])))
     here = compared(config, 4.0, names="price_rank")
@@ -149,6 +155,7 @@ def test_general_heuristics_stay_available_by_name(config: Config) -> None:
     assert "greedy" in select_heuristics(config, "all")
 
 
+@pytest.mark.slow
 def test_page_shows_usage_and_savings_without_rerunning_episodes(
     config: Config, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -175,6 +182,7 @@ def test_page_shows_usage_and_savings_without_rerunning_episodes(
     assert "learning,2,0.75,120,0.375" in (tmp_path / "savings.csv").read_text()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("price", [0.0, 1.0])
 def test_page_for_a_flat_price_reports_nothing_to_save(tmp_path: Path, price: float) -> None:
     config = priced(tmp_path, [price] * 30, np.full((30, 1), 4.0), 24)
@@ -192,6 +200,7 @@ def test_gpu_carbon_states_its_actual_assumptions() -> None:
     assert "within 12 hours and small jobs at once; a busy GPU draws 700 W" in assumed
 
 
+@pytest.mark.slow
 def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> None:
     training = {"num_episodes": 2, "evaluation_episodes": 1, "output_dir": str(tmp_path), "report": False}
     environment = config.environment.model_dump(exclude_defaults=True)
@@ -209,6 +218,7 @@ def test_online_learners_get_a_separate_row(config: Config, tmp_path: Path) -> N
     ]
 
 
+@pytest.mark.slow
 def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
     run = "runs/" + "a_long_name_" * 8
     comparison = evaluate_against_baselines(Scripted("trained", 4.0), config, ["cheap_hours"], run)
@@ -216,6 +226,7 @@ def test_the_recommended_command_is_never_wrapped(config: Config) -> None:
     assert as_text(comparison.table()).endswith(command)
 
 
+@pytest.mark.slow
 def test_episode_csv_is_written_unless_agents_observe_slack(config: Config) -> None:
     page = build_comparison_page(
         config, Scripted("trained", 4.0), compared(config, 4.0, names="least_slack"), "t"

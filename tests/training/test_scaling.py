@@ -81,6 +81,7 @@ def final_distance(make: Make, kind: str, reward_unit: float) -> float:
     return float(np.mean([episode["distance"] for episodes, _ in points[-3:] for episode in episodes]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn"])
 def test_rewards_are_learned_from_about_as_well_in_all_units(make: Make, kind: str) -> None:
     ordinary = final_distance(make, kind, 1.0)
@@ -99,6 +100,7 @@ def test_observations_that_are_not_finite_leave_the_scaler_as_it_was(make: Make)
     assert same(before, weights(algorithm))
 
 
+@pytest.mark.slow
 def test_moments_by_policy_resume_exactly(make: Make) -> None:
     whole, resumed = (make(**PER_AGENT) for _ in range(2))
     curve(whole, 2)

@@ -141,6 +141,7 @@ def test_crashed_trial_is_reported_as_failed(ray_cluster: Any, small: Any, tmp_p
     assert trial.status.startswith("failed: ")
 
 
+@pytest.mark.slow
 def test_interrupted_trial_resumes(small: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     reported: list[int] = []
 

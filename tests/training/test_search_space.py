@@ -30,6 +30,7 @@ def space_of(folder: Path, text: str) -> dict[str, Any]:
     return read_space(path, Config())
 
 
+@pytest.mark.slow
 def test_samples_stay_within_the_declared_domains(tmp_path: Path) -> None:
     space = space_of(tmp_path, SPACE)
     assert num_grid_points(space) == 4
@@ -78,6 +79,7 @@ def test_invalid_space_is_rejected_with_the_setting_name(tmp_path: Path, text: s
         space_of(tmp_path, text)
 
 
+@pytest.mark.slow
 def test_large_space_validates_only_a_sample_of_combinations(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -110,10 +110,12 @@ def share_won(policy: JointPolicy, change: Any = None) -> float:
     return float((policy.actions(shown) == env.right).mean())
 
 
+@pytest.mark.slow
 def test_agents_learn_to_say_what_they_see(policy: JointPolicy) -> None:
     assert share_won(policy) > 0.95  # by chance 0.25
 
 
+@pytest.mark.slow
 def test_without_messages_they_guess(policy: JointPolicy) -> None:
     def cut(shown: np.ndarray) -> None:
         shown[:, :, 1:, -1] = 0.0
@@ -121,6 +123,7 @@ def test_without_messages_they_guess(policy: JointPolicy) -> None:
     assert share_won(policy, cut) < 0.5
 
 
+@pytest.mark.slow
 def test_what_neighbours_say_is_all_they_need(policy: JointPolicy) -> None:
     listener = Listener.of(policy)
     assert listener is not None

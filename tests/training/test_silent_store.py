@@ -64,6 +64,7 @@ def not_found(connection):
         connection.sendall(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("killed", [False, True], ids=["exit", "killed"])
 def test_program_exits_during_blocked_calls_and_leaves_no_workers(silent, root, killed):
     server, url = silent
@@ -80,6 +81,7 @@ def test_program_exits_during_blocked_calls_and_leaves_no_workers(silent, root, 
         assert (program.returncode, output) == (7, "buffered output\nexit handler\n")
 
 
+@pytest.mark.slow
 def test_open_timeout_closes_the_store_and_its_worker(silent, workers, tmp_path, monkeypatch):
     _, url = silent
     store = Store(url)
@@ -94,6 +96,7 @@ def test_open_timeout_closes_the_store_and_its_worker(silent, workers, tmp_path,
         store.names()
 
 
+@pytest.mark.slow
 def test_worker_ignores_job_signals_and_is_replaced_if_killed(silent, workers):
     server, url = silent
     with ThreadPoolExecutor() as pool, closing(Store(url)) as store:

@@ -119,6 +119,7 @@ def test_long_deadlines_are_estimated_at_a_few_knots() -> None:
     assert replay.targets[0, 0, 0].tolist() == pytest.approx(np.where(network.knots >= 100, 1.0, 3.0))
 
 
+@pytest.mark.slow
 def test_training_finds_the_cheap_hours(tmp_path: Path) -> None:
     config = shifting(tmp_path)
     metrics = evaluate(load_policy(trained_run(tmp_path)), config, 2, 5).means()
@@ -126,6 +127,7 @@ def test_training_finds_the_cheap_hours(tmp_path: Path) -> None:
     assert metrics["lost_share"] < 1e-4
 
 
+@pytest.mark.slow
 def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
     config = shifting(tmp_path).with_value("training.checkpoint_interval", 2)
     with Experiment.start(config) as experiment:
@@ -138,6 +140,7 @@ def test_a_resumed_training_is_bit_exact(tmp_path: Path) -> None:
     torch.testing.assert_close(resumed, straight, rtol=0, atol=0)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "settings",
     [
@@ -185,6 +188,7 @@ def test_stored_run_still_bids_by_queue_when_evaluated_with_a_minimal_configurat
     assert "96.1 %" in capsys.readouterr().out
 
 
+@pytest.mark.slow
 def test_agents_that_bid_by_queue_keep_their_observations_if_patience_is_added(tmp_path: Path) -> None:
     small = {"training.num_episodes": 4, "training.output_dir": str(tmp_path), "training.name": "run"}
     with Experiment.start(build_config("test", {"model.type": "market", **small})) as experiment:

@@ -36,6 +36,7 @@ def episodes(run):
     return len(json.loads((run / "metrics.json").read_text())["training"]["episode_rewards"])
 
 
+@pytest.mark.slow
 def test_same_command_resumes_and_a_different_one_starts_a_new_run(train, tmp_path):
     assert "Resuming" not in train("--storage", "kept")
     (run,) = (tmp_path / "kept").iterdir()
@@ -46,6 +47,7 @@ def test_same_command_resumes_and_a_different_one_starts_a_new_run(train, tmp_pa
     assert len(list((tmp_path / "kept").iterdir())) == 2
 
 
+@pytest.mark.slow
 def test_a_named_run_at_a_url_resumes_without_its_working_copy(train, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
     train(*place)
@@ -59,6 +61,7 @@ def test_a_named_run_at_a_url_resumes_without_its_working_copy(train, tmp_path):
     assert main(["evaluate", "--checkpoint", f"{url}2"]) == 2
 
 
+@pytest.mark.slow
 def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
     def on(name, amount, *words, code=0):
         for old in tmp_path.glob("*.csv"):
@@ -80,6 +83,7 @@ def test_run_identity_depends_on_data_content_rather_than_path(train, tmp_path):
     assert "b.csv: has changed since" in on("b.csv", 2, "--training.name", run.name, code=2)
 
 
+@pytest.mark.slow
 def test_stale_working_copy_never_overwrites_a_stored_run_of_the_same_name(train, tmp_path):
     bucket = tmp_path / "bucket"
     place = "--storage", bucket.as_uri(), "--training.name", "mine"
@@ -95,6 +99,7 @@ def test_stale_working_copy_never_overwrites_a_stored_run_of_the_same_name(train
     assert checkpoints(fetched) == checkpoints(bucket / "mine")
 
 
+@pytest.mark.slow
 def test_run_restarts_after_an_interrupted_first_upload(train, tmp_path):
     place = "--storage", (tmp_path / "bucket").as_uri(), "--training.name", "mine"
     train(*place)
@@ -106,6 +111,7 @@ def test_run_restarts_after_an_interrupted_first_upload(train, tmp_path):
     assert episodes(tmp_path / "bucket" / "mine") == 16
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "message"),
     [
@@ -134,6 +140,7 @@ def test_unrelated_folder_is_never_mistaken_for_a_run(train, tmp_path, files):
     assert (tmp_path / "mine" / files[-1]).read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_a_ray_job_writes_to_the_home_folder(train, tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
     monkeypatch.setenv(

@@ -21,6 +21,7 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.time_limit import time_limit
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn"])
 def test_time_limit_ends_an_iteration_with_partial_samples(small: Any, kind: str) -> None:
     with Experiment.start(small(model__type=kind)) as experiment:
@@ -48,6 +49,7 @@ def test_signal_interrupts_an_evaluation(small: Any, monkeypatch: pytest.MonkeyP
         assert (loop.history.iterations, loop.history.evaluations) == (1, [])
 
 
+@pytest.mark.slow
 def test_zero_time_limit_evaluates_only_the_trained_policy(
     root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -94,6 +94,7 @@ def same(one: dict[str, torch.Tensor], other: dict[str, torch.Tensor]) -> bool:
 # Training
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MODELS)
 def test_train_returns_per_episode_metrics_and_updates_the_model(settings: dict[str, Any], kind: str) -> None:
     model = MODELS[kind]()
@@ -115,6 +116,7 @@ def test_train_returns_per_episode_metrics_and_updates_the_model(settings: dict[
     assert success == pytest.approx(np.mean([*results["success_rate"], one["success_rate"]]))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MODELS)
 def test_training_is_determined_by_the_seed(settings: dict[str, Any], kind: str) -> None:
     models = [MODELS[kind]() for _ in range(3)]
@@ -127,6 +129,7 @@ def test_training_is_determined_by_the_seed(settings: dict[str, Any], kind: str)
     assert played[0]["episode_rewards"] != played[2]["episode_rewards"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "learning"),
     [
@@ -173,6 +176,7 @@ def test_epsilon_decays_per_step_and_the_learning_rate_over_each_call(settings: 
     assert one["learning_rate"] == pytest.approx(0.01 * (1 - 7 / settings["training"]["num_episodes"]))
 
 
+@pytest.mark.slow
 def test_early_stopping_ends_training_when_the_score_plateaus(settings: dict[str, Any]) -> None:
     settings["training"].update(early_stopping=True, evaluation_interval=1, early_stopping_patience=8)
     trainer = trainer_of(settings, dqn())
@@ -278,6 +282,7 @@ def test_training_and_evaluation_report_rewards_on_the_same_scale(settings: dict
     assert evaluated["avg_reward"] == pytest.approx(evaluated["efficiency"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MODELS)
 def test_evaluation_is_deterministic(settings: dict[str, Any], kind: str) -> None:
     trainer = trainer_of(settings, MODELS[kind]())
@@ -329,6 +334,7 @@ def test_save_checkpoint_overwrites_only_checkpoints(settings: dict[str, Any], t
     assert sorted(path.name for path in tmp_path.iterdir()) == ["mine", "thesis.txt"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MODELS)
 def test_policy_loaded_from_a_checkpoint_acts_like_the_model(
     settings: dict[str, Any], kind: str, tmp_path: Path
@@ -342,6 +348,7 @@ def test_policy_loaded_from_a_checkpoint_acts_like_the_model(
     assert evaluate(again, trainer.config.held_out(), 3, seed).means() == trainer.evaluate(3)
 
 
+@pytest.mark.slow
 def test_ppo_resumes_bit_exactly(settings: dict[str, Any], tmp_path: Path) -> None:
     first = normalizing()
     second = normalizing()
@@ -358,6 +365,7 @@ def test_ppo_resumes_bit_exactly(settings: dict[str, Any], tmp_path: Path) -> No
     assert same(weights(first), weights(second))
 
 
+@pytest.mark.slow
 def test_dqn_resumes_with_an_empty_replay_buffer(settings: dict[str, Any], tmp_path: Path) -> None:
     model = dqn()
     again = dqn(seed=1)

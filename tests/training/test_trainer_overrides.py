@@ -115,6 +115,7 @@ PENALIZING_ENVS: dict[str, Callable[[], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("model", [policy, dqn])
 @pytest.mark.parametrize("name", PENALIZING_ENVS)
 def test_rewards_from_a_custom_step_are_learned_and_reported(name: str, model: Any) -> None:
@@ -141,6 +142,7 @@ def test_a_step_patched_on_the_class_is_used(monkeypatch: pytest.MonkeyPatch) ->
     assert Trainer(Environment(PROBLEM), policy(), {}).evaluate(1)["avg_reward"] == PENALTY * AGENTS * STEPS
 
 
+@pytest.mark.slow
 def test_agents_learn_the_action_that_a_custom_step_rewards() -> None:
     class Paying(Environment):
         def step(self, actions: Any) -> Any:
@@ -172,6 +174,7 @@ def test_logging_step_sees_raw_rewards_while_agents_learn_from_credited_rewards(
     assert credited.sum() != pytest.approx(reward)
 
 
+@pytest.mark.slow
 def test_logging_subclass_matches_its_parent_on_held_out_data() -> None:
     config = build_config("cloud", {"environment.max_episode_length": STEPS, "model.type": "actor_critic"})
     assert config.held_out() != config
@@ -256,6 +259,7 @@ CHANGES: dict[str, Callable[[Environment], Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", CHANGES)
 def test_later_changes_to_env_give_the_same_result_as_a_manual_loop(name: str, tmp_path: Path) -> None:
     env = Environment({**PROBLEM, "max_episode_length": 30, "constraints": {"agent_limits": {"cpu": 1e6}}})

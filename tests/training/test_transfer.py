@@ -36,6 +36,7 @@ def changed(config: Config, **environment: Any) -> EnvironmentConfig:
 KINDS = ["attention", "gnn", "gnn_mean", "attention_centralized", "gru_centralized", "communication", "dqn"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
 def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_path: Path) -> None:
     config, run = trained(kind, tmp_path)
@@ -58,6 +59,7 @@ def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_p
     assert np.isfinite(evaluate(other, problem, 2, 3).efficiency).all()
 
 
+@pytest.mark.slow
 def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> None:
     config, run = trained("gnn", tmp_path)
     wider = changed(config, max_neighbors=6)
@@ -70,6 +72,7 @@ def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> N
     np.testing.assert_array_equal(own.actions(narrow), other.actions(padded))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "sections", "changes", "message"),
     [
@@ -88,6 +91,7 @@ def test_what_does_not_fit_is_refused(
         load_policy_for(run, changed(config, **changes))
 
 
+@pytest.mark.slow
 def test_whoever_sees_everybody_in_order_is_refused(tmp_path: Path) -> None:
     """Padding may make the sizes equal; what stands where is another matter."""
     config = config_of("policy_gradient", tmp_path, num_episodes=8)

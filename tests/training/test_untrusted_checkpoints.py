@@ -100,6 +100,7 @@ ATTACKS: dict[str, dict[str, Any]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("setting", ATTACKS)
 def test_code_that_a_checkpoint_names_is_refused_by_every_command(
     run: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], setting: str
@@ -115,6 +116,7 @@ def test_code_that_a_checkpoint_names_is_refused_by_every_command(
     assert not (run.parent / "ran").exists()
 
 
+@pytest.mark.slow
 def test_a_policy_is_loaded_without_the_code_that_acting_does_not_need(run: Path) -> None:
     checkpoint = with_settings(run, **ATTACKS["environment.reward_fn"])
     policy = load_policy(checkpoint)
@@ -125,6 +127,7 @@ def test_a_policy_is_loaded_without_the_code_that_acting_does_not_need(run: Path
     assert not (run.parent / "ran").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("allowed", [["--trust"], ["--environment.reward_fn", f"{MODULE}.reward"]])
 def test_code_runs_where_the_user_trusts_the_checkpoint_or_names_the_same(
     run: Path, capsys: pytest.CaptureFixture[str], allowed: list[str]
@@ -136,6 +139,7 @@ def test_code_runs_where_the_user_trusts_the_checkpoint_or_names_the_same(
     assert (run.parent / "ran").exists()
 
 
+@pytest.mark.slow
 def test_code_of_a_model_may_be_named_again_but_not_replaced(
     run: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -213,6 +217,7 @@ DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
 def test_damaged_states_are_refused_with_a_sentence(run: Path, damage: str) -> None:
     name, content, sentence = DAMAGES[damage]
@@ -223,6 +228,7 @@ def test_damaged_states_are_refused_with_a_sentence(run: Path, damage: str) -> N
     assert sorted(run.rglob("*")) == before
 
 
+@pytest.mark.slow
 def test_weights_that_are_not_finite_are_refused(run: Path) -> None:
     checkpoint = sorted((run / "checkpoints").glob("iteration_*"))[-1]
     weights = read_checkpoint(checkpoint).weights
@@ -236,6 +242,7 @@ def test_weights_that_are_not_finite_are_refused(run: Path) -> None:
             load(checkpoint)
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not Path("/dev/zero").exists(), reason="needs an endless device")
 def test_files_that_never_end_are_not_read(run: Path) -> None:
     checkpoint = sorted((run / "checkpoints").glob("iteration_*"))[-1]

@@ -100,6 +100,7 @@ def test_usage_error_exits_with_2(capsys: pytest.CaptureFixture[str]) -> None:
     assert "COMMAND" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_closed_pipe_is_not_an_error(root: Path) -> None:
     command = f"{sys.executable} -m camac_dra.utils schema | head -1; exit ${{PIPESTATUS[0]}}"
     result = subprocess.run(["bash", "-c", command], cwd=root, capture_output=True, text=True, timeout=60)
@@ -109,6 +110,7 @@ def test_closed_pipe_is_not_an_error(root: Path) -> None:
 FULL = "error: standard output cannot be written, the disk is full\n"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("output", "code", "stderr_text"), [(">&-", 0, ""), (">&- 2>&-", 0, ""), ("> /dev/full", 2, FULL)]
 )
@@ -140,6 +142,7 @@ def test_exceptions_map_to_exit_codes(
     assert capsys.readouterr().err == message
 
 
+@pytest.mark.slow
 def test_error_comes_last_in_a_combined_log(root: Path, monkeypatch) -> None:
     """Ray, for example, reports lost nodes without flushing."""
     program = """

@@ -63,6 +63,7 @@ def test_scalars_follow_yaml_1_2(text: str, value: Any) -> None:
     assert type(read) is type(value)
 
 
+@pytest.mark.slow
 @given(PLAIN)
 def test_yaml_round_trips(data: Any) -> None:
     read = parse_yaml(dump_yaml(data), "here")

@@ -249,6 +249,7 @@ def test_data_file_is_found_after_the_project_moves(
     assert f"no longer exists; using {found} instead" in caplog.text
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("credited", [None, True, False])
 @pytest.mark.parametrize("kind", ["dqn", "market", "evolution", "sac", "actor_critic"])
 def test_derived_settings_round_trip(kind: str, credited: bool | None) -> None:

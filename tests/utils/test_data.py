@@ -99,6 +99,7 @@ def test_data_or_suffix_that_does_not_match_the_format_is_rejected(tmp_path: Pat
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.slow
 def test_plots_are_saved_as_images(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     Visualizer.plot_training_curves(METRICS, "plots/curves.png")
@@ -115,6 +116,7 @@ def svg_texts(path: Path) -> list[str]:
     return [word.strip() for word in re.findall(r"<text[^>]*>([^<]*)</text>", path.read_text())]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("agents", [3, 100, 1000])
 def test_trajectory_plot_labels_only_the_top_agents_if_there_are_many(tmp_path: Path, agents: int) -> None:
     states = np.zeros((agents, 20, 3))  # dimension 1 is constant
@@ -129,12 +131,14 @@ def test_trajectory_plot_labels_only_the_top_agents_if_there_are_many(tmp_path: 
     assert names == (["agent_0", "agent_1", "agent_2"] if agents == 3 else ["agent_1", "agent_2"])
 
 
+@pytest.mark.slow
 def test_many_curves_of_one_kind_share_a_panel(tmp_path: Path) -> None:
     metrics = {"loss": [1.0, 0.5], **{f"reward/agent_{i}": [float(i), 2.0 * i] for i in range(70)}}
     Visualizer.plot_training_curves(metrics, tmp_path / "a.svg")
     assert {"loss", "reward/agent_*", "reward/agent_69", "median"} <= set(svg_texts(tmp_path / "a.svg"))
 
 
+@pytest.mark.slow
 def test_networks_show_weights(tmp_path: Path) -> None:
     topology = Topology(["a", "b", "c", "d"], [("a", "b", 2.5), ("b", "c", 0.25)])  # d is isolated
     Visualizer.create_network_graph(topology, tmp_path / "few.svg")

@@ -26,6 +26,7 @@ def test_doctor_checks_the_machine_against_the_configuration(tmp_path: Path) -> 
     assert checks["ray"] == Check("ray", Severity.OK, "starts and runs a task")
 
 
+@pytest.mark.slow
 def test_ray_that_does_not_start_is_a_failure(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(doctor, "_START_RAY", "raise SystemExit('no socket')")
     check = doctor.check_ray()

@@ -114,6 +114,7 @@ def test_invalid_destination_is_named_in_the_error(tmp_path: Path) -> None:
         atomic_write_text(tmp_path, "text")
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform == "win32", reason="needs POSIX limits")
 def test_disk_filling_up_mid_write_leaves_the_old_file(tmp_path: Path, root: Path) -> None:
     path = tmp_path / "file"

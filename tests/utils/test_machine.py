@@ -46,6 +46,7 @@ def test_version_stamp_includes_the_commit(root: Path) -> None:
     assert re.fullmatch(rf"camac-dra [\d.]+ \({head[:7]}(-dirty)?\)", made_by())
 
 
+@pytest.mark.slow
 def test_installed_packages_know_the_commit_they_were_built_from(root: Path, tmp_path: Path) -> None:
     """The built package has it in ``commit.txt``, see setup.py."""
     for name in ("__init__.py", "utils/machine.py"):

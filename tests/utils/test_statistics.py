@@ -48,6 +48,7 @@ def test_tasks_are_drawn_independently_of_each_other() -> None:
     assert 0.3 < interval.low < 0.5 < interval.high < 0.7
 
 
+@pytest.mark.slow
 def test_interval_covers_the_truth_about_as_often_as_it_says(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("camac_dra.utils.reporting.statistics.RESAMPLES", 300)
     rng = np.random.default_rng(3)

@@ -282,6 +282,7 @@ JUNK = st.recursive(
 )
 
 
+@pytest.mark.slow
 @given(st.sampled_from(sorted(settings())), JUNK)
 @example("coordination", {-1: None})
 @example("model.state_size", 10**12)

@@ -145,19 +145,19 @@ class AgentHost:
         begun = time.monotonic()
         state = inputs.state
         self._cut = inputs.cut
-        self._sync.update({"agents": self.numbers, "askable": state.max_request})
+        self._sync.update({"agents": self.numbers, "askable": state.askable})
         with contextlib.suppress(BusClosedError):  # no reason not to decide
             self._sync.tick(self._decisions)
         self._decisions += 1
         actions, learned = self._act(inputs, begun + _TALKING * inputs.seconds)
         intended = self._reader.from_agent_actions(
-            actions, self.numbers, state.max_request, state.fair_share, state.menu, state.pending
+            actions, self.numbers, state.askable, state.fair_share, state.menu, state.pending
         )  # (n, R) or (n, P, R)
         intended[~state.present] = 0.0
         if self._negotiator is None:
             return Answer(state.step, intended, learned)
         if not self._bids:
-            queues = in_fair_shares(state.max_request, self._fair_share)
+            queues = in_fair_shares(state.askable, self._fair_share)
             intended = self._objective.demand(intended, state.weights, queues)
         deadline = begun + inputs.seconds
         apart = {"gone": inputs.gone, "cut": inputs.cut}
@@ -196,9 +196,7 @@ class AgentHost:
         if self._listener is None:
             if self._bids and self._negotiator is not None:
                 needed = (
-                    1.0
-                    if state.pending is None
-                    else capacity_per_served_unit(state.max_request, state.pending)
+                    1.0 if state.pending is None else capacity_per_served_unit(state.askable, state.pending)
                 )
                 seen = with_premium(seen, price_at(self._negotiator.level) * needed)
             if self._learner is not None:

@@ -100,11 +100,11 @@ def assemble(
         prices: P, where agents say what they would take at each of so many prices, and a coordinator takes
             that (N, P, R).
     """
-    safe, most = np.minimum(state.max_request, state.fair_share), state.max_request  # (N, R)
+    safe, most = np.minimum(state.askable, state.fair_share), state.askable  # (N, R)
     if prices is not None:
         safe, most = (np.repeat(amounts[:, None], prices, axis=1) for amounts in (safe, most))  # (N, P, R)
     decided = Decided(safe.copy(), by=np.full(len(safe), NOT_FINITE, object))
-    decided.prices = found = np.full(state.max_request.shape, np.nan)
+    decided.prices = found = np.full(state.askable.shape, np.nan)
     by, sighted = decided.by, np.isfinite(state.observations).reshape(len(safe), -1).all(axis=1)  # (N,)
     for process, agents in enumerate(members):
         answer = answers.get(process)

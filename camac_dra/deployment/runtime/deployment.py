@@ -350,7 +350,7 @@ class Deployment:
         """Ask all processes that are free, and make the best of what they answer."""
         env = self.plant.env
         if self._rule is not None:
-            requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.max_request)
+            requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.askable)
             return Decided(requests, by=np.where(state.present, RULE, ABSENT))
         names = env.agent_ids
         seconds = _FOR_AGENTS * self._timeout
@@ -393,9 +393,7 @@ class Deployment:
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
         if self._prices is None:
-            context = AgreementContext.build(
-                constraints, capacity, state.weights[None], state.max_request[None]
-            )
+            context = AgreementContext.build(constraints, capacity, state.weights[None], state.askable[None])
             return self._objective(requests[None], context)[0]
         taken, self._paid = clear_market(requests[None], capacity, constraints.groups)
         return taken[0]

@@ -52,7 +52,7 @@ class Entry:
     @property
     def wanted(self) -> np.ndarray:
         """(N, R) the most that each agent could ask for."""
-        return self.state.max_request * self.state.present[:, None]
+        return self.state.askable * self.state.present[:, None]
 
     @property
     def got(self) -> np.ndarray:

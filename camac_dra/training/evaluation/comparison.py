@@ -165,7 +165,7 @@ def evaluate_against_baselines(
     ``run`` is the run directory to show in suggested commands.
 
     Agents that can learn online are also evaluated while learning, before the baselines and within the same
-    time limit. ``learning`` replaces the policy for that row. ``rivals``, precomputed by `run_baselines`,
+    time limit. ``learning`` replaces the policy for that row. ``baselines``, precomputed by `run_baselines`,
     replaces the ``heuristics``.
 
     Raises:

@@ -77,6 +77,7 @@ def test_malformed_or_ambiguous_rows_are_rejected(tmp_path: Path, text: str, mes
         Trace(write_file(tmp_path, text), ["a", "b"]).numbers("b")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
 def test_cells_and_line_numbers_match_the_csv_module(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int

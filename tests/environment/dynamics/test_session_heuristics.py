@@ -202,6 +202,7 @@ def test_rolling_plan_serves_at_once_who_is_overdue_or_silent(tmp_path: Path) ->
     assert served_by(RollingPlan(), problem(tmp_path, rows, DIP))[0] == [2, 1]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stay", [1.0, 0.98, 0.9, 0.8])
 def test_who_is_alone_plans_by_itself_as_a_planner_would(tmp_path: Path, stay: float) -> None:
     rows = [session("a", 0, 3, 3.0, announced=4), session("a", 3, 8, 5.0, announced=8)]
@@ -266,6 +267,7 @@ def test_a_problem_has_the_heuristics_that_fit_it(tmp_path: Path) -> None:
     assert list(heuristics_of(validated({}).environment)) == list(HEURISTICS)
 
 
+@pytest.mark.slow
 def test_figures_of_july_2019_at_20_kw(tmp_path: Path) -> None:
     """What Caltech's stations would have delivered, by a computation of others that knew true departures."""
     data = Path(camac_dra.environment.__file__).parent / "data" / "ev_acn" / "sessions_2019.csv.gz"

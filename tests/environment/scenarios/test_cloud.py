@@ -85,6 +85,7 @@ def test_fragments_are_those_of_the_paper() -> None:
         assert usable[0, host] == pytest.approx(expected / 100)
 
 
+@pytest.mark.slow
 def test_every_pod_goes_where_the_published_rules_put_it() -> None:
     env = VectorEnvironment(problem(), num_envs=2, seed=3)
     env.reset()
@@ -186,6 +187,7 @@ def test_pods_of_a_trace_leave_when_they_did(files: Any) -> None:
     assert seen in at_once
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"stay": 200.0}, {"stay": 40.0, "failures": 0.02, "repair": 5}])
 def test_what_is_asked_for_is_served_or_lost_and_what_hosts_gave_comes_back(options: dict[str, Any]) -> None:
     env = VectorEnvironment(problem(options), num_envs=3, seed=5, autoreset=False)
@@ -213,6 +215,7 @@ def test_what_is_asked_for_is_served_or_lost_and_what_hosts_gave_comes_back(opti
         assert served == pytest.approx((whole["cards"] - world["cards"]).sum() / 100)
 
 
+@pytest.mark.slow
 def test_no_policy_reaches_the_bound_and_one_that_fills_cards_does() -> None:
     pods = np.array([[1, 1, 1, part, 1] for part in (81, 81, 30, 30, 30)])
     assert most_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
@@ -222,6 +225,7 @@ def test_no_policy_reaches_the_bound_and_one_that_fills_cards_does() -> None:
     assert 0.9 < share <= 1.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hosts", "pods", "message"),
     [

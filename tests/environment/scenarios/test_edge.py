@@ -104,6 +104,7 @@ def test_the_plan_is_the_cheapest_flow() -> None:
         assert best_split(city, gain)[1] == pytest.approx(-nx.min_cost_flow_cost(graph))
 
 
+@pytest.mark.slow
 def test_it_is_trained_and_plays_a_larger_city(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     run = str(tmp_path / "run")
     settings = {

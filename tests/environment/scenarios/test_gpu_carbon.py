@@ -23,6 +23,7 @@ def days_of(problem: EnvironmentConfig, episodes: int) -> tuple[set[float], set[
     return work, prices
 
 
+@pytest.mark.slow
 def test_training_sees_no_day_of_the_summer() -> None:
     work, carbon = days_of(PROBLEM, 40)
     later_work, later_carbon = days_of(PROBLEM.held_out(), 1)

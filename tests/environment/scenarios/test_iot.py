@@ -85,6 +85,7 @@ def test_credit_is_what_replaying_the_step_without_a_node_says(monkeypatch: pyte
     np.testing.assert_allclose(*rewards, atol=1e-12)
 
 
+@pytest.mark.slow
 def test_the_schedule_is_the_best_of_all() -> None:
     """Two nodes, one channel, three steps: all plans in tenths of the channel, tried one by one."""
     config = problem(
@@ -117,6 +118,7 @@ def test_the_schedule_is_the_best_of_all() -> None:
     assert best == pytest.approx(plan.bound[0], rel=0.03)
 
 
+@pytest.mark.slow
 def test_rules_compare_as_they_should() -> None:
     config = problem(num_agents=13, num_resources=4, action_size=9, max_episode_length=96)
     rules = [rule() for rule in heuristics_of(config).values()]

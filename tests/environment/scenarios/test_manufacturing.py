@@ -111,6 +111,7 @@ def test_a_failure_interrupts_what_a_machine_does(tmp_path: Path) -> None:
     assert env.state.world["free"].tolist() == [[13.0, 5.0]]
 
 
+@pytest.mark.slow
 def test_rules_reach_the_makespans_of_job_shop_lib() -> None:
     rows = list(csv.DictReader(MAKESPANS.read_text().splitlines()))
     floors = shop_floor.read_orders(PUBLISHED, None, problem(30, 15))
@@ -124,6 +125,7 @@ def test_rules_reach_the_makespans_of_job_shop_lib() -> None:
             assert episodes["makespan"].tolist() == [float(row[rule.name]) for row in alike], rule.name
 
 
+@pytest.mark.slow
 def test_optimal_schedules_are_played_to_their_proven_end() -> None:
     optima = {
         row["instance"]: float(row["optimum"]) for row in csv.DictReader(MAKESPANS.read_text().splitlines())
@@ -163,6 +165,7 @@ def shortest(times: np.ndarray, route: np.ndarray) -> float:
     return best
 
 
+@pytest.mark.slow
 def test_bids_can_reach_the_optimum_and_nothing_better() -> None:
     config = problem(3, 3)
     needed_to_wait = 0

@@ -83,6 +83,7 @@ def test_the_published_base_stock_earns_what_was_published() -> None:
     np.testing.assert_allclose(result.efficiency, result.episodes["profit"], atol=1e-9)
 
 
+@pytest.mark.slow
 def test_it_costs_what_stockpyl_says() -> None:
     # Demand and costs of the first periods in stockpyl 1.0's simulation of example 6.1 with seed 42.
     demand = [5.4967, 4.8617, 5.6477, 6.523, 4.7658, 4.7659, 6.5792, 5.7674]
@@ -153,6 +154,7 @@ def test_no_unit_is_lost_or_found(lost_sales: bool) -> None:
     assert lost_sales or world["owed"].any()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("lost_sales", [True, False])
 @pytest.mark.parametrize("transport", [270, 3])
 def test_the_optimum_is_that_of_all_plans(lost_sales: bool, transport: int) -> None:
@@ -173,6 +175,7 @@ def test_the_optimum_is_that_of_all_plans(lost_sales: bool, transport: int) -> N
     assert plan.bound[0] == pytest.approx(world["profit"].max(), abs=1e-9)
 
 
+@pytest.mark.slow
 def test_what_the_optimum_plans_earns_what_it_says_and_nobody_earns_more() -> None:
     config = problem()
     solution = solve_oracle(record_episodes(config, 4, seed=2))
@@ -182,6 +185,7 @@ def test_what_the_optimum_plans_earns_what_it_says_and_nobody_earns_more() -> No
         assert (result.efficiency < solution.efficiency).all(), name
 
 
+@pytest.mark.slow
 def test_the_best_levels_earn_more_than_the_published_ones() -> None:
     config = problem()
     best, published = (

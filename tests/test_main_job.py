@@ -1,0 +1,35 @@
+"""A short pass through the main job: plan, train, deploy on Ray with learning, and compare."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from camac_dra.cli import main_job
+from camac_dra.utils.config.config_loader import build_config
+
+FOUR_DAYS = {
+    "training.num_episodes": 8,
+    "environment.max_episode_length": 48,
+    "environment.dynamics.options.evaluation.days": 4,
+    "environment.dynamics.options.evaluation.episode_length": 96,
+}
+
+
+@pytest.mark.smoke
+def test_main_job_trains_deploys_and_compares(
+    ray_cluster: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(main_job, "build_config", lambda name: build_config(name, FOUR_DAYS))
+    assert main_job.run_main_job() == 0
+    output = capsys.readouterr().out
+    assert "Decisions:   96 in" in output
+    assert "over capacity 0 times" in output
+    (comparison,) = tmp_path.glob("runs/*/comparison.json")
+    names = {row["name"] for row in json.loads(comparison.read_text())["rows"]}
+    assert {"trained", "learning", "price_rank"} <= names
+    assert (comparison.parent / "deployed" / "learned").is_dir()
