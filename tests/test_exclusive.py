@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+import pytest
+
 ALONE = pytest.param("alone", marks=pytest.mark.exclusive)
 
 

@@ -160,7 +160,7 @@ def test_the_guard_needs_no_shell_and_is_not_named_python(root: Path, tmp_path: 
 @pytest.mark.slow
 def test_a_guard_that_ends_at_once_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", "false")
-    with pytest.raises(PlantError, match="could not start the guard process .*: false exited"):
+    with pytest.raises(PlantError, match=r"could not start the guard process .*: false exited"):
         Guard(print)
 
 
