@@ -1,1 +1,1 @@
-"""The decision problem as others expect it: dicts, PettingZoo and RLlib."""
+"""Adapters that expose the environment through dict, PettingZoo and RLlib interfaces."""

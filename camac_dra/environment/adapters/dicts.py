@@ -1,5 +1,6 @@
-"""The environment as dicts by agent, one episode at a time: for loops written by hand, and agents with a bus;
-and the pool of resources that it keeps.
+"""The single-episode environment with a per-agent dict interface, and its resource pool.
+
+It is intended for custom loops and for agents that use a message bus.
 
 N agents, R resources, K capacity groups.
 """
@@ -33,21 +34,21 @@ _PER_RESOURCE = {
     "served": "served",
     "lost": "lost",
     "backlog": "backlog",
-}  # name in the info of an agent: name in the core's
-_MOST_ROWS = 21  # of a table for the terminal
-_ROUNDING = 1e-9  # share of a capacity by which amounts that add up to it may exceed it
+}  # maps per-agent info keys to the core environment's info keys
+_MOST_ROWS = 21  # row limit of a rendered table
+_ROUNDING = 1e-9  # relative tolerance for rounding errors in capacity checks
 
 
 class ResourcePool:
-    """What there is of each resource, and how much of it is taken: never below zero or above the capacity.
+    """Tracks the allocated amount of each resource, which stays between zero and the capacity.
 
     Attributes:
-        capacities: how much there is of each resource, taken or not.
-        allocated: how much of it is taken.
+        capacities: total amount of each resource.
+        allocated: allocated amount of each resource.
     """
 
     def __init__(self, resources: Mapping[str, float]) -> None:
-        """Start with everything available; `resources` maps names to capacities, finite and zero or more.
+        """Create an unallocated pool; `resources` maps names to finite, non-negative capacities.
 
         Raises:
             ResourceError: no resources, or a capacity that is negative or not finite.
@@ -58,7 +59,7 @@ class ResourcePool:
         self.allocated = dict.fromkeys(self.capacities, 0.0)
 
     def allocate(self, resource_id: str, amount: float) -> bool:
-        """Take all of `amount`, or nothing; return whether it was taken.
+        """Allocate `amount` in full or not at all, and return whether the allocation succeeded.
 
         Raises:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
@@ -71,7 +72,7 @@ class ResourcePool:
         return True
 
     def deallocate(self, resource_id: str, amount: float) -> float:
-        """Give `amount` back, at most what is taken; return how much really came back.
+        """Release up to `amount` of a resource and return the amount actually released.
 
         Raises:
             ResourceError: an unknown resource, or an amount that is negative or not finite.
@@ -82,11 +83,11 @@ class ResourcePool:
         return returned
 
     def get_available(self, resource_id: str) -> float:
-        """Return how much can be taken now; `ResourceError` for an unknown resource."""
+        """Return the unallocated amount; raise `ResourceError` for an unknown resource."""
         return self._capacity_of(resource_id) - self.allocated[resource_id]
 
     def get_utilization(self) -> dict[str, float]:
-        """Return the share of each capacity that is taken, from 0 to 1; 0 for a capacity of zero."""
+        """Return the allocated fraction of each resource, from 0 to 1 (0 if the capacity is zero)."""
         return {name: self.allocated[name] / size if size else 0.0 for name, size in self.capacities.items()}
 
     def _capacity_of(self, resource_id: str) -> float:
@@ -94,7 +95,7 @@ class ResourcePool:
 
 
 def _amount(what: str, given: Any) -> float:
-    """Return `given` as a float that is finite and not negative, or say what is wrong with it."""
+    """Convert `given` to a finite, non-negative float, or raise `ResourceError`."""
     try:
         amount = float(given)
     except (TypeError, ValueError):
@@ -105,46 +106,46 @@ def _amount(what: str, given: Any) -> float:
 
 
 class Environment:
-    """N agents that share R resources, one episode at a time.
+    """An environment in which N agents share R resources, one episode at a time.
 
-    `VectorEnvironment` has the same rules for many copies at once and is what training uses; this face is for
-    loops written by hand. Agents enter themselves into `agents`; the environment never looks at them.
+    This adapter is for custom loops. Training uses `VectorEnvironment`, which applies the same rules to many
+    environments at once. Agents register themselves in `agents`; the environment never reads that dict.
 
-    Rewards are what each agent earned, and add up to what `evaluate` says, unless ``environment.credit`` says
-    otherwise: with `marginal` they are what agents learn from in training.
+    By default, rewards are the agents' individual earnings and add up to the total that `evaluate` reports.
+    Set ``environment.credit`` to `marginal` to get the rewards used in training.
 
-    Where the configuration names a protocol, agents agree on what they ask for in every step, as they do in
-    training: a model that learned to ask for all it needs relies on it. That holds for a whole configuration
-    and for the `environment` section of a loaded one. A `Protocol` on top changes nothing, since what agents
-    agreed on fits already.
+    If the configuration names a protocol, agents agree on their requests in every step, as in training; a
+    model that learned to request its full demand relies on this. It applies both to a full configuration and
+    to the `environment` section of a loaded one. Running a `Protocol` as well changes nothing, because the
+    agreed requests are already feasible.
 
     Attributes:
-        config: the `environment` section with all its defaults, as a dict.
-        coordination: the section of that name, for agents that work here; from a `Trainer` they have its.
-        agents: agents by id, empty until somebody enters.
-        resources: nominal capacities, and what was granted in the last step (at most the capacity).
-        topology: who hears whom.
-        core: the vectorised environment with one copy.
-        agent_ids, resource_ids: names, in the order of all arrays.
-        observation_space, action_space: of every agent. What it sees is a row of numbers; with
-            ``observation_type`` `graph` one for each neighbour, with `field` one for each action to choose.
-        running: whether an episode has begun and not ended.
-        episodes_begun: the number of resets, by which agents notice a new episode.
-        episode_measures: of the last episode that ended (`measures.episode_measures`); empty before that.
+        config: the `environment` section as a dict, including defaults.
+        coordination: the `coordination` section used by the agents; a `Trainer` supplies its own.
+        agents: registered agents by id; initially empty.
+        resources: nominal capacities and the grants of the last step (capped at the capacity).
+        topology: the communication graph.
+        core: the underlying `VectorEnvironment`, with one environment.
+        agent_ids, resource_ids: names, in the order used by all arrays.
+        observation_space, action_space: shared by all agents. An observation is a vector; with
+            ``observation_type`` `graph` it has one row per neighbour, with `field` one row per action.
+        running: whether an episode is in progress.
+        episodes_begun: the number of resets, which agents use to detect a new episode.
+        episode_measures: metrics of the last finished episode (`measures.episode_measures`); initially empty.
     """
 
     def __init__(
         self, config: EnvironmentConfig | Mapping[str, Any], agreement: Agreement | None = None
     ) -> None:
-        """Build the environment of a whole configuration or of its `environment` section.
+        """Build the environment from a full configuration or its `environment` section.
 
         Args:
             config: a dict (or the typed section).
-            agreement: what happens between requests and contention; None: what ``config`` says.
+            agreement: adjusts the requests before contention; defaults to the one set in ``config``.
 
         Raises:
             ConfigurationError: a setting is wrong.
-            TraceError, TopologyError: a file named by a setting is wrong.
+            TraceError, TopologyError: a file named by a setting is invalid.
         """
         self.core = VectorEnvironment(config, agreement=agreement, autoreset=False)
         self.core.rewarder.credit = self.core.config.credit or "individual"
@@ -166,11 +167,11 @@ class Environment:
     def reset(self, seed: int | None = None) -> Observations:
         """Start an episode and return the observations of the present agents.
 
-        With a `seed` the episode and those after it are the same every time. Without one the first episode is
-        that of `config["seed"]`, and each reset brings the next.
+        A `seed` makes this episode and all later ones reproducible. Without one, the first episode uses
+        `config["seed"]` and each reset continues that sequence.
 
         Raises:
-            ConfigurationError: the seed is negative or no whole number; then nothing has changed.
+            ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
         """
         self.core.reset(seed)
         self.running = True
@@ -180,52 +181,52 @@ class Environment:
         return self.observations()
 
     def step(self, actions: Mapping[str, Any] | None) -> Any:
-        """Advance by one step with an action for every present agent, or perceive with None.
+        """Advance by one step, or only return the current observations if `actions` is None.
 
         Args:
-            actions: by agent; a level, an array of levels, or an array of numbers, as `action_space` says;
-                those of absent agents are ignored. None returns the current observations and changes nothing;
-                where no episode is running, it begins the next one, like `reset`.
+            actions: an action for every present agent: a level, an array of levels or an array of floats,
+                depending on `action_space`. Actions of absent agents are ignored. None changes nothing
+                during an episode; if no episode is running, it starts the next one, like `reset`.
 
         Returns:
-            observations: of the agents present in the next decision, (*observation_shape) float32; at the end
-                of an episode what would be decided upon next.
-            rewards: of every agent; 0 for those who did not take part.
-            dones: of every agent, and `__all__`. Episodes are cut off after `max_episode_length` steps, all
-                agents at once: bootstrap from the last observations. Before that, an agent is done when it
-                leaves, as a charging session does; whoever comes back begins anew.
-            info: of every agent, a dict with `demand` (what was pending), `requested`, `granted`, `served`,
-                `lost` and `backlog` (what waits now) as arrays (R,) in the resources' own units and the order
-                of `resource_ids`; `active` (took part in this step), `present` (takes part in the next one)
-                and `truncated` (the episode was cut off before the agent was done). With reward_function
-                `weighted` also `objectives` (O,), what the agent earned in each, in the order of
-                `OBJECTIVES`.
+            observations: (*observation_shape) float32 for each agent present in the next step; at the end
+                of an episode, the final observations.
+            rewards: for every agent; 0 for inactive agents.
+            dones: for every agent, plus `__all__`. All agents are truncated together after
+                `max_episode_length` steps, so bootstrap from the final observations. An agent is done
+                earlier if it leaves, such as when a charging session ends; if it returns, it starts afresh.
+            info: a dict for every agent. `demand` (pending amount), `requested`, `granted`, `served`,
+                `lost` and `backlog` (amount still queued) are arrays (R,) in resource units, ordered like
+                `resource_ids`. The flags are `active` (took part in this step), `present` (takes part in
+                the next one) and `truncated` (the episode ended before the agent was done). With
+                reward_function `weighted`, `objectives` (O,) holds the agent's reward per objective, in the
+                order of `OBJECTIVES`.
 
         Raises:
-            ActionError: an action is missing, of an unknown agent, out of range or not finite, or the episode
-                is over; then nothing has changed.
+            ActionError: an action is missing, out of range, not finite or for an unknown agent, or the
+                episode is over. The state is left unchanged.
         """
         if actions is None:
             return self.observations() if self.running else self.reset()
         return self._by_agent(self.advance(actions))
 
     def step_requests(self, requests: Mapping[str, Any]) -> StepTuple:
-        """Advance by one step with what agents ask for, instead of actions; returns what `step` does.
+        """Advance by one step using resource requests instead of actions; the result is as for `step`.
 
         Args:
-            requests: by agent, an array (R,) in the resources' units and the order of `resource_ids`; what is
-                not pending or allowed is cut off. Agents that are left out ask for nothing.
+            requests: an array (R,) per agent, in resource units and ordered like `resource_ids`. Requests
+                are clipped to the pending and permitted amounts. Omitted agents request nothing.
 
         Raises:
-            ActionError: an unknown agent, a request that is negative or NaN or of another length, or the
-                episode is over; then nothing has changed.
+            ActionError: an agent is unknown, a request is negative, NaN or of the wrong length, or the
+                episode is over. The state is left unchanged.
         """
         shape = (len(self.resource_ids),)
         asked = self._rows("request", requests, shape, np.inf)
         return self._by_agent(self._keep(self.core.step_requests(asked[None])))
 
     def advance(self, actions: Mapping[str, Any]) -> StepResult:
-        """Do what `step` does, but return the core's arrays, with B = 1: for other faces."""
+        """Like `step`, but return the core's arrays (B = 1). Used by the other adapters."""
         space = self.action_space
         levels = not isinstance(self.action_space, spaces.Box)
         most = self.core.config.action_size - 1.0 if levels else 1.0
@@ -240,14 +241,15 @@ class Environment:
         return self._keep(self.core.step(rows.astype(space.dtype)[None]))
 
     def observations(self, everybody: bool = False) -> Observations:
-        """Return what the present agents see now, or everybody; copies, so that nobody can change another's
-        view of the past.
+        """Return the current observations of the present agents, or of all agents.
+
+        The arrays are copies, so modifying them does not affect other callers.
         """
         named = zip(self.agent_ids, self.core.observations[0].copy(), strict=True)
         return dict(named if everybody else compress(named, self.core.present[0]))
 
     def render(self, mode: str = "human") -> None:
-        """Print the last step: what every agent demanded, asked for and got, and how full the capacities are.
+        """Print the demand, requests, grants and capacity utilisation of the last step.
 
         Raises:
             ConfigurationError: the mode is not `human`.
@@ -257,7 +259,7 @@ class Environment:
         sys.stdout.write("no step was made yet\n" if self._last is None else _table(self.core, self._last))
 
     def close(self) -> None:
-        """End the episode and forget the agents; `reset` starts anew."""
+        """End the episode and unregister the agents; `reset` starts a new episode."""
         self.running = False
         self.core.close()
         self.agents.clear()
@@ -272,8 +274,9 @@ class Environment:
     def _rows(
         self, name: str, given: Mapping[str, Any], shape: tuple[int, ...], most: float, whole: bool = False
     ) -> np.ndarray:
-        """Return what present agents are given as an array (N, *shape) of numbers from 0 to ``most``, 0 for
-        all others.
+        """Validate per-agent values and stack them into an array (N, *shape).
+
+        Values must lie between 0 and ``most``. Rows of absent or omitted agents are 0.
         """
         if not self.running:
             raise ActionError("step needs a running episode, got none: call reset() first, and after an end")
@@ -288,7 +291,7 @@ class Environment:
             except (TypeError, ValueError):
                 rows[self._index[agent]] = np.nan
         rows[~self.core.present[0]] = 0.0
-        fits = (rows >= 0.0) & (rows <= most) & (not whole or rows == np.rint(rows))  # NaN does not
+        fits = (rows >= 0.0) & (rows <= most) & (not whole or rows == np.rint(rows))  # false for NaN
         if not fits.all():
             agent = self.agent_ids[int(np.argwhere(~fits)[0, 0])]
             kind = "level" if whole else "number"
@@ -299,7 +302,7 @@ class Environment:
         return rows
 
     def _keep(self, result: StepResult) -> StepResult:
-        """Keep what is asked for between steps."""
+        """Store the step result and, at the end of an episode, its metrics."""
         self._last = result
         if result.done[0]:
             self.running = False
@@ -307,7 +310,7 @@ class Environment:
         return result
 
     def _by_agent(self, result: StepResult) -> StepTuple:
-        """Return the result of a step by agent."""
+        """Convert a step result to per-agent dicts."""
         granted = zip(self.resource_ids, result.info["grants"][0].sum(axis=0).tolist(), strict=True)
         capacities = self.resources.capacities
         self.resources.allocated = {name: min(amount, capacities[name]) for name, amount in granted}
@@ -318,7 +321,7 @@ class Environment:
         return self.observations(), rewards, dones, self.infos(result)
 
     def infos(self, result: StepResult) -> dict[str, dict[str, Any]]:
-        """Return what `step` says in ``info`` of a result of `advance`."""
+        """Build the per-agent ``info`` dicts of `step` from a result of `advance`."""
         # (N, R) each, and (N, O)
         columns = {name: result.info[source][0] for name, source in _PER_RESOURCE.items()}
         if "objectives" in result.info:
@@ -332,8 +335,9 @@ class Environment:
 
 
 def _table(env: VectorEnvironment, result: StepResult) -> str:
-    """Return a step of the first copy as text: a row per agent, then one per capacity that binds, the middle
-    ones left out where they are many; amounts are in the resources' own units.
+    """Format a step of the first environment as text, with amounts in resource units.
+
+    There is one row per agent, then one per finite capacity. Long tables omit their middle rows.
     """
     import pandas as pd  # slow to load, and training does not need it
 

@@ -22,12 +22,12 @@ Infos = dict[str, dict[str, Any]]
 
 
 class ParallelEnvironment(ParallelEnv):
-    """A PettingZoo environment with the rules of `VectorEnvironment` and nothing else.
+    """A thin PettingZoo wrapper around `VectorEnvironment`.
 
-    All agents stay in `agents` until the episode is truncated, since PettingZoo forbids reviving one that
-    left: an absent agent is masked instead, and not terminated. Its info has `present` False and an
-    `action_mask` that allows action 0 only (for discrete actions), its reward is 0, and what it does is
-    ignored, so that its action may be left out.
+    PettingZoo forbids reviving an agent that has left, so all agents stay in `agents` until the episode is
+    truncated, and absent agents are masked instead of terminated. An absent agent's info has `present` False
+    and, for discrete actions, an `action_mask` that allows only action 0. Its reward is 0, and its action is
+    ignored and may be omitted.
     """
 
     metadata: ClassVar[dict[str, Any]] = {
@@ -46,12 +46,12 @@ class ParallelEnvironment(ParallelEnv):
         """Build the environment; see `Environment` for the arguments.
 
         Raises:
-            ConfigurationError: a setting or the render mode is wrong.
+            ConfigurationError: a setting or the render mode is invalid.
         """
         if render_mode is not None and render_mode not in self.metadata["render_modes"]:
             raise ConfigurationError(f"render_mode must be human or None, got {render_mode!r}")
         self._env = Environment(config, agreement)
-        self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # to learn from
+        self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # training default
         self.render_mode = render_mode
         self.possible_agents = list(self._env.agent_ids)
         self.agents: list[str] = []
@@ -65,10 +65,10 @@ class ParallelEnvironment(ParallelEnv):
         return self._env.action_space
 
     def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[Observations, Infos]:
-        """Start an episode; a `seed` fixes it and those after it. No `options` are known; all are ignored.
+        """Start an episode. A `seed` makes it and all later ones reproducible; `options` is ignored.
 
         Raises:
-            ConfigurationError: the seed is negative or no whole number; then nothing has changed.
+            ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
         """
         self._env.reset(seed)
         self.agents = list(self.possible_agents)
@@ -77,10 +77,10 @@ class ParallelEnvironment(ParallelEnv):
     def step(
         self, actions: Mapping[str, Any]
     ) -> tuple[Observations, dict[str, float], dict[str, bool], dict[str, bool], Infos]:
-        """Advance by one step; nobody is ever terminated, and all are truncated together.
+        """Advance by one step. Agents never terminate; they are all truncated together.
 
         Raises:
-            ActionError: as `Environment.step` does.
+            ActionError: see `Environment.step`.
         """
         result = self._env.advance(actions)
         names = self.agents
@@ -92,7 +92,7 @@ class ParallelEnvironment(ParallelEnv):
         return self._env.observations(everybody=True), rewards, *ends, self._infos()
 
     def render(self) -> None:
-        """Print the last step, where `render_mode` is human."""
+        """Print the last step if `render_mode` is human."""
         if self.render_mode == "human":
             self._env.render()
 
@@ -102,7 +102,7 @@ class ParallelEnvironment(ParallelEnv):
         self.agents = []
 
     def _infos(self) -> Infos:
-        """Return who is here, and which levels it may choose, as the action space's `sample` takes them."""
+        """Return each agent's presence flag and action mask, in the format that `Space.sample` takes."""
         core = self._env.core
         space = self._env.action_space
         present = core.present[0]  # (N,)
@@ -113,7 +113,7 @@ class ParallelEnvironment(ParallelEnv):
             return infos
         masks = np.ones((len(infos), core.config.action_size), np.int8)
         if core.dynamics.num_choices is not None:
-            masks[:] = core.observations[0, :, :, -1]  # whose last column says what is possible
+            masks[:] = core.observations[0, :, :, -1]  # the last column is the action mask
         masks[~present] = np.arange(masks.shape[1]) == 0
         for info, mask in zip(infos.values(), masks, strict=True):
             info["action_mask"] = mask if isinstance(space, spaces.Discrete) else (mask,) * core.num_resources

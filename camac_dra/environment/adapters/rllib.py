@@ -16,47 +16,46 @@ from camac_dra.environment.agreement import Agreement
 from camac_dra.environment.vector_api import VectorMultiAgentEnvironment
 from camac_dra.environment.vector_environment import VectorEnvironment
 
-_made_here = itertools.count()  # environments made by RLlib in this process
+_made_here = itertools.count()  # counts the environments that RLlib creates in this process
 
 
 class RLlibEnvironment(MultiAgentEnv):
-    """A MultiAgentEnv with the rules of `VectorEnvironment` and nothing else.
+    """A thin RLlib ``MultiAgentEnv`` wrapper around `VectorEnvironment`.
 
-    Observations are those of the agents that act next, so absent agents are left out until they come back; at
-    the end of an episode everybody gets a last one. Only ``__all__`` is ever truncated: RLlib takes an
-    episode in which all agents are truncated one by one for a terminated one, and would not bootstrap; and it
-    lets nobody come back who terminated. Observed agents have the infos of `Environment.step`. The last
-    episode's measures are in `episode_measures`, which callbacks reach through their `env`.
+    Only the agents that act next get an observation, so absent agents are omitted until they return. At the
+    end of an episode, all agents get a final observation. Only ``__all__`` is ever truncated: if agents were
+    truncated individually, RLlib would treat the episode as terminated and not bootstrap. RLlib also does not
+    let a terminated agent return. Agents with an observation get the infos of `Environment.step`. Callbacks
+    can read the metrics of the last episode from `env.episode_measures`.
 
-    Graph observations, and a field's rows for each action, are matrices, for which RLlib has no default
-    network: give it an RLModule for them.
+    `graph` and `field` observations are matrices. RLlib has no default network for those, so they need a
+    custom RLModule.
 
     Attributes:
-        agents, possible_agents: all agents, always.
-        observation_spaces, action_spaces: by agent.
-        core: the vectorised environment with one copy.
-        gave_way: (N,) share of what each agent asked for in the last episode that it was not granted.
-        vectorized: makes many copies that are stepped as arrays, for env runners that can do so.
+        agents, possible_agents: always all agents.
+        observation_spaces, action_spaces: spaces by agent.
+        core: the underlying `VectorEnvironment`, with one environment.
+        gave_way: (N,) fraction of each agent's requests in the last episode that was not granted.
+        vectorized: factory of array-based vector environments, for env runners that support them.
     """
 
     gave_way: np.ndarray
     vectorized: ClassVar[Callable[..., VectorMultiAgentEnvironment]] = VectorEnvironment
 
     def __init__(self, config: Mapping[str, Any], agreement: Agreement | None = None) -> None:
-        """Build the environment from RLlib's `env_config`: a whole configuration or its `environment`
-        section.
+        """Build the environment from `env_config`, a full configuration or its `environment` section.
 
         Raises:
-            ConfigurationError: a setting is wrong.
+            ConfigurationError: a setting is invalid.
         """
         self._env = Environment(dict(config), agreement)
-        self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # to learn from
+        self._env.core.rewarder.credit = self._env.core.config.credit or "marginal"  # training default
         self.core = self._env.core
         self.agents = list(self._env.agent_ids)
         self.possible_agents = list(self.agents)
         self.observation_spaces = dict.fromkeys(self.agents, self._env.observation_space)
         self.action_spaces = dict.fromkeys(self.agents, self._env.action_space)
-        # RLlib checks all copies with one and the same seed before it samples from them.
+        # RLlib's pre-sampling check gives every environment the same seed, so each needs its own stream.
         self._own_seeds = None
         if isinstance(config, EnvContext):
             own = [self.core.config.seed, config.worker_index or 0, next(_made_here)]
@@ -65,18 +64,18 @@ class RLlibEnvironment(MultiAgentEnv):
 
     @property
     def episode_measures(self) -> dict[str, float]:
-        """Measures of the last episode that ended (`measures.episode_measures`); empty before that."""
+        """Metrics of the last finished episode (`measures.episode_measures`); initially empty."""
         return self._env.episode_measures
 
     def reset(  # type: ignore[override]  # RLlib's own signature contradicts gymnasium's
         self, *, seed: int | None = None, options: dict | None = None
     ) -> tuple[MultiAgentDict, MultiAgentDict]:
-        """Start an episode; a `seed` fixes it and those after it. No `options` are known; all are ignored.
+        """Start an episode. A `seed` makes it and all later ones reproducible; `options` is ignored.
 
-        Without a seed, made by RLlib and not just past the end of an episode, it takes one of its own.
+        Without a seed, an environment created by RLlib draws its own, unless an episode has just finished.
 
         Raises:
-            ConfigurationError: the seed is negative or no whole number; then nothing has changed.
+            ConfigurationError: the seed is not a non-negative integer. The state is left unchanged.
         """
         goes_on = not self._env.running and self.episode_measures
         if seed is None and self._own_seeds is not None and not goes_on:
@@ -89,7 +88,7 @@ class RLlibEnvironment(MultiAgentEnv):
         """Advance by one step with an action for every agent in the last observations.
 
         Raises:
-            ActionError: as `Environment.step` does.
+            ActionError: see `Environment.step`.
         """
         result = self._env.advance(action_dict)
         over = not self._env.running

@@ -1,4 +1,4 @@
-"""An `Environment` of the user's own as a vector environment, played through its ``reset`` and ``step``.
+"""Adapts a custom `Environment` to the vector interface by calling its ``reset`` and ``step``.
 
 N agents; the batch axis of all arrays has length 1.
 """
@@ -20,7 +20,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 
 class SequentialEnvironment:
-    """Plays episodes one after the other on one object: a subclass of `Environment`, or a wrapper around one.
+    """Runs episodes sequentially on a single instance of an `Environment` subclass or wrapper.
 
     Implements `VectorMultiAgentEnvironment`. The object is never copied, since closures, files and counters
     would not survive that. Each `reset` starts a round of ``num_episodes``. After the round no agent is
@@ -28,7 +28,7 @@ class SequentialEnvironment:
 
     Attributes:
         observations: (1, N, *observation_shape) float32; an absent agent keeps its last row.
-        present: (1, N) bool, the agents that were given an observation.
+        present: (1, N) bool, the agents that received an observation.
         idle_steps: steps since the round ended.
     """
 
@@ -41,13 +41,13 @@ class SequentialEnvironment:
         max_steps: int,
         credit: Callable[[np.ndarray], np.ndarray] = np.copy,
     ) -> None:
-        """Prepare the rounds.
+        """Wrap an environment.
 
         Args:
             env: the environment.
             num_episodes: episodes in a round.
-            max_steps: episodes are truncated after so many steps.
-            credit: maps the rewards (N,) that ``env.step`` returned to those that agents learn from.
+            max_steps: episodes are truncated after this many steps.
+            credit: maps the rewards (N,) that ``env.step`` returned to training rewards.
         """
         self.agent_ids = list(env.agent_ids)
         self.resource_ids = list(env.resource_ids)
@@ -77,7 +77,7 @@ class SequentialEnvironment:
         """Advance by one step with actions (1, N, *action_shape).
 
         Raises:
-            ConfigurationError: ``env.step`` did not return what `Environment.step` describes.
+            ConfigurationError: ``env.step`` returned a result that violates the `Environment.step` contract.
         """
         active = self.present
         result = StepResult(
@@ -106,7 +106,7 @@ class SequentialEnvironment:
         return result
 
     def get_state(self) -> dict[str, Any]:
-        """Return nothing: a round depends on its seed, and on the user's object, which cannot be saved."""
+        """Return an empty state: a round depends only on its seed and the unsaveable user object."""
         return {}
 
     def set_state(self, state: dict[str, Any]) -> None:
@@ -147,7 +147,7 @@ class SequentialEnvironment:
         if not isinstance(observations, Mapping):
             raise self._error("a dict of observations by agent", type(observations).__name__)
         shape = self.single_observation_space.shape
-        self.observations = self.observations.copy()  # earlier results keep theirs
+        self.observations = self.observations.copy()  # do not modify earlier results
         self.present = np.zeros_like(self.present)
         for agent, observation in observations.items():
             index = self._index_of(agent, "observations")
@@ -162,7 +162,7 @@ class SequentialEnvironment:
             self.present[0, index] = True
 
     def _read_rewards(self, rewards: Mapping[str, Any], active: np.ndarray) -> np.ndarray:
-        """Return the rewards (N,) to learn from; only the ``active`` agents (N,) have acted."""
+        """Return the training rewards (N,); ``active`` (N,) marks the agents that acted."""
         returned = np.zeros(len(self.agent_ids))
         for agent, reward in rewards.items():
             number = _numbers(reward)
@@ -224,7 +224,7 @@ def _takes_seed(reset: Callable[..., Any]) -> bool:
 
 
 def _numbers(value: Any) -> np.ndarray:
-    """Return a value as an array of floats; NaN if it is not made of numbers."""
+    """Convert a value to a float array; return NaN if it is not numeric."""
     try:
         return np.asarray(value, np.float64)
     except (TypeError, ValueError):

@@ -1,4 +1,4 @@
-"""The built-in fields, and the names needed to write another; the contract is in ``dynamics_api.py``."""
+"""Built-in dynamics and the types needed to write custom ones; see ``dynamics_api.py`` for the contract."""
 
 from camac_dra.environment.dynamics_api import Dynamics, Plan, dynamics_class, make_dynamics
 from camac_dra.environment.state import Offer, Outcome, World, repeated

@@ -1,6 +1,6 @@
-"""Agents that a planner cannot tell apart, pooled into one queue each.
+"""Pooling of interchangeable agents into one queue per class, to shrink the planning problem.
 
-Pooling is exact for agents with equal patience, weight and groups and no limits of their own: a pooled queue
+Pooling is exact for agents with equal patience, weight and groups and no individual limits: a pooled queue
 is served oldest first, and work that arrived in the same step is served in proportion.
 
 Axes: T steps, B parallel environments, N agents, C classes of agents, R resources, K capacity groups.
@@ -24,7 +24,7 @@ class AgentClasses:
     members: np.ndarray  # (C, N) 0/1
     patience: np.ndarray | None  # (C,) steps
     weights: np.ndarray  # (B, C)
-    constraints: Constraints  # of the classes, with the agents' unit
+    constraints: Constraints  # per class, in the same unit as the agents' constraints
 
     @classmethod
     def of(
@@ -34,7 +34,7 @@ class AgentClasses:
         patience: np.ndarray | None,
         weights: np.ndarray,
     ) -> AgentClasses:
-        """Pool agents with ``patience`` (N,) and ``weights`` (B, N); if that is not exact, none are."""
+        """Group agents by ``patience`` (N,) and ``weights`` (B, N), provided that pooling is exact."""
         agents = weights.shape[1]
         traits = [weights, constraints.membership]
         if patience is not None:
@@ -54,16 +54,17 @@ class AgentClasses:
         return cls(index, members, None if patience is None else patience[first], weights[:, first], pooled)
 
     def pooled(self, amounts: np.ndarray) -> np.ndarray:
-        """Return the sums (..., C, R) of amounts (..., N, R)."""
+        """Sum per-agent amounts (..., N, R) into per-class amounts (..., C, R)."""
         return self.members @ amounts
 
     def split(self, served: np.ndarray, arrivals: np.ndarray) -> np.ndarray:
-        """Return the agents' parts (T, B, N, R) of what classes serve (T, B, C, R), given the ``arrivals``
-        (T, B, N, R) in queues that start empty.
+        """Split the per-class service (T, B, C, R) into per-agent service (T, B, N, R).
+
+        ``arrivals`` has shape (T, B, N, R), and the queues start empty.
         """
         came = np.concatenate([np.zeros_like(arrivals[:1]), arrivals.cumsum(axis=0)])  # (T + 1, B, N, R)
         total = self.pooled(came)  # (T + 1, B, C, R)
-        start, end = np.zeros((2, *served.shape))  # of each step's service, in cumulative arrivals
+        start, end = np.zeros((2, *served.shape))  # each step's service range, in cumulative arrivals
         position = np.zeros(served.shape[1:])
         classes = np.arange(len(self.members))
         for step, amount in enumerate(served):

@@ -1,7 +1,7 @@
-"""Rules for queues that end by patience: who is served first, and with whose units. `plan` compares the same
-ones.
+"""Baselines for queues with deadlines: service orders and quota policies. `plan` compares the same ones.
 
-Axes: B parallel copies, N agents, R resources, K capacity groups, P steps of patience, L places in an order.
+Axes: B parallel environments, N agents, R resources, K capacity groups, P steps of patience, L priority
+ranks.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class LeastSlack(Heuristic):
-    """One pool, in which work goes in an order, up to where nothing is left."""
+    """Serves work from one shared pool, least slack first, until the capacity is used up."""
 
     name = "least_slack"
     description = "one pool, urgent work first"
@@ -26,11 +26,11 @@ class LeastSlack(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Say that work can wait for ever."""
+        """Return the unmet requirement if the problem has no deadlines, otherwise None."""
         return None if problem.patience is not None else "needs environment.patience"
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Put the work of each copy in order, since agents may be worth something else in each."""
+        """Compute a service order per environment, since agent weights can differ between them."""
         patience = self.field(env).patience
         worths, which = np.unique(env.state.weights, axis=0, return_inverse=True)
         order = Order.of(patience, [self._keys(patience, worth) for worth in worths])
@@ -38,11 +38,11 @@ class LeastSlack(Heuristic):
         self._pools = Pools(env.constraints.groups)
 
     def _keys(self, patience: np.ndarray, worth: np.ndarray) -> np.ndarray:
-        """Return what orders the work of agents with this patience and worth, as `Order.of` takes it."""
+        """Return the sort keys for `Order.of`, given the agents' patience and value."""
         return least_slack(patience, worth)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R), which fit."""
+        """Return feasible requests (B, N, R)."""
         state = env.state
         asked = np.zeros_like(env.state.pending)
         for resource in range(env.num_resources):
@@ -50,19 +50,20 @@ class LeastSlack(Heuristic):
             pending = state.pending[:, :, resource, None]
             most = state.offer.most[:, :, resource, None]
             first = np.maximum(pending - np.take_along_axis(recent, self._newest, axis=2), 0.0)
-            each = np.maximum(most / np.maximum(pending, SMALLEST), 1.0)  # what is lost on the way included
+            each = np.maximum(most / np.maximum(pending, SMALLEST), 1.0)  # compensates for yield losses
             asked[:, :, resource] = self._shared(env, np.minimum(first * each, most), resource)
         return asked
 
     def _shared(self, env: VectorEnvironment, first: np.ndarray, resource: int) -> np.ndarray:
-        """Return what each agent gets of a resource (B, N), where its work in the first 0, 1, ... places
-        takes so much (B, N, L + 1).
+        """Return each agent's allocation (B, N) of a resource.
+
+        ``first`` (B, N, L + 1) is each agent's cumulative demand in the top 0, 1, ... priority ranks.
         """
         return _served(self._pools, first, env.state.capacity[:, :, resource])
 
 
 class OldestFirst(LeastSlack):
-    """What came first is served first."""
+    """Serves work first come, first served."""
 
     name = "first_come"
     description = "one pool, first come first served"
@@ -72,7 +73,7 @@ class OldestFirst(LeastSlack):
 
 
 class WorthFirst(LeastSlack):
-    """What is worth most is served first, and of that what can wait least."""
+    """Serves the most valuable work first, breaking ties by least slack."""
 
     name = "worth_first"
     description = "one pool, valuable work first"
@@ -82,20 +83,20 @@ class WorthFirst(LeastSlack):
 
 
 class FixedQuotas(LeastSlack):
-    """Each group that is ``lent`` has its part of the pool, and nobody else uses it."""
+    """Gives each ``lent`` group a fixed quota of the pool that no other group can use."""
 
     name = "fixed_quotas"
     description = "a fixed share for each team"
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Say that nobody knows who has what."""
+        """Return the unmet requirement if the problem has no quota groups or deadlines, otherwise None."""
         if not problem.lent_groups:
             return "needs groups that say who has what: environment.constraints.groups with lent: true"
         return super().lacks(problem)
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Look up who has what."""
+        """Look up each group's quota."""
         super().begin(env)
         teams, self._parts = lending_shares(env.config)  # (K', R)
         self._teams = Pools(teams)
@@ -106,7 +107,7 @@ class FixedQuotas(LeastSlack):
 
 
 class QuotasLent(FixedQuotas):
-    """Each group that is ``lent`` has its part of the pool first; what it leaves idle is for all."""
+    """Serves each ``lent`` group from its own quota first, then shares the unused capacity."""
 
     name = "quotas_lent"
     description = "fixed shares, idle ones lent"
@@ -118,7 +119,7 @@ class QuotasLent(FixedQuotas):
 
 
 def _served(pools: Pools, first: np.ndarray, units: np.ndarray) -> np.ndarray:
-    """Return what is done (B, N) with units (B or 1, K) of what is in the first places (B, N, L + 1)."""
+    """Return the amounts served (B, N), given cumulative demand (B, N, L + 1) and capacity (B or 1, K)."""
     copies, agents, places = first.shape
 
     def in_first(place: np.ndarray) -> np.ndarray:

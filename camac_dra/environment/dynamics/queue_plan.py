@@ -1,6 +1,6 @@
-"""Planning ahead in the decision problem: from its arrays to a `QueueProgram`, and back to grants.
+"""Lookahead planning: converts the allocation problem to a `QueueProgram` and its solution to grants.
 
-Used by the oracle, which knows what comes, and by planners that only expect it.
+Used by the oracle, which knows the future, and by planners that rely on forecasts.
 
 Axes, always in this order: T periods, N agents, R resources, K capacity groups.
 """
@@ -24,39 +24,38 @@ from camac_dra.utils.time_limit import StepBudget
 
 _PROPORTION_TOLERANCE = 1e-9
 
-# Independent parts of the problem are solved together up to this many cells (T, N, R): each call has its
-# overhead.
+# Independent subproblems are batched up to this many cells (T, N, R) to amortise the solver's call overhead.
 CALL_CELLS = 2_000
 
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """What happens to N agents in T periods, or is expected to, in the units of the resources.
+    """Known or forecast inputs for N agents over T periods, in resource units.
 
-    Amounts are those of the whole period, which may be longer than a step.
+    Amounts are totals per period, and a period may be longer than a step.
     """
 
-    lengths: np.ndarray  # (T,) of the periods in steps
-    arrivals: np.ndarray  # (T, N, R) those of the first period include what waits already
+    lengths: np.ndarray  # (T,) period lengths in steps
+    arrivals: np.ndarray  # (T, N, R) the first period includes the initial backlog
     capacity: np.ndarray  # (T, K, R) infinite where a group does not bind
     price: np.ndarray  # (T, N, R) per `Constraints.unit` used
     weights: np.ndarray  # (N,) value of a served `Constraints.unit`
-    leaving: np.ndarray | None = None  # (T, N) bool: what waits at the end of the period is lost
+    leaving: np.ndarray | None = None  # (T, N) bool: the backlog is lost at the end of the period
     service_yield: np.ndarray | None = None  # (T, N, R) in (0, 1]
-    most_waiting: np.ndarray | None = None  # (T, N, R) at the end of the period, where patience ends
-    leftover_price: np.ndarray | None = None  # (R,) at which the last backlog counts as served; None: never
+    most_waiting: np.ndarray | None = None  # (T, N, R) deadline-imposed limit on the end-of-period backlog
+    leftover_price: np.ndarray | None = None  # (R,) price of serving the final backlog; None: unserved
 
 
 class Planner:
-    """Optimal plans for some agents and resources over a fixed number of periods.
+    """Computes optimal plans for a subset of agents and resources over a fixed number of periods.
 
-    What an agent wants is planned in bundles: of one resource each, or with coupling ``leontief`` of all of
-    them, which is exact where each agent's demand comes in fixed proportions and no queue overflows.
+    Demand is planned in bundles. A bundle holds one resource, or all resources with ``leontief`` coupling.
+    The latter is exact if each agent's demand has fixed proportions and no queue overflows.
 
     Attributes:
-        agents, resources: indices (N,), (R,) of those that are planned for; R is one or all.
-        groups: indices (K,) of the groups with such members; `Outlook.capacity` is of these.
-        copies: how many copies of them are planned side by side; N and K are ``copies`` times as long.
+        agents, resources: indices (N,) and (R,) of the planned agents and resources (one resource or all).
+        groups: indices (K,) of the groups that contain these agents; `Outlook.capacity` refers to them.
+        copies: number of environments planned together; N and K are multiplied by it.
     """
 
     def __init__(
@@ -68,7 +67,7 @@ class Planner:
         num_periods: int,
         copies: int = 1,
     ) -> None:
-        """Prepare what all plans share."""
+        """Precompute the structure shared by all plans."""
         self.agents = agents
         self.resources = resources
         self.copies = copies
@@ -92,20 +91,20 @@ class Planner:
         self._program = QueueProgram(num_periods, self._unit.size // size, pools.ravel(), queues)
 
     def solve(self, outlook: Outlook) -> tuple[np.ndarray, float]:
-        """Return optimal grants (T, N, R) in the resources' units, and a certified bound: none earn more.
+        """Return optimal grants (T, N, R) in resource units, and a certified upper bound on the reward.
 
         Raises:
-            OracleError: no plan was found whose optimality is certified.
+            OracleError: no certifiably optimal plan was found.
         """
         config, shape = self._config, outlook.arrivals.shape  # (T, N, R)
         bundled = (len(outlook.arrivals), *self._bundled)  # (T, N, Q, S)
         length = outlook.lengths[:, None, None]  # (T, 1, 1)
         arrivals = outlook.arrivals.reshape(bundled)
-        # (T, N, Q) in bundles: a bundle is worth as much as a unit of all resources.
+        # (T, N, Q) in bundles: one bundle has the value of one unit of every resource.
         size = (arrivals / self._unit).sum(axis=3) / config.num_resources
         total = size.sum(axis=0)[..., None]  # (N, Q, 1)
         bundle = np.divide(arrivals.sum(axis=0), total, out=np.zeros(self._bundled), where=total > 0.0)
-        used = np.broadcast_to(bundle, bundled)  # what serving a bundle takes
+        used = np.broadcast_to(bundle, bundled)  # resources consumed per served bundle
         if outlook.service_yield is not None:
             used = bundle / outlook.service_yield.reshape(bundled)
         price = outlook.price.reshape(bundled) / (self._unit * config.num_resources)
@@ -137,7 +136,7 @@ class Planner:
 
 
 def _least_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
-    """Return the least limit / part over the last axis, infinite where no part is taken."""
+    """Return the minimum of limit / part over the last axis, treating a zero part as infinity."""
     shape = np.broadcast_shapes(limit.shape, part.shape)
     return np.divide(limit, part, out=np.full(shape, np.inf), where=part > 0.0).min(axis=-1)
 
@@ -145,9 +144,9 @@ def _least_ratio(limit: np.ndarray, part: np.ndarray) -> np.ndarray:
 def independent_parts(
     config: EnvironmentConfig, constraints: Constraints, binds: np.ndarray, num_periods: int
 ) -> Iterator[tuple[np.ndarray, np.ndarray]]:
-    """Yield parts of the problem that can be planned apart, as agents (N,) and resources (R,).
+    """Yield independent subproblems as pairs of agent indices (N,) and resource indices (R,).
 
-    Agents are tied together by the groups that bind, ``binds`` (K, R) bool, and resources by bundles.
+    Agents are coupled by binding groups, marked in ``binds`` (K, R); resources are coupled by bundles.
     """
     everything = np.arange(config.num_resources)
     for resources in [everything] if config.coupling == "leontief" else everything[:, None]:
@@ -168,18 +167,19 @@ def best_plan(
     most_waiting: np.ndarray | None = None,
     leftover_price: np.ndarray | None = None,
 ) -> Plan:
-    """Return the optimum for agents of these ``weights`` (B, N) who know all ``draws`` in advance, where no
-    more than ``most_waiting`` (T, B, N, R) is young enough to wait on; None: all is. With a
-    ``leftover_price`` (B, R), work that still waits at the end counts as served at that price.
+    """Return the optimal plan for agents with ``weights`` (B, N), given all ``draws`` in advance.
 
-    It is a certified upper bound of what any policy can earn, and the optimum itself but for one freedom that
-    no policy has: the planner may turn demand away before a queue is full, and so saves the cost of holding
-    what is lost later. Where nothing is lost, nothing differs.
+    ``most_waiting`` (T, B, N, R) limits the backlog to work that has not reached its deadline; None means no
+    deadlines. With a ``leftover_price`` (B, R), the final backlog counts as served at that price.
+
+    The result is a certified upper bound on the reward of any policy. It has one relaxation: the planner may
+    drop demand before a queue is full, which saves the holding cost of work that would be lost later. If no
+    demand is lost, the bound is the exact optimum.
 
     Raises:
-        OutOfTimeError: it takes longer than the time limit in force.
-        OracleError: the optimum could not be certified, or bundles (coupling ``leontief``) of changing
-            proportions are demanded, whose optimum is no linear programme.
+        OutOfTimeError: the current time limit is exceeded.
+        OracleError: the optimum could not be certified, or demand proportions vary under ``leontief``
+            coupling, which makes the problem nonlinear.
     """
     copies = len(weights)
     steps = len(draws)
@@ -218,13 +218,14 @@ def best_plan(
 
 
 def _over_copies(steps: list[np.ndarray], copies: int) -> np.ndarray:
-    """Return arrays (B or 1, ...) of every step as one (T, B, ...)."""
+    """Broadcast per-step arrays (B or 1, ...) and stack them into one array (T, B, ...)."""
     return np.stack([np.broadcast_to(array, (copies, *array.shape[1:])) for array in steps])
 
 
 def _refuse_unequal_shares(config: EnvironmentConfig, arrivals: np.ndarray) -> None:
-    """Raise where what is pending does not stay in fixed proportions: the served share
-    then multiplies a variable.
+    """Raise `OracleError` if the resource proportions of pending demand can vary.
+
+    The served fraction would then multiply another variable, making the problem nonlinear.
     """
     if config.backlog_limit is not None:
         raise OracleError(

@@ -1,13 +1,12 @@
-"""Serving queues over several periods out of shared pools, as a sparse linear programme.
+"""A sparse linear programme for serving queues from shared pools over several periods.
 
-Variables are what waits at the end of each period, ``b``, and what is lost in it, ``l``. With ``p`` what
-waited before plus what arrived, what is served is ``s = p - b - l``; so there are neither balance equations
-nor variables for what is served, and HiGHS solves it four times as fast as with them.
+The variables are the end-of-period backlog ``b`` and the lost demand ``l``. With ``p`` the previous backlog
+plus the arrivals, the service is ``s = p - b - l``. This eliminates the balance equations and the service
+variables, which makes HiGHS four times as fast.
 
-The programme may lose demand before a queue is full, which the plant never does: its optimum is an upper
-bound that the plant's may miss by the cost of holding what is lost anyway. What can be said about that
-linearly is said: where the plant loses part of the ``a`` that arrive, the queue is at its limit, so that
-``l <= a * b / limit``.
+Unlike the plant, the programme may drop demand before a queue is full. Its optimum is therefore an upper
+bound, which can exceed the plant's by the holding cost of demand that is lost anyway. A linear cut tightens
+the bound: the plant loses part of the arrivals ``a`` only if the queue is full, so ``l <= a * b / limit``.
 
 Axes, always in this order: T periods, Q queues; P pairs of a pool and a queue that draws on it, M pools.
 """
@@ -23,33 +22,33 @@ from camac_dra.environment.linear_programme import solve_lp
 from camac_dra.utils.errors import OracleError
 from camac_dra.utils.time_limit import check_time_left
 
-SECONDS = 2e-5  # that solving takes per variable, on one core
-CERTIFICATE_TOLERANCE = 1e-6  # largest difference of the certified bound and the optimum found, relative
+SECONDS = 2e-5  # solve time per variable, on one core
+CERTIFICATE_TOLERANCE = 1e-6  # maximum relative gap between the certified bound and the solution
 _ROUNDING = 1e-9
 
 
 @dataclass(frozen=True, slots=True)
 class QueueData:
-    """What happens in T periods; amounts of a queue are in any unit of its own."""
+    """Inputs of the programme for T periods; each queue may use its own unit."""
 
-    arrivals: np.ndarray  # (T, Q) those of the first period include what waits already
+    arrivals: np.ndarray  # (T, Q) the first period includes the initial backlog
     worth: np.ndarray  # (T, Q) value of a served unit, less its price
-    holding: np.ndarray  # (T, Q) cost of a unit that waits at the end of the period
+    holding: np.ndarray  # (T, Q) cost per unit of end-of-period backlog
     losing: np.ndarray  # (T, Q) cost of a lost unit
-    # (T, Q) most that waits at the end of the period; 0 where everything left is lost
+    # (T, Q) maximum end-of-period backlog; 0 if all unserved demand is lost
     backlog_limit: np.ndarray
-    service_limit: np.ndarray  # (T, Q) most that is served; infinite: no limit
-    use: np.ndarray  # (T, P) what a served unit takes out of the pool
+    service_limit: np.ndarray  # (T, Q) maximum service; infinite: no limit
+    use: np.ndarray  # (T, P) pool capacity consumed per served unit
     capacity: np.ndarray  # (T, M) of each pool; infinite: no limit
 
 
 class QueueProgram:
-    """The programme for one set of queues and pools; solve it for as much `QueueData` as you like."""
+    """The linear programme for a fixed set of queues and pools, reusable with different `QueueData`."""
 
     def __init__(
         self, num_periods: int, num_queues: int, pair_pools: np.ndarray, pair_queues: np.ndarray
     ) -> None:
-        """Prepare what all solutions share; ``pair_pools`` and ``pair_queues`` (P,) say who draws on what."""
+        """Precompute the structure; ``pair_pools`` and ``pair_queues`` (P,) link pools to queues."""
         self._shape = (num_periods, num_queues)
         self._pair_pools = pair_pools
         self._pair_queues = pair_queues
@@ -60,7 +59,7 @@ class QueueProgram:
         self._served = sparse.hstack([before - one, -one], format="csr")
 
     def solve(self, data: QueueData) -> tuple[np.ndarray, float]:
-        """Return what is best served (T, Q), and a certified bound: nothing feasible has a greater value.
+        """Return the optimal service (T, Q) and a certified upper bound on the objective.
 
         Raises:
             OracleError: the solver found no solution, or one whose optimality is not certified.
@@ -75,7 +74,7 @@ class QueueProgram:
         return served, float(worth @ arrivals - bound)
 
     def _conditions(self, data: QueueData, upper: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return ``(A, r)`` of all conditions ``A x <= r`` on x = (b, l)."""
+        """Return ``(A, r)`` for all constraints ``A x <= r`` on x = (b, l)."""
         arrivals = data.arrivals.ravel()
         served = self._served
         load, capacity = self._load(data)
@@ -88,9 +87,7 @@ class QueueProgram:
         return sparse.vstack(matrices, format="csr"), np.concatenate(rights)
 
     def _load(self, data: QueueData) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return what a unit served takes out of each pool that binds (rows, cells),
-        and their capacities (rows,).
-        """
+        """Return the usage matrix (rows, cells) and the capacities (rows,) of the finite pools."""
         periods, queues = self._shape
         pools = data.capacity.shape[1]
         period = np.arange(periods)[:, None]
@@ -102,9 +99,9 @@ class QueueProgram:
         return load[binds], capacity[binds]
 
     def _losses(self, data: QueueData, most: np.ndarray) -> tuple[sparse.csr_array, np.ndarray]:
-        """Return the conditions ``l <= a * b / limit``, where losses are possible and the queue goes on.
+        """Return the constraints ``l <= a * b / limit`` for cells with possible losses and a limit > 0.
 
-        Where a limit falls, more than what arrives can be lost, and that takes the place of ``a``.
+        If a limit decreases, the loss can exceed the arrivals; the maximum loss then replaces ``a``.
         """
         arrivals = data.arrivals.ravel()
         limit = data.backlog_limit.ravel()
@@ -117,7 +114,7 @@ class QueueProgram:
         return matrix, np.zeros(len(cells))
 
     def _upper(self, data: QueueData) -> np.ndarray:
-        """Return the most that can wait and be lost (2 cells,), finite: what does when nothing is served."""
+        """Return finite upper bounds (2 cells,) on backlog and loss: their values without any service."""
         waits = np.zeros(self._shape)
         lost = np.zeros(self._shape)
         pending = np.zeros(self._shape[1])  # (Q,)
@@ -132,10 +129,10 @@ class QueueProgram:
 def _minimise(
     cost: np.ndarray, matrix: sparse.csr_array, right: np.ndarray, upper: np.ndarray
 ) -> tuple[np.ndarray, float]:
-    """Return ``argmin cost x`` over ``matrix x <= right, 0 <= x <= upper``, and a certified
-    lower bound of it.
+    """Minimise ``cost x`` subject to ``matrix x <= right, 0 <= x <= upper``.
 
-    By weak duality every vector of multipliers gives a bound; it holds to rounding whatever the solver did.
+    Returns the solution and a certified lower bound on its cost. By weak duality, any vector of multipliers
+    gives such a bound, so it holds up to rounding even if the solver is inaccurate.
     """
     free = np.flatnonzero(upper > 0.0)
     x = np.zeros(len(upper))

@@ -1,6 +1,6 @@
-"""Demand that arrives, waits up to a limit, and is served, leaves or is lost.
+"""Queueing dynamics: demand arrives, waits in a bounded backlog, and is served or lost.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups.
+Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups.
 """
 
 from __future__ import annotations
@@ -27,25 +27,25 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 class CostUnit:
     """The unit in which reports state the cost of granted work."""
 
-    name: str = ""  # such as "t CO2"; empty: that of the price table
+    name: str = ""  # such as "t CO2"; empty: the unit of the price table
     subject: str = "cost"  # the quantity that is saved, such as "CO2"
     factor: float = 1.0  # turns price times granted units, summed over steps, into this unit
     price_unit: str = ""  # such as "kg/kWh"; empty: unknown
 
 
 class Queues(Dynamics):
-    """Queues of divisible demand; kinds of it say what arrives, at which price, and who comes and goes.
+    """Queues of divisible demand. Subclasses define the arrivals, prices and agent presence.
 
-    With coupling ``leontief`` every resource of an agent is served by the same share, that of its scarcest.
-    With ``environment.patience`` queues are served oldest first, and what is too old is lost.
+    With ``leontief`` coupling, the same fraction of all of an agent's resources is served, set by the
+    scarcest one. With ``environment.patience``, queues are served oldest first and expired demand is lost.
 
     Attributes:
-        step_seconds: how long a step is; None: nobody knows.
-        steps_per_day: steps in the cycle that `clock` shows; None: there is no cycle.
-        timezone: the zone of that clock; None: the data do not say.
-        trace_length: steps of recorded time that episodes are cut from; None: nothing is recorded.
+        step_seconds: duration of a step; None if unknown.
+        steps_per_day: steps per cycle of `clock`; None if there is no cycle.
+        timezone: time zone of `clock`; None if the data do not specify one.
+        trace_length: length in steps of the trace that episodes are taken from; None without a trace.
         cost_unit: the unit in which costs are reported.
-        assumptions: sentences for reports that say which parts of the problem are real and which assumed.
+        assumptions: sentences for reports that state which parts of the problem are real or assumed.
     """
 
     has_patience = True
@@ -58,10 +58,10 @@ class Queues(Dynamics):
     assumptions: tuple[str, ...] = ()
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Prepare the limits."""
+        """Precompute the backlog and per-agent limits."""
         super().__init__(problem, constraints, num_envs)
         self._leontief = problem.coupling == "leontief"
-        # Arrays of as many axes as those of a step are multiplied faster.
+        # Operations are faster if these arrays have the same number of axes as the per-step arrays.
         limit = problem.backlog_limit
         share = constraints.fair_share[None]
         self._waiting_limit = None if limit is None else limit * share  # (1, N, R)
@@ -70,10 +70,10 @@ class Queues(Dynamics):
 
     @cached_property
     def patience(self) -> np.ndarray | None:
-        """Steps (N,) within which demand must be served, that in which it comes included; None: it can wait.
+        """Deadline (N,) of demand in steps, including the arrival step; None if there are no deadlines.
 
         Raises:
-            ConfigurationError: it is a time and nobody knows how long a step is, or less than a step.
+            ConfigurationError: it is a duration that is shorter than a step, or the step length is unknown.
         """
         given = self.problem.patience
         if given is None:
@@ -92,9 +92,7 @@ class Queues(Dynamics):
         return world
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents ask for what serves all that is pending, losses on the way included, up to their
-        limit.
-        """
+        """Let agents request enough to serve all pending demand after yield losses, up to their limit."""
         pending = world["waiting"] + draw.arrivals
         most = pending if draw.service_yield is None else pending / draw.service_yield
         if self._agent_limit is not None:
@@ -105,9 +103,7 @@ class Queues(Dynamics):
         return offer
 
     def settle(self, world: World, draw: Draw, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Serve what is pending; of the rest, what is too old or above the limit is lost, and all of who
-        leaves.
-        """
+        """Serve pending demand, then drop expired demand, overflow and the backlog of leaving agents."""
         pending = world["waiting"] + draw.arrivals
         served = self._served(pending, grants, draw.service_yield)
         rest = pending - served  # (B, N, R)
@@ -130,7 +126,7 @@ class Queues(Dynamics):
         return {"waiting": waiting, **after}, Outcome(draw.arrivals, served, waiting, lost, draw.leaving)
 
     def useful(self, draw: Draw, requests: np.ndarray) -> np.ndarray | None:
-        """Return the requests less what is lost on the way, unless resources are coupled."""
+        """Return the requests net of yield losses, or None if resources are coupled."""
         if self._leontief:
             return None
         return requests if draw.service_yield is None else requests * draw.service_yield
@@ -138,7 +134,7 @@ class Queues(Dynamics):
     def plan(
         self, weights: np.ndarray, draws: Sequence[Draw], leftover_price: np.ndarray | None = None
     ) -> Plan:
-        """Return the optimum, a sparse linear programme; on a price trace, that of pooled agents.
+        """Solve a sparse linear programme for the optimal plan, pooling agents if there is a price trace.
 
         With a ``leftover_price`` (B, R), work that still waits at the end counts as served at that price.
         """
@@ -158,13 +154,13 @@ class Queues(Dynamics):
     def _served(
         self, pending: np.ndarray, grants: np.ndarray, service_yield: np.ndarray | None
     ) -> np.ndarray:
-        """Return what the grants serve of what is pending, all (B, N, R); never more than is pending."""
+        """Return the demand served by the grants, at most ``pending``. All arrays are (B, N, R)."""
         if self._leontief:
             useful = grants if service_yield is None else grants * service_yield  # (B, N, R)
             share = np.divide(useful, pending, out=np.full_like(pending, np.inf), where=pending > 0.0)
             return np.minimum(share.min(axis=2, keepdims=True), 1.0) * pending
         if service_yield is None and not self.problem.whole_units:
-            return grants  # nobody may ask for more than serves all that is pending
+            return grants  # requests are already capped at the pending demand
         return np.minimum(grants if service_yield is None else grants * service_yield, pending)
 
 

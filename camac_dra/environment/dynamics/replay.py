@@ -1,6 +1,6 @@
-"""Replay of a trace: demand, and if given prices and capacities, as they were recorded.
+"""Replay of recorded demand, optionally with recorded prices and capacities.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups; S timestamps
+Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups; S timestamps
 in the trace.
 """
 
@@ -23,20 +23,19 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import ReplayConfig
 
 _RESOURCES = "environment.num_resources and resource_limits"
-_ROUNDING = 1e-6  # of a step
+_ROUNDING = 1e-6  # as a fraction of a step
 
 
 class ReplayDynamics(Queues):
-    """Plays stretches of a recorded trace; everybody is always present.
+    """Replays windows of a recorded trace. All agents are always present.
 
-    With ``order: random`` an episode starts at any step from which the trace lasts a whole episode; with
-    ``sequential`` the stretches follow each other without overlap, copy by copy: with B copies the
-    e-th episode of copy b is stretch ``e * B + b``, from the first stretch again after every seeding
-    or when they are through. Past the trace's last step, which is only observed, nothing arrives and
-    prices and capacities stay.
+    With ``order: random``, an episode starts at any step that leaves room for a full episode. With
+    ``sequential``, the windows are consecutive and do not overlap: episode e of environment b uses window
+    ``e * B + b``. The sequence restarts after seeding and when the windows run out. The step after the end of
+    the trace is only observed; it has no arrivals and keeps the last prices and capacities.
 
     Attributes:
-        starts: (B,) steps of the trace at which the running episodes began.
+        starts: (B,) trace steps at which the running episodes began.
     """
 
     settings: ReplayConfig
@@ -51,7 +50,7 @@ class ReplayDynamics(Queues):
                 resource.
         """
         super().__init__(problem, constraints, num_envs)
-        config, pool = self.settings, slice(problem.constraints.num_groups)  # the groups that share it
+        config, pool = self.settings, slice(problem.constraints.num_groups)  # the groups that share the pool
         demand = self._recorded_demand()  # (S, N * R)
         self._demand = demand.to_numpy().reshape(-1, *self.cells[1:])  # (S, N, R)
         price = np.full((1, self.num_resources), config.price_base)
@@ -78,7 +77,7 @@ class ReplayDynamics(Queues):
         self.starts = np.zeros(num_envs, np.int64)  # (B,)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Choose the stretches of new episodes."""
+        """Choose the trace windows for new episodes."""
         if self.settings.order == "random":
             self.starts = rng.integers(self._last_start + 1, size=self.num_envs)
         else:
@@ -99,7 +98,7 @@ class ReplayDynamics(Queues):
         )
 
     def clock(self, time: int) -> tuple[np.ndarray, np.ndarray]:
-        """Return sine and cosine (B, 1) of the time of day in each copy's stretch."""
+        """Return the sine and cosine (B, 1) of the time of day in each environment."""
         phase = self._phase[self.starts + time]  # (B, 2)
         return phase[:, :1], phase[:, 1:]
 
@@ -136,14 +135,14 @@ class ReplayDynamics(Queues):
         return self._stretch(trace, pd.DataFrame(table, times, copy=False))
 
     def _stretch(self, trace: Trace, demand: pd.DataFrame) -> pd.DataFrame:
-        """Return the rows from ``start`` to ``end``, which must last an episode and have no gaps."""
+        """Return the rows from ``start`` to ``end``, which must cover an episode without gaps."""
         config = self.settings
         dates = isinstance(demand.index, pd.DatetimeIndex)
         try:
             if any(
                 isinstance(bound, str) != dates for bound in (config.start, config.end) if bound is not None
             ):
-                raise TypeError("text and numbers")  # pandas would compare them somehow
+                raise TypeError("text and numbers")  # pandas would not reject the mismatch
             demand = demand.loc[config.start : config.end]
         except (TypeError, ValueError, KeyError) as error:
             raise TraceError(
@@ -166,12 +165,14 @@ class ReplayDynamics(Queues):
         return demand
 
     def _recorded(self, path: str | None, column: str, times: pd.Index, usual: np.ndarray) -> np.ndarray:
-        """Return a table (S + 1, R) from a file with timestamp, resource_type and ``column``, the last row
-        twice; ``usual`` (1, R) holds for resources that are not in it, or without a file.
+        """Load a table (S + 1, R) from a file with the columns timestamp, resource_type and ``column``.
+
+        The last row is repeated. ``usual`` (1, R) is the default for resources missing from the file, and for
+        all resources if there is no file.
 
         Raises:
-            TraceError: the file is malformed, names an unknown resource, has a cell twice, or lacks one for a
-                resource that it names.
+            TraceError: the file is malformed, names an unknown resource, has a duplicate entry, or lacks a
+                timestamp for one of its resources.
         """
         out = np.repeat(usual, len(times) + 1, axis=0)
         if path is not None:
@@ -196,11 +197,10 @@ class ReplayDynamics(Queues):
 def _table(
     trace: Trace, column: str, cell_of: Callable[[Trace], np.ndarray], width: int
 ) -> tuple[pd.Index, np.ndarray]:
-    """Return the S timestamps of a trace in order, and a column of it as a table (S, width), NaN where there
-    is nothing.
+    """Return the S sorted timestamps of a trace and one column pivoted to (S, width), with NaN for gaps.
 
-    ``cell_of`` returns the places (J,) in a row of the table of J rows of the trace. Memory grows with the
-    table alone.
+    ``cell_of`` maps J trace rows to their column indices (J,) in the table. Memory use depends only on the
+    size of the table.
     """
     times = _timestamps(trace)
     table = np.full((len(times), width), np.nan)
@@ -214,7 +214,7 @@ def _table(
 
 
 def _timestamps(trace: Trace) -> pd.Index:
-    """Return the different timestamps of a trace, in order."""
+    """Return the sorted unique timestamps of a trace."""
     found: list[pd.Series] = []
     for part in trace.parts():
         found.append(part.moments("timestamp").drop_duplicates())
@@ -224,10 +224,10 @@ def _timestamps(trace: Trace) -> pd.Index:
 
 
 def _phase(times: pd.Index, day_length: float | None) -> np.ndarray:
-    """Return sine and cosine of the time of day (S + 1, 2), the last one after the last step.
+    """Return the sine and cosine of the time of day (S + 1, 2), including one step past the end.
 
-    A day has ``day_length`` steps from the first timestamp on; None takes local days where timestamps are
-    dates, and gives zeros where they are not.
+    A day lasts ``day_length`` steps, counted from the first timestamp. If that is None, date timestamps use
+    the local day and numeric timestamps give zeros.
     """
     steps = np.arange(len(times) + 1.0)
     if day_length is not None:

@@ -12,18 +12,17 @@ from camac_dra.environment.dynamics.queues import Draw, Queues
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SyntheticConfig
 
-# Random numbers are drawn for many steps at once, up to this many per array: small problems then pay no call
-# overhead, and large ones no memory.
+# Random numbers are drawn for many steps at once, up to this many per array. This limits both the call
+# overhead of small problems and the memory use of large ones.
 _CHUNK_CELLS = 1 << 16
 
 
 class SyntheticDynamics(Queues):
-    """Arrivals ``load * fair_share * base * day * noise * burst / E[burst]``; see `SyntheticConfig` for the
-    terms.
+    """Generates demand as ``load * fair_share * base * day * noise * burst / E[burst]``.
 
-    ``base`` is Dirichlet over the agents (times N), drawn per episode and resource; ``day`` has one phase per
-    episode plus one per agent; ``noise`` and ``burst`` are drawn per agent and step and hit all its
-    resources.
+    See `SyntheticConfig` for the terms. ``base`` is Dirichlet over the agents (times N), drawn per episode
+    and resource. ``day`` has one phase per episode plus one per agent. ``noise`` and ``burst`` are drawn per
+    agent and step, and apply to all of the agent's resources.
     """
 
     settings: SyntheticConfig
@@ -52,8 +51,8 @@ class SyntheticDynamics(Queues):
         self._chunk_start = 0
 
     def tariff(self, time: np.ndarray) -> np.ndarray:
-        """Return the price (T,) of any resource in these steps, which is known in advance."""
-        swing = np.sin(self._omega * time + 1.0)  # radians; the demand's own phase is drawn
+        """Return the price (T,) at the given steps; it is known in advance and equal for all resources."""
+        swing = np.sin(self._omega * time + 1.0)  # radians; the demand's phase is random
         return np.maximum(self.settings.price_base + self.settings.price_amplitude * swing, 0.0)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
@@ -109,7 +108,7 @@ class SyntheticDynamics(Queues):
         self._chunk_start = start
 
     def _outage(self, rng: np.random.Generator, draw: Draw) -> None:
-        """Take a share of a group's capacity while an outage lasts."""
+        """Reduce a group's capacity for the duration of an outage."""
         left = self._arrays["outage"]
         starts = (rng.random(left.shape) < self.settings.outage_probability) & (left == 0)
         left[starts] = self.settings.outage_duration
@@ -117,7 +116,7 @@ class SyntheticDynamics(Queues):
         np.maximum(left - 1, 0, out=left)
 
     def _churn(self, rng: np.random.Generator, draw: Draw) -> None:
-        """Let agents leave at the end of this step, and come back at the next."""
+        """Sample the agents that leave at the end of this step and those that rejoin at the next."""
         present = self._arrays["present"]
         chance = rng.random(present.shape)  # (B, N)
         draw.present = present

@@ -1,4 +1,4 @@
-"""Environments that others wrote, behind the interface of a vector environment."""
+"""Third-party environments wrapped in the vector environment interface."""
 
 from camac_dra.environment.foreign.environment import (
     ForeignFactory,

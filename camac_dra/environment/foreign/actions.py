@@ -1,6 +1,6 @@
 """Conversion of actions into an agent's own space, in that space's type and within its bounds.
 
-Axes: B parallel copies, D components of the common action.
+Axes: B parallel environments, D components of the common action.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from gymnasium import spaces
 from camac_dra.environment.foreign.values import are_choices, numbers_of
 from camac_dra.utils.errors import ActionError
 
-_TOLERANCE = 1e-3  # share of its range by which an agent's bound may differ from the common one
+_TOLERANCE = 1e-3  # allowed difference between an agent's bound and the common one, relative to its range
 
 
 def common_box(own: Sequence[spaces.Box]) -> spaces.Box | None:
-    """Return the float32 Box of one axis that has the bounds of all these spaces.
+    """Return the one-dimensional float32 Box with the same bounds as all the given spaces.
 
-    None means that there is none: the spaces differ, or float32 cannot span or resolve their range.
+    Return None if the spaces differ, or if float32 cannot span or resolve their range.
     """
     with np.errstate(over="ignore", invalid="ignore"):
         if any(space != own[0] for space in own):
@@ -39,7 +39,7 @@ def common_box(own: Sequence[spaces.Box]) -> spaces.Box | None:
 
 
 def _float_bounds(space: spaces.Box) -> tuple[np.ndarray, np.ndarray]:
-    """Return the bounds (D,) float64; those that an integer space does not have are infinite."""
+    """Return the bounds (D,) as float64, using infinity for unbounded sides of an integer space."""
     low = np.where(space.bounded_below, space.low.astype(np.float64), -np.inf)
     high = np.where(space.bounded_above, space.high.astype(np.float64), np.inf)
     return low.ravel(), high.ravel()
@@ -66,11 +66,11 @@ def to_space(space: Any, common: Any, actions: np.ndarray, *, unit_scale: bool) 
         np.copyto(own, space.low.ravel(), where=given <= common.low[:size])
         np.copyto(own, space.high.ravel(), where=given >= common.high[:size])
     own = own.reshape(len(own), *space.shape)
-    return [own[copy, ...] for copy in range(len(own))]  # arrays, even where they have no axis
+    return [own[copy, ...] for copy in range(len(own))]  # keeps scalars as 0-d arrays
 
 
 def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
-    """Map numbers (B, D) from -1 to 1 to the bounds of a space; halves keep a huge range from overflowing."""
+    """Rescale (B, D) from [-1, 1] to the bounds of a space, halving them first to avoid overflow."""
     precision = np.result_type(space.dtype, np.float32)
     low = space.low.ravel().astype(precision) / 2.0
     high = space.high.ravel().astype(precision) / 2.0
@@ -79,7 +79,7 @@ def _from_unit_scale(space: spaces.Box, unit: np.ndarray) -> np.ndarray:
 
 
 def _clipped(space: spaces.Box, numbers: np.ndarray) -> np.ndarray:
-    """Return the values of a space's type and range that are nearest to ``numbers`` (..., D)."""
+    """Round and clip ``numbers`` (..., D) to the dtype and bounds of a space."""
     low = space.low.ravel()
     high = space.high.ravel()
     if space.dtype is not None and space.dtype.kind == "f":
@@ -95,12 +95,13 @@ def _clipped(space: spaces.Box, numbers: np.ndarray) -> np.ndarray:
 
 
 def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
-    """Return an action that is meant for an agent's own space in that space's type and shape.
+    """Convert an action to the dtype and shape of the agent's own space.
 
-    Continuous actions are clipped; the second value says whether that changed more than rounding does.
+    Continuous actions are clipped. The second return value is true if clipping changed the action by more
+    than a rounding error.
 
     Raises:
-        ActionError: it is not finite, has another size, or is a discrete action that does not exist.
+        ActionError: the action is not finite, has the wrong size, or is an invalid discrete action.
     """
     numbers = numbers_of(action)
     if numbers is None or not _is_action(space, numbers.ravel()):
@@ -117,7 +118,7 @@ def fit_action(agent: Hashable, space: Any, action: Any) -> tuple[Any, bool]:
 
 
 def _is_action(space: Any, numbers: np.ndarray) -> bool:
-    """Return whether numbers (D,) are an action of a space, or one that clipping makes of them."""
+    """Return whether ``numbers`` (D,) is a valid action of a space, possibly after clipping."""
     if numbers.size != math.prod(space.shape):
         return False
     return bool(np.isfinite(numbers).all()) if isinstance(space, spaces.Box) else are_choices(space, numbers)

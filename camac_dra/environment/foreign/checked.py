@@ -1,7 +1,7 @@
-"""One third-party environment, whose answers are checked here and nowhere else.
+"""Validation of all results that a third-party environment returns.
 
-An answer that would give a wrong result is refused. One that breaks PettingZoo's rules but has a clear
-meaning gets a warning. Both name the agent.
+Output that would corrupt the results raises an error. Output that violates the PettingZoo API but is
+unambiguous logs a warning. Both messages name the agent.
 
 Axes: N agents.
 """
@@ -40,7 +40,7 @@ def possible_agents(env: Any) -> list[Hashable]:
     """Return the names of all agents that may appear.
 
     Raises:
-        ConfigurationError: what somebody's factory made is no ParallelEnv, or names no agents or one twice.
+        ConfigurationError: ``env`` is not a ParallelEnv, or its agent list is empty or has duplicates.
     """
     kind = type(env).__name__
     if hasattr(env, "agent_iter") and hasattr(env, "last"):
@@ -65,10 +65,10 @@ def possible_agents(env: Any) -> list[Hashable]:
 
 
 def shorten(env: Any) -> None:
-    """Take the detours out of an environment that PettingZoo made parallel, as all of mpe2's are.
+    """Remove redundant work from an AEC environment converted to parallel, such as those of mpe2.
 
-    It is written for agents in turn, behind wrappers that check what is checked here already, and makes an
-    observation for every turn that nobody sees: without both a step takes 0.6 of the time.
+    Its wrappers repeat checks that are made here, and it computes an unused observation on every turn.
+    Removing both cuts the step time to 60 %.
     """
     if type(env).__name__ == "aec_to_parallel_wrapper":
         while type(env.aec_env).__name__ in _CHECKS:
@@ -86,22 +86,22 @@ class Transition:
 
 
 class CheckedEnvironment:
-    """Plays episodes of one ``ParallelEnv``, and keeps its observations and masks in the common spaces.
+    """Runs one ``ParallelEnv`` and stores its observations and masks in the common spaces.
 
-    An agent is present while it is in ``env.agents``, until a step terminates or truncates it. One that stays
-    in ``env.agents`` even so returns only when a later step says that it is neither. The episode is over when
-    no agent is present, or after ``max_steps``.
+    An agent is present while it is in ``env.agents``, until a step terminates or truncates it. If it remains
+    in ``env.agents`` after that, it returns only when a later step reports it as neither terminated nor
+    truncated. The episode is over when no agent is present, or after ``max_steps``.
 
     Attributes:
-        env: the environment as its author made it.
+        env: the wrapped environment.
         present: names of the agents that act next, in the order of ``possible_agents``.
-        seed: of the running episode; None before the first.
-        steps: played in the running episode.
-        reward: of all agents in the running episode.
-        observations: as the environment last returned them.
-        infos: as the environment last returned them.
+        seed: seed of the running episode; None before the first reset.
+        steps: number of steps in the running episode.
+        reward: total reward of all agents in the running episode.
+        observations: the latest raw observations.
+        infos: the latest raw infos.
         rows: (N, *observation_shape) float32, each agent's latest observation in the common space.
-        masks: (N, A) bool, each agent's possible actions; None: actions are continuous.
+        masks: (N, A) bool, each agent's action mask; None for continuous actions.
     """
 
     def __init__(self, env: Any, spaces: CommonSpaces, max_steps: int | None) -> None:
@@ -118,7 +118,7 @@ class CheckedEnvironment:
         self._spaces = spaces
         self._max_steps = max_steps
         self._index = {name: number for number, name in enumerate(spaces.names)}
-        self._has_masks = False  # until the first one, `masks` need no update
+        self._has_masks = False  # `masks` needs no update until the first mask appears
         self._warned: set[str] = set()
         self._ended: set[Hashable] = set()  # agents that are done, but still in ``env.agents``
 
@@ -126,7 +126,7 @@ class CheckedEnvironment:
         """Start an episode.
 
         Raises:
-            ConfigurationError: the environment raised, or its answer is wrong.
+            ConfigurationError: the environment raised an exception or returned an invalid result.
         """
         self.seed = seed
         self.steps = 0
@@ -147,10 +147,10 @@ class CheckedEnvironment:
         self.present = present
 
     def step(self, actions: dict[Hashable, Any]) -> Transition:
-        """Play one step with actions of the agents' own spaces.
+        """Advance by one step with actions in the agents' own spaces.
 
         Raises:
-            ConfigurationError: the environment raised, or its answer is wrong.
+            ConfigurationError: the environment raised an exception or returned an invalid result.
         """
         self.steps += 1
         try:
@@ -175,11 +175,11 @@ class CheckedEnvironment:
         return Transition(earned, ended, bool(cut))
 
     def _call(self, method: str, *args: Any, **kwargs: Any) -> Any:
-        """Return the dicts that a method of the environment returns."""
+        """Call ``reset`` or ``step`` on the environment and check that it returns the expected dicts."""
         expected = _RETURNED[method]
         try:
             answer = getattr(self.env, method)(*args, **kwargs)
-        except Exception as error:  # whatever somebody else's code raises
+        except Exception as error:  # third-party code may raise anything
             last = traceback.extract_tb(error.__traceback__)[-1]
             raise ConfigurationError(
                 f"{self._rule_of(method)}, but raised {type(error).__name__}: {error} "
@@ -249,7 +249,7 @@ class CheckedEnvironment:
         return number
 
     def _check_other_rewards(self, rewards: ByAgent) -> None:
-        """Report rewards that are not counted, since they go to no agent that acted; zeros are harmless."""
+        """Report nonzero rewards that are dropped because their key is not an agent that acted."""
         acted = set(self.present)
         for name, reward in rewards.items():
             if name in acted or _is_zero(reward):
@@ -264,14 +264,14 @@ class CheckedEnvironment:
                 "agents until it is paid",
             )
 
-    # Ends
+    # Terminations and truncations
 
     def _read_ends(self, terminations: ByAgent, truncations: ByAgent) -> tuple[Set[Hashable], Set[Hashable]]:
         """Return the agents that are terminated, and those that are only truncated."""
         try:
             if not any(terminations.values()) and not any(truncations.values()):
                 return _NOBODY, _NOBODY
-        except (TypeError, ValueError, RuntimeError):  # an array or a tensor, which is refused below
+        except (TypeError, ValueError, RuntimeError):  # an array or a tensor, which is rejected below
             pass
         terminated = self._flagged("terminations", terminations)
         truncated = self._flagged("truncations", truncations)
@@ -300,12 +300,12 @@ class CheckedEnvironment:
 
     # Observations
 
-    @np.errstate(over="ignore")  # a number beyond float32 is refused below
+    @np.errstate(over="ignore")  # a number beyond float32 is rejected below
     def _read_observations(self, acting: list[Hashable], cut: list[Hashable]) -> None:
-        """Write the observations and masks; rows of agents without an observation stay.
+        """Update the observations and masks; agents without an observation keep their rows.
 
-        Learning needs those of the agents that are ``acting`` next, and of those that were ``cut`` off, whose
-        value is bootstrapped. PettingZoo allows keys that are no agents.
+        Training needs the observations of the agents ``acting`` next and of the truncated (``cut``) agents,
+        whose value is bootstrapped. Keys that are not agents are skipped, since PettingZoo allows them.
         """
         self._check_complete(acting, cut)
         for name, seen in self.observations.items():
@@ -343,7 +343,7 @@ class CheckedEnvironment:
             self._warn("mask", f"{MASK!r} in infos has no effect with continuous actions")
 
     def _check_finite(self, taking_part: list[Hashable]) -> None:
-        """Refuse rows that are not finite, except those of absent agents, which are cleared."""
+        """Raise on non-finite observations of participating agents, and zero those of absent agents."""
         for name, row in zip(self._index, self.rows, strict=True):
             if all_finite(row):
                 continue
@@ -355,7 +355,7 @@ class CheckedEnvironment:
     # Messages
 
     def _report_unknown(self, what: str, key: Hashable, entries: ByAgent) -> None:
-        """Refuse an entry that may be meant for an agent that has none, and warn of any other."""
+        """Report an unknown key: raise if a present agent lacks an entry, otherwise warn."""
         if any(name not in entries for name in self.present):
             raise ConfigurationError(
                 f"the keys of {what} must be among {self._possible()}, got {key!r}, and no entry for "
@@ -370,7 +370,7 @@ class CheckedEnvironment:
         return f"possible_agents {described(list(self._index))}"
 
     def _warn(self, kind: str, message: str) -> None:
-        """Warn of the first case of a kind, and not of every agent."""
+        """Warn once per kind of problem, not once per agent."""
         if kind not in self._warned:
             self._warned.add(kind)
             warn_once(f"{SETTING}: {message}")
@@ -382,7 +382,7 @@ class CheckedEnvironment:
 
 
 def _by_agent(what: str, part: Any) -> ByAgent:
-    """Return a part of an answer, which must be a mapping; infos may also be empty in any other way."""
+    """Check that part of a result is a mapping; for infos, any empty value is accepted too."""
     if isinstance(part, Mapping):
         return part
     if what == "infos" and not isinstance(part, np.ndarray) and not part:

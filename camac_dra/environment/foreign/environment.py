@@ -1,6 +1,6 @@
-"""Any PettingZoo ``ParallelEnv`` as a vectorised environment, so that everything here can train on it.
+"""Wraps any PettingZoo ``ParallelEnv`` as a vector environment for training.
 
-Axes: B parallel copies, N agents.
+Axes: B parallel environments, N agents.
 """
 
 from __future__ import annotations
@@ -33,25 +33,24 @@ _NEVER = -1  # in place of an episode's seed before the first reset
 
 
 class ForeignVectorEnvironment:
-    """B copies of somebody else's environment, stepped one after the other in this process.
+    """B instances of a third-party environment, stepped sequentially in this process.
 
-    Implements `VectorMultiAgentEnvironment`. Agents whose spaces differ are given common ones, see
-    `CommonSpaces`. Agents that died, left or have not come yet are absent: their actions are ignored, and
-    the episode of a copy ends when nobody is left, or is cut off after ``max_steps``. The row of an absent
-    agent stays its last observation (zeros where it had none), so that an agent which the environment
-    truncates alone is bootstrapped from there. What an agent earns while it is absent is not counted, with a
-    warning. `CheckedEnvironment` checks every answer.
+    Implements `VectorMultiAgentEnvironment`. Differing agent spaces are mapped to common ones; see
+    `CommonSpaces`. Agents that have terminated, left or not yet joined are absent, and their actions are
+    ignored. An episode ends when no agent is left, or is truncated after ``max_steps``. An absent agent's row
+    keeps its last observation (zeros if it had none), so an individually truncated agent can be bootstrapped
+    from it. Rewards for absent agents are dropped with a warning. `CheckedEnvironment` validates all results.
 
-    Every episode is started with a seed of its own, drawn from this environment's generator. `get_state`
-    keeps the seeds and actions of the running episodes, and `set_state` plays them again: exact for
-    environments that do the same under the same seed, and refused for others.
+    Each episode gets its own seed, drawn from this environment's generator. `get_state` saves the seeds and
+    actions of the running episodes, and `set_state` replays them. This is exact for environments that are
+    deterministic given the seed, and raises an error for others.
 
     Attributes:
-        copies: the B environments, with their latest observations and infos as they returned them.
+        copies: the B environments, with their latest raw observations and infos.
         spaces: the agents' own spaces, and their conversion to and from the common ones.
-        shows_rows: whether observations of two axes are rows with a mask in the last column, as our own
-            `graph` and `field` observations are, and not grids; what the factory makes says so by the same
-            attribute.
+        shows_rows: whether two-dimensional observations are rows with a mask in the last column, like the
+            built-in `graph` and `field` observations, instead of grids. Read from the wrapped environment's
+            attribute of the same name.
     """
 
     def __init__(
@@ -63,18 +62,18 @@ class ForeignVectorEnvironment:
         max_steps: int | None = None,
         autoreset: bool = True,
     ) -> None:
-        """Make `num_envs` copies with `factory`, a callable without arguments that returns a `ParallelEnv`.
+        """Create `num_envs` environments.
 
         Args:
-            factory: called once per copy.
-            num_envs: B.
-            seed: of the generator that episodes' seeds are drawn from.
-            max_steps: episodes that would go on are cut off (truncated) after so many steps; None: never.
-            autoreset: begin a new episode where one ended; without it, that copy is empty until `reset`.
+            factory: a callable without arguments that returns a `ParallelEnv`; called once per environment.
+            num_envs: the number of environments, B.
+            seed: seeds the generator from which episode seeds are drawn.
+            max_steps: episodes are truncated after this many steps; None for no limit.
+            autoreset: start a new episode when one ends; otherwise that environment is idle until `reset`.
 
         Raises:
-            ConfigurationError: what was made is no ParallelEnv, a space is of a kind that is not supported,
-                or the seed is negative or no whole number.
+            ConfigurationError: the factory does not return a ParallelEnv, a space is unsupported, or the
+                seed is not a non-negative integer.
         """
         seed = check_integer("seed", seed, 0, ConfigurationError)
         self.num_envs = num_envs
@@ -103,27 +102,28 @@ class ForeignVectorEnvironment:
 
     @property
     def observations(self) -> np.ndarray:
-        """(B, N, *observation_shape) float32, upon which is decided next."""
+        """The current observations, (B, N, *observation_shape) float32."""
         return np.array([each.rows for each in self.copies])
 
     @property
     def action_masks(self) -> np.ndarray | None:
-        """(B, N, A) bool, or (B, N, D * W) for D components padded to W choices: false where an action is
-        impossible in the next decision; None: actions are continuous.
+        """Masks of the valid actions in the next step; None for continuous actions.
+
+        The shape is (B, N, A), or (B, N, D * W) for D components padded to W choices.
         """
         return None if self.spaces.masks is None else np.array([each.masks for each in self.copies])
 
     @property
     def agent_groups(self) -> list[str]:
-        """Name of each agent's group: its own without the number (``agent_0`` and ``agent_1`` are alike)."""
+        """Each agent's group name: its id without the numeric suffix (``agent`` for ``agent_0``)."""
         return [group_of(agent_id) for agent_id in self.agent_ids]
 
     def reset(self, seed: int | None = None) -> np.ndarray:
-        """Start new episodes in all copies and return observations (B, N, *observation_shape) float32.
+        """Reset all environments and return observations (B, N, *observation_shape) float32.
 
         Raises:
-            ConfigurationError: the seed is negative or no whole number; then nothing has changed. Or an
-                environment raised, or its answer is wrong.
+            ConfigurationError: the seed is not a non-negative integer (the state is left unchanged), or an
+                environment raised an exception or returned an invalid result.
         """
         if seed is not None:
             self._rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
@@ -132,12 +132,12 @@ class ForeignVectorEnvironment:
         return self.observations
 
     def step(self, actions: np.ndarray) -> StepResult:
-        """Advance all copies by one step; actions (B, N) or (B, N, D) of absent agents are ignored.
+        """Step all environments with actions (B, N) or (B, N, D), ignoring those of absent agents.
 
         Raises:
             ActionError: the shape does not fit, an action of a present agent is out of range or not finite,
                 or there was no reset yet.
-            ConfigurationError: an environment raised, or its answer is wrong.
+            ConfigurationError: an environment raised an exception or returned an invalid result.
         """
         self._check_running()
         actions = self._checked(actions)
@@ -152,20 +152,20 @@ class ForeignVectorEnvironment:
         )
 
     def step_own(self, actions: Sequence[Mapping[Hashable, Any]]) -> StepResult:
-        """Advance all copies by one step with a dict of actions each, in the agents' own spaces.
+        """Step each environment with a dict of actions in the agents' own spaces.
 
-        Actions of absent agents are ignored. `get_state` cannot restore episodes that are played this way.
+        Actions of absent agents are ignored. `get_state` cannot restore episodes that are stepped this way.
 
         Raises:
             ActionError: an agent is unknown, an action does not fit its space, or there was no reset yet.
-            ConfigurationError: an environment raised, or its answer is wrong.
+            ConfigurationError: an environment raised an exception or returned an invalid result.
         """
         self._check_running()
         pairs = zip(self.copies, actions, strict=True)
         return self._advance([self._fitted(given, each.present) for each, given in pairs])
 
     def _advance(self, actions: Sequence[dict[Hashable, Any]]) -> StepResult:
-        """Play one step in each copy whose episode runs, with actions that fit the agents' own spaces."""
+        """Step each running environment with valid actions in the agents' own spaces."""
         active = self._present.copy()
         rewards = np.zeros(active.shape)  # (B, N)
         terminated = np.zeros(active.shape, bool)  # (B, N)
@@ -217,12 +217,12 @@ class ForeignVectorEnvironment:
         }
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Continue from what `get_state` returned by playing the running episodes again.
+        """Restore a state from `get_state` by replaying the running episodes.
 
         Raises:
-            CheckpointError: the state is of another number of copies; nothing has changed then.
-            EpisodesLostError: the environment did otherwise now. The generator is the state's, so that
-                `reset` goes on with the episodes that would have come.
+            CheckpointError: the state has a different number of environments. Nothing is changed.
+            EpisodesLostError: the replay diverged. The generator is still restored, so `reset` continues
+                with the episodes that would have followed.
         """
         if len(state["seeds"]) != self.num_envs:
             raise CheckpointError(
@@ -245,7 +245,7 @@ class ForeignVectorEnvironment:
             )
 
     def close(self) -> None:
-        """Close all copies."""
+        """Close all environments."""
         for env in self.envs:
             env.close()
 
@@ -254,24 +254,24 @@ class ForeignVectorEnvironment:
             raise ActionError("step needs running episodes, got none: call reset() first")
 
     def _begin(self, copy: int, seed: int | None = None) -> None:
-        """Start an episode in one copy, with a new seed where none is given."""
+        """Start an episode in one environment, drawing a seed if none is given."""
         self.copies[copy].reset(draw_seed(self._rng) if seed is None else seed)
         self._played[copy] = []
         self._took_part[copy] = False
         self._note_present(copy)
 
     def _replay(self, copy: int, played: np.ndarray) -> None:
-        """Play the actions (T, N, ...) of an episode again in one copy."""
+        """Replay an episode's actions (T, N, ...) in one environment."""
         for actions in played:
             present = self.copies[copy].present
-            if not present:  # an episode that does otherwise may be over before
+            if not present:  # a diverging replay may end early
                 return
             self._played[copy].append(actions.copy())
             own = self.spaces.to_own(actions)
             self._step_one(copy, {name: own[self._index[name]] for name in present})
 
     def _step_one(self, copy: int, actions: dict[Hashable, Any]) -> Transition:
-        """Step one copy with actions of the agents' own spaces."""
+        """Step one environment with actions in the agents' own spaces."""
         env = self.copies[copy]
         before = env.present
         transition = env.step(actions)
@@ -280,13 +280,13 @@ class ForeignVectorEnvironment:
         return transition
 
     def _note_present(self, copy: int) -> None:
-        """Note who takes part in the next decision of a copy."""
+        """Record which agents take part in the next step of an environment."""
         present = set(self.copies[copy].present)
         self._present[copy] = [name in present for name in self._names]
         self._took_part[copy] |= self._present[copy]
 
     def _measures(self, copy: int) -> dict[str, float]:
-        """Return the measures of the episode that ended in a copy."""
+        """Return the metrics of the episode that has just ended in an environment."""
         reward = self.copies[copy].reward
         return {
             "reward": reward,
@@ -295,7 +295,7 @@ class ForeignVectorEnvironment:
         }
 
     def _checked(self, actions: np.ndarray) -> np.ndarray:
-        """Return the actions, and a valid one for absent agents; continuous ones keep their precision."""
+        """Validate the actions and substitute valid ones for absent agents, preserving float precision."""
         space = self.single_action_space
         expected = (*self._present.shape, *(space.shape or ()))
         given = np.asarray(actions)
@@ -306,7 +306,7 @@ class ForeignVectorEnvironment:
         numbers = np.where(here, given, np.minimum(np.maximum(0, low), high))
         if isinstance(space, spaces.Box):
             with np.errstate(over="ignore"):
-                rounded = numbers.astype(np.float32)  # as the bounds are
+                rounded = numbers.astype(np.float32)  # the bounds are float32 too
             fits = np.isfinite(rounded) & (rounded >= low) & (rounded <= high)
         else:
             fits = (numbers >= low) & (numbers <= high) & (numbers == np.rint(numbers))  # NaN fails all
@@ -339,21 +339,21 @@ class ForeignVectorEnvironment:
 
 
 def group_of(agent_id: str) -> str:
-    """Return the name of an agent without its number."""
+    """Return an agent's name without its numeric suffix."""
     return re.sub(r"_?\d+$", "", agent_id)
 
 
 def draw_seed(rng: np.random.Generator) -> int:
-    """Return the seed of the next episode that a generator has."""
+    """Draw the seed of the next episode from a generator."""
     return int(rng.integers(2**31))
 
 
 @dataclass(frozen=True)
 class ForeignFactory:
-    """Makes vector environments out of somebody else's environments; travels to remote env runners.
+    """A picklable factory that builds vector environments from a third-party environment.
 
-    The path is imported where environments are made: it must come from the user's own configuration, and be
-    importable in every sampling process.
+    The path is imported in the process that creates the environments. It must come from the user's own
+    configuration and be importable in every sampling process, including remote env runners.
     """
 
     path: str
@@ -365,18 +365,18 @@ class ForeignFactory:
         """Return the factory that an ``environment`` section names.
 
         Raises:
-            ConfigurationError: it names none.
+            ConfigurationError: the section has no factory.
         """
         if config.factory is None:
             raise ConfigurationError(f"{SETTING}: must be a dotted path, got null")
         return cls(config.factory, dict(config.factory_options), config.max_episode_length)
 
     def __call__(self, num_envs: int, seed: int, *, autoreset: bool = True) -> ForeignVectorEnvironment:
-        """Return ``num_envs`` copies whose episodes' seeds come from ``seed``.
+        """Create ``num_envs`` environments whose episode seeds derive from ``seed``.
 
         Raises:
-            ConfigurationError: the path leads nowhere, what is there makes no ParallelEnv, or one whose
-                spaces are not supported.
+            ConfigurationError: the path cannot be imported, the factory does not return a ParallelEnv, or
+                its spaces are unsupported.
         """
         try:
             return ForeignVectorEnvironment(
@@ -389,15 +389,15 @@ class ForeignFactory:
             ) from error
 
     def make(self) -> Any:
-        """Return one environment as its author made it.
+        """Create one unwrapped third-party environment.
 
         Raises:
-            ConfigurationError: the path leads nowhere, or what is there refuses the options.
+            ConfigurationError: the path cannot be imported, or the factory rejects the options.
         """
         factory = import_callable(self.path, SETTING)
         try:
             return factory(**self.options)
-        except Exception as error:  # whatever somebody else's code raises
+        except Exception as error:  # third-party code may raise anything
             given = ", ".join(f"{name}={value!r}" for name, value in self.options.items())
             raise ConfigurationError(
                 f"{SETTING}: {self.path}({given}) must return an environment, but raised "

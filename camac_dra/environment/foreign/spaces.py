@@ -1,7 +1,7 @@
-"""One pair of spaces for agents whose own spaces differ, so that their rows fit into one array.
+"""Common observation and action spaces for heterogeneous agents, so that their data fit into one array.
 
-Source: Terry et al., "Revisiting Parameter Sharing in Multi-Agent Deep Reinforcement Learning", 2020, of
-which these are the padding of observations and of actions.
+The padding of observations and actions follows Terry et al., "Revisiting Parameter Sharing in Multi-Agent
+Deep Reinforcement Learning", 2020.
 """
 
 from __future__ import annotations
@@ -23,29 +23,28 @@ OBSERVATION, MASK = "observation", "action_mask"  # keys of PettingZoo's observa
 
 
 class CommonSpaces:
-    """What N agents with spaces of their own observe and do, in rows of one shape.
+    """Maps the observation and action spaces of N agents to one common pair of spaces.
 
-    Observations: where all agents have the same Box with axes, rows are as they are. Else they are flattened
-    (discrete parts one-hot, parts of a Dict or Tuple one after the other) and padded with zeros to the
-    longest.
+    Observations: if all agents have the same non-scalar Box, observations are unchanged. Otherwise they are
+    flattened (discrete parts one-hot, Dict and Tuple parts concatenated) and zero-padded to the longest.
 
-    Actions: where all agents have the same space, actions are as they are, but for one axis in place of
-    several, and discrete ones counted from 0. Otherwise they are padded to the largest: a number past an
-    agent's own last one means its first action, and components that it does not have are ignored; continuous
-    ones are then from -1 to 1, which spans each agent's own bounds. To a learner these are actions like
-    others that happen to do the same. Bounds that float32 cannot span or resolve are scaled in the same way.
-    Agents get their actions in the type of their own space, rounded and clipped.
+    Actions: if all agents have the same space, actions are only flattened, and discrete ones are numbered
+    from 0. Otherwise they are padded to the largest space. An index beyond an agent's range maps to its first
+    action, extra components are ignored, and continuous actions are rescaled from [-1, 1] to each agent's
+    bounds. To a learner, padded actions are ordinary actions that happen to have the same effect. Bounds that
+    float32 cannot span or resolve are rescaled in the same way. Agents receive their actions rounded and
+    clipped to the dtype of their own space.
 
-    Masks: discrete actions can be impossible for a time. Environments say so by an ``action_mask`` in an
-    agent's infos, or in observations that are a Dict of ``observation`` and ``action_mask``, where it is no
-    part of the row; see `possible_actions`. An agent without one can do all that its own space has.
+    Masks: discrete actions can be temporarily invalid. Environments report this with an ``action_mask`` in an
+    agent's infos, or in a Dict observation of ``observation`` and ``action_mask``, in which case the mask is
+    not part of the row; see `possible_actions`. An agent without a mask can take any action of its own space.
 
     Attributes:
-        names: of the agents.
-        observation: the Box of all rows, float32.
-        action: the space of all actions: Discrete or MultiDiscrete, both from 0, or float32 Box of one axis.
-        masks: (N, A) bool, or (N, D * W) for D components padded to W choices: the actions of each agent that
-            has no mask; None: actions are continuous.
+        names: the agents' names.
+        observation: the common observation space, a float32 Box.
+        action: the common action space: zero-based Discrete or MultiDiscrete, or a flat float32 Box.
+        masks: the default action masks, (N, A) bool, or (N, D * W) for D components padded to W choices;
+            None for continuous actions.
         own_observations: each agent's own observation space, with its mask if it has one.
         own_actions: each agent's own action space.
     """
@@ -57,11 +56,11 @@ class CommonSpaces:
     def __init__(
         self, names: Sequence[Hashable], observations: Sequence[Space], actions: Sequence[Space]
     ) -> None:
-        """Find what fits all agents of these names, whose own spaces are given in the same order.
+        """Derive the common spaces from the agents' own spaces, given in the order of ``names``.
 
         Raises:
-            ConfigurationError: a space is of a kind that is not supported, kinds of actions are mixed, or
-                observations come with action masks that do not fit.
+            ConfigurationError: a space is unsupported, action space types are mixed, or the action masks in
+                the observations do not match the actions.
         """
         self.masks = None
         self._unit_scale = False
@@ -74,7 +73,7 @@ class CommonSpaces:
         self._set_actions(names, list(actions))
 
     def mask_of(self, number: int, seen: Any, info: Any) -> np.ndarray:
-        """Return what agent ``number`` can do after this observation and these infos, as a row of ``masks``.
+        """Return the action mask of agent ``number`` from its observation and info, as a row of ``masks``.
 
         Raises:
             ConfigurationError: a mask does not fit the agent's actions.
@@ -101,7 +100,7 @@ class CommonSpaces:
             raise not_finite(self.names[number], row)
 
     def fill(self, row: np.ndarray, number: int, seen: Any) -> None:
-        """Do as `write` does, for a caller that checks the rows of all agents for finite values at once."""
+        """Like `write`, but skip the finiteness check, so that the caller can check all rows at once."""
         name = self.names[number]
         if self.masked:
             seen = part_of(name, seen, OBSERVATION)
@@ -113,15 +112,15 @@ class CommonSpaces:
             row[...] = shaped(name, row.shape, seen)
 
     def own_action(self, number: int, action: np.ndarray) -> Any:
-        """Return an action of the common space as a value of the own space of agent ``number``."""
+        """Convert an action from the common space to the space of agent ``number``."""
         return self.own_batch(number, np.asarray(action)[None])[0]
 
     def own_batch(self, number: int, actions: np.ndarray) -> list[Any]:
-        """Return `own_action` of each of one agent's actions (B, ...)."""
+        """Apply `own_action` to a batch (B, ...) of one agent's actions."""
         return to_space(self.own_actions[number], self.action, actions, unit_scale=self._unit_scale)
 
     def to_own(self, actions: np.ndarray) -> list[Any]:
-        """Return `own_action` of every agent's action (N, ...)."""
+        """Apply `own_action` to every agent's action (N, ...)."""
         return [self.own_action(number, action) for number, action in enumerate(actions)]
 
     # Observations
@@ -201,7 +200,7 @@ class CommonSpaces:
 
 
 def bounds_of(space: spaces.Space[Any]) -> tuple[Any, Any]:
-    """Return the least and greatest action, inclusive."""
+    """Return the inclusive lower and upper bounds of an action space."""
     if isinstance(space, spaces.Discrete):
         return 0, int(space.n) - 1
     if isinstance(space, spaces.MultiDiscrete):
@@ -211,12 +210,12 @@ def bounds_of(space: spaces.Space[Any]) -> tuple[Any, Any]:
 
 
 def possible_actions(name: Hashable, space: Space, *told: Any) -> list[np.ndarray] | None:
-    """Return which choices (n,) bool each component of an agent's action has; None: all.
+    """Return a boolean mask (n,) for each component of an agent's action, or None if there is no mask.
 
-    ``told`` are what it sees and its infos; each may be a mapping with an ``action_mask`` as
-    ``space.sample(mask)`` takes it: an entry for each action of a Discrete space, and a tuple of such masks
-    for a MultiDiscrete one. What one of them forbids is impossible. Where nothing is left, all is possible:
-    agents that wait for their turn have such masks.
+    ``told`` holds the agent's observation and info. Each may be a mapping with an ``action_mask`` in the
+    format of ``space.sample(mask)``: one entry per action for Discrete, a tuple of such masks for
+    MultiDiscrete. An action is valid only if every mask allows it. An all-false mask, which agents have while
+    waiting for their turn, allows all actions.
 
     Raises:
         ConfigurationError: a mask does not fit the space.
@@ -239,14 +238,14 @@ def possible_actions(name: Hashable, space: Space, *told: Any) -> list[np.ndarra
 
 
 def component_masks(mask: Any) -> list[np.ndarray]:
-    """Return the masks of an action's components, which may stand in a tuple for each of its axes."""
+    """Flatten a possibly nested tuple of masks into one mask per action component."""
     if np.iterable(mask) and isinstance(next(iter(mask), None), tuple | list | np.ndarray):
         return [own for part in mask for own in component_masks(part)]
     return [np.asarray(mask)]
 
 
 def _without_masks(names: Sequence[Hashable], own: Sequence[Space], actions: Sequence[Space]) -> list[Space]:
-    """Return the observation spaces less their masks, which all agents must have, one entry per action."""
+    """Strip the masks from the observation spaces, checking that every agent has one of the right size."""
     for name, space, action in zip(names, own, actions, strict=True):
         parts = dict(space.spaces) if isinstance(space, spaces.Dict) else {}
         if set(parts) != {OBSERVATION, MASK}:
@@ -254,5 +253,5 @@ def _without_masks(names: Sequence[Hashable], own: Sequence[Space], actions: Seq
                 f"where observations come with an {MASK!r}, those of all agents must be a Dict of "
                 f"{OBSERVATION!r} and {MASK!r}, got {space} for {name!r}"
             )
-        possible_actions(name, action, {MASK: parts[MASK].sample()})  # refuses what does not fit
+        possible_actions(name, action, {MASK: parts[MASK].sample()})  # raises on a mismatch
     return [space[OBSERVATION] for space in own]  # type: ignore[index]

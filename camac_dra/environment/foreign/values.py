@@ -1,4 +1,4 @@
-"""Reading values of Gymnasium's spaces, without the broadcasting and wrapping that would hide a wrong one."""
+"""Strict parsing of Gymnasium space values, without broadcasting or wraparound that could hide errors."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 _ARRAYS = (spaces.Box, spaces.MultiBinary)
 _CHOICES = (spaces.Discrete, spaces.MultiDiscrete)
-_MIN_SET = 10  # characters; a shorter string could have the order of its set by chance
+_MIN_SET = 10  # characters; a shorter charset could match its set order by chance
 
 
 def numbers_of(value: Any) -> np.ndarray | None:
@@ -28,7 +28,7 @@ def numbers_of(value: Any) -> np.ndarray | None:
 
 
 def are_choices(space: spaces.Discrete | spaces.MultiDiscrete, numbers: np.ndarray) -> bool:
-    """Return whether numbers (D,) are whole, and within the range of each component of a discrete space."""
+    """Return whether ``numbers`` (D,) are integers within the range of each component of a discrete space."""
     if isinstance(space, spaces.Discrete):
         choice = float(numbers[0]) - int(space.start)
         return choice.is_integer() and 0 <= choice < int(space.n)
@@ -47,7 +47,7 @@ def shaped(agent: Hashable, shape: tuple[int, ...], seen: Any) -> np.ndarray:
     """Return an observation as an array of this shape; only axes of length 1 may differ.
 
     Raises:
-        ConfigurationError: it has another shape, or does not consist of numbers.
+        ConfigurationError: the observation has a different shape or is not numeric.
     """
     numbers = numbers_of(seen)
     if numbers is not None and numbers.shape == shape:
@@ -58,10 +58,10 @@ def shaped(agent: Hashable, shape: tuple[int, ...], seen: Any) -> np.ndarray:
 
 
 def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndarray:
-    """Return an observation (F,) in the layout of Gymnasium's ``flatten``; ``path`` leads to a part of one.
+    """Flatten an observation to (F,) like Gymnasium's ``flatten``; ``path`` names a nested part in errors.
 
     Raises:
-        ConfigurationError: a part is missing, has another size, or is a choice that does not exist.
+        ConfigurationError: a part is missing, has the wrong size, or is a discrete value out of range.
     """
     if isinstance(space, _ARRAYS):
         numbers = numbers_of(seen)
@@ -88,7 +88,7 @@ def flattened(agent: Hashable, space: Any, seen: Any, path: str = "") -> np.ndar
 def characters_of(space: spaces.Text) -> str:
     """Return the characters of a Text space in an order that is the same in every process.
 
-    Gymnasium numbers a set, such as its default, in the order of its hashes, which differ between processes.
+    Gymnasium indexes a set of characters, including its default, in hash order, which varies by process.
     """
     characters = space.character_list
     from_set = len(characters) >= _MIN_SET and characters == tuple(space.character_set)
