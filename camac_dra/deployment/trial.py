@@ -1,4 +1,4 @@
-"""A trial: learning agents play the held-out time as Ray actors, and are compared with all rivals on it."""
+"""Trials: learning agents run a held-out episode as Ray actors and are compared with the baselines."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _GRACE_SECONDS = 60.0  # beyond the evaluation's time limit, for the process to 
 
 
 class RecordedGrants:
-    """Repeats the grants of a deployment, so that evaluation measures it like any other policy."""
+    """Replays a deployment's grants, so that they can be evaluated like any other policy."""
 
     name = LearningPolicy.name
     description = LearningPolicy.description
@@ -45,12 +45,12 @@ class RecordedGrants:
 
 
 def assumptions(config: Config) -> tuple[str, ...]:
-    """Return the sentences that say which parts of the held-out problem are real, and which assumed."""
+    """Return notes on which parts of the held-out problem are real data and which are assumed."""
     return getattr(VectorEnvironment(config.environment.held_out()).dynamics, "assumptions", ())
 
 
 def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray], command: str) -> Comparison:
-    """Compare a trial's grants with the frozen agents and the rivals, and write the report into its log."""
+    """Compare a trial with the frozen agents and the baselines; write the report to the log folder."""
     assert request.checkpoint is not None
     config = config.with_value("training.evaluation_episodes", 1)
     if request.seed is not None:
@@ -70,9 +70,10 @@ def compare_trial(config: Config, request: Request, grants: Sequence[np.ndarray]
 def rivals_in_background(
     config: Config, names: Sequence[str]
 ) -> Iterator[Callable[[], BaselineResults | None]]:
-    """Play the rivals in another process during the block, and yield a function that waits for them.
+    """Run the baselines in a subprocess, and yield a function that waits for their results.
 
-    It returns None if that process failed; the comparison then plays them itself, and reports any error.
+    That function returns None if the subprocess failed; the comparison then reruns the baselines itself and
+    reports any error.
     """
     context = multiprocessing.get_context("spawn")  # a fork would copy torch's and Ray's threads
     receiver, sender = context.Pipe(duplex=False)

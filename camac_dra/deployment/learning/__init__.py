@@ -1,1 +1,1 @@
-"""Learning in place: updates inside the agents' actors, and the checkpoints that keep their results."""
+"""Online learning: updates inside the agent actors, and checkpoints of the results."""

@@ -1,4 +1,4 @@
-"""Online learning inside an actor: updates run in a thread of their own, and give way to decisions."""
+"""Online learning inside an actor: updates run in a background thread and yield to decisions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from camac_dra.training.online_learning import LearnerState, OnlineLearner, Upda
 
 @dataclass(frozen=True)
 class Progress:
-    """An actor's news about its learning; the driver keeps the state, since the actor may die."""
+    """An actor's learning progress. The driver keeps the state, since the actor may die."""
 
     state: LearnerState | None = None  # None if the update failed
     update: Update | None = None
@@ -54,7 +54,7 @@ class BackgroundLearner:
             self._idle.set()
 
     def act(self, step: int, observations: np.ndarray) -> np.ndarray:
-        """Return bids (n, P, R) for the observations (n, F) of a decision, and remember these."""
+        """Return bids (n, P, R) for the observations (n, F) of a decision, and store the observations."""
         if step != self._next_step:
             self._learner.mark_gap()
         self._next_step = step + 1

@@ -42,8 +42,8 @@ SEEN_TIME = (
     "to evaluate as --config."
 )
 _DECISIONS = "online_decisions"  # in a checkpoint's metrics
-_KEPT = 2  # checkpoints: a reader of the latest survives the next save
-_SAVE_SECONDS = 5.0  # between two checkpoints, at least
+_KEPT = 2  # checkpoints: the next save must not delete one that is being read
+_SAVE_SECONDS = 5.0  # minimum time between checkpoints
 _log = logging.getLogger(__name__)
 
 
@@ -59,11 +59,11 @@ def has_learned_online(checkpoint: Path) -> bool:
 
 
 class LearningStore:
-    """Collects the agents' progress, and saves it in a thread of its own; `close` it.
+    """Collects the agents' progress and saves it in a background thread. Call `close` when done.
 
     Attributes:
         settings: how the agents learn.
-        folder: of the checkpoints; None: nothing is written.
+        folder: the checkpoint folder; None: nothing is written.
         resumed_from: the checkpoint in that folder that an earlier deployment left, if any.
         is_fresh: whether the agents start without any online learning.
         problems: failed updates and saves, with their counts.
@@ -110,7 +110,7 @@ class LearningStore:
         self._saved_at = -np.inf
         self._unsaved = True
         self._figures: dict[str, float] = {}
-        self.updates = 0  # of single agents, in this deployment
+        self.updates = 0  # per-agent updates in this deployment
         self.accepted = 0
 
     def _restore(self, learner: OnlineLearner, checkpoint: Path) -> None:
@@ -136,7 +136,7 @@ class LearningStore:
         return {name: values[agents] for name, values in self._state.items()}
 
     def add(self, agents: np.ndarray, progress: Progress) -> None:
-        """Take in the progress of these agents (n,)."""
+        """Record the progress of these agents (n,)."""
         if progress.error is not None:
             self._note(progress.error)
         if progress.state is None:
@@ -155,7 +155,7 @@ class LearningStore:
                 self._figures[f"agent_loss/{name}"] = loss
 
     def take_figures(self) -> dict[str, float]:
-        """Return the TensorBoard figures of the updates since the last call."""
+        """Return the TensorBoard metrics of the updates since the last call."""
         figures = self._figures
         self._figures = {}
         if losses := [value for tag, value in figures.items() if tag.startswith("agent_loss/")]:
@@ -164,7 +164,7 @@ class LearningStore:
         return figures
 
     def save_if_due(self) -> None:
-        """Start writing a checkpoint if there is news, and the last one is finished and some seconds old."""
+        """Start saving if the state has changed and the last save is finished and old enough."""
         idle = self._saving is None or self._saving.done()
         if self._unsaved and idle and time.monotonic() - self._saved_at >= _SAVE_SECONDS:
             self._unsaved = False
@@ -177,7 +177,7 @@ class LearningStore:
         """Write the last checkpoint, and release the folder.
 
         Raises:
-            OutputError: it cannot be written; the one before stays.
+            OutputError: the checkpoint cannot be written; the previous one is kept.
         """
         self._executor.shutdown()
         try:

@@ -1,1 +1,1 @@
-"""The decision loop over agents that run as Ray actors: supervision, faults on purpose, figures."""
+"""The decision loop for agents that run as Ray actors, with supervision, fault injection and metrics."""

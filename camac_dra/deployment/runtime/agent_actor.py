@@ -1,6 +1,6 @@
-"""The process in which agents run: it loads their policy, decides for all of them, and lets them agree.
+"""The agent process: loads the policy, computes its agents' actions and runs the agreement protocol.
 
-`AgentHost` is that process without Ray; `AgentActor` is the Ray actor around it, one agent or many.
+`AgentHost` holds the logic and needs no Ray; `AgentActor` wraps it as a Ray actor for one or more agents.
 
 Axes: n agents of one process, R resources, K capacity groups.
 """
@@ -46,11 +46,11 @@ from camac_dra.utils.machine import keep_freed_memory
 from camac_dra.utils.schema import CoordinationConfig
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-_TALKING = 0.5  # share of a decision's time in which learned messages are waited for; the rest is to decide
+_TALKING = 0.5  # fraction of a decision's time budget for exchanging learned messages
 
 
 class BatchPolicy(Protocol):
-    """Decides for agents in rows, and travels; `models.JointPolicy` is one."""
+    """A picklable policy that acts for a batch of agents, such as `models.JointPolicy`."""
 
     def actions(
         self, observations: np.ndarray, agents: Sequence[int] | np.ndarray | None = None
@@ -61,26 +61,26 @@ class BatchPolicy(Protocol):
 
 @dataclass(frozen=True)
 class HostSpec:
-    """Everything that a process of agents is made from, at first and after every death."""
+    """The arguments needed to start or restart an agent process."""
 
-    agents: tuple[int, ...]  # numbers of those it hosts
+    agents: tuple[int, ...]  # indices of the hosted agents
     environment: EnvironmentConfig
     coordination: CoordinationConfig
     policy: BatchPolicy
-    homes: Mapping[str, str]  # of every agent, the mailbox of its process on the bus
+    homes: Mapping[str, str]  # maps each agent to its process's mailbox on the bus
     faults: MessageFaults | None = None
     learning: OnlineSettings | None = None  # None: the weights are frozen
-    learned: LearnerState | None = None  # of these agents, to continue from
+    learned: LearnerState | None = None  # learner state to resume from
 
 
 class AgentHost:
-    """Hosts n agents: one forward pass, and one voice in their protocol.
+    """Hosts n agents, which share one forward pass and act as one participant in the protocol.
 
-    Every ``coordination.sync_interval`` decisions it shares what its agents may ask for, from the first on.
+    Publishes their maximum requests at the first decision and every ``coordination.sync_interval`` after.
     """
 
     def __init__(self, spec: HostSpec, bus: MessageBus) -> None:
-        """Load the policy and enter the bus."""
+        """Load the policy and register with the bus."""
         environment = spec.environment
         coordination = spec.coordination
         agents = spec.agents
@@ -116,7 +116,7 @@ class AgentHost:
             )
 
     def decide(self, inputs: Inputs) -> Answer:
-        """Return the requests of these agents, and any news of their learning."""
+        """Return the hosted agents' requests and any learning progress."""
         if inputs.episode_start != self._episode_start:
             self._begin_episode(inputs.episode_start)
         if self._learner is None:
@@ -146,7 +146,7 @@ class AgentHost:
         state = inputs.state
         self._cut = inputs.cut
         self._sync.update({"agents": self.numbers, "askable": state.askable})
-        with contextlib.suppress(BusClosedError):  # no reason not to decide
+        with contextlib.suppress(BusClosedError):  # a closed bus must not block the decision
             self._sync.tick(self._decisions)
         self._decisions += 1
         actions, learned = self._act(inputs, begun + _TALKING * inputs.seconds)
@@ -168,7 +168,7 @@ class AgentHost:
         )
 
     def get_status(self, agent: int) -> dict[str, Any]:
-        """Return how an agent is, given its number, and what it knows; see `Deployment.get_status`."""
+        """Return the status of the agent with this index; see `Deployment.get_status`."""
         names = self._environment.agent_ids
         resources = self._environment.resource_ids
         neighbors = self._topology.get_neighbors(names[agent])
@@ -190,7 +190,7 @@ class AgentHost:
         }
 
     def _act(self, inputs: Inputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
-        """Return actions (n, *action_shape), after an exchange of learned messages where there are any."""
+        """Return actions (n, *action_shape), exchanging learned messages first if the policy uses them."""
         state = inputs.state
         seen = inputs.state.observations
         if self._listener is None:
@@ -202,7 +202,7 @@ class AgentHost:
             if self._learner is not None:
                 return self._learner.act(state.step, seen), CommunicationCost()
             return self._policy.actions(seen[None], self.numbers)[0], CommunicationCost()
-        rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): of others, agents know what they hear
+        rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): own features only; the rest comes by message
         said = self._listener.speak(rows)
         heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
         return self._listener.act(rows, heard.messages, heard.mask, self.numbers), heard.toll
@@ -219,7 +219,7 @@ def _learner_of(spec: HostSpec) -> BackgroundLearner | None:
     return BackgroundLearner(learner)
 
 
-@ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would remember 100,000 calls
+@ray.remote(num_cpus=0, enable_task_events=False)  # Ray's head would store 100,000 task events
 class AgentActor(AgentHost):
     """`AgentHost` as a Ray actor with one thread. It is ready as soon as it has started."""
 

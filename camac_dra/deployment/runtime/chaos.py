@@ -1,4 +1,4 @@
-"""Faults on purpose, at stated rates and from a seed: kills, lost and late messages, a network cut in two."""
+"""Seeded fault injection: process kills, dropped and delayed messages, and network partitions."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ from camac_dra.utils.schema.base import NonNegative
 class ChaosSpec(MessageFaults):
     """What goes wrong, how often. Times between events are exponential, drawn from ``seed``."""
 
-    kill_agents: NonNegative = 0.0  # share of the agents' processes that are killed per minute
+    kill_agents: NonNegative = 0.0  # fraction of agent processes killed per minute
     kill_bus: NonNegative = 0.0  # bus actors killed per minute
-    partitions: NonNegative = 0.0  # times per minute that the topology is cut in two
-    partition_seconds: NonNegative = 5.0  # for which it stays cut
+    partitions: NonNegative = 0.0  # network partitions per minute
+    partition_seconds: NonNegative = 5.0  # duration of each partition
 
     @classmethod
     def parse(cls, text: str) -> ChaosSpec:
-        """Return what ``kill_agents=0.1,drop=0.05,seed=3`` says.
+        """Parse a string such as ``kill_agents=0.1,drop=0.05,seed=3``.
 
         Raises:
-            ConfigurationError: an unknown name, or a value that is no number or out of range.
+            ConfigurationError: a name is unknown, or a value is not a number or is out of range.
         """
         given = parse_yaml(f"{{{text.replace('=', ': ')}}}", "--chaos")
         for name in (name for name, value in given.items() if value is None):
@@ -42,10 +42,10 @@ that nothing passes between and the others from now on: none where everything pa
 
 
 class Chaos:
-    """Says what goes wrong when. It does nothing itself, and reads no clock: the caller tells the time."""
+    """A fault schedule. The caller supplies the time and injects the faults."""
 
     def __init__(self, spec: ChaosSpec, agents: Sequence[str], processes: int, shards: int) -> None:
-        """Plan for these agents, so many processes that host them, and so many bus actors."""
+        """Schedule faults for these agents, given the number of processes and bus shards."""
         self.spec = spec
         self._agents = list(agents)
         self._processes = processes
@@ -59,9 +59,9 @@ class Chaos:
         }
 
     def due(self, now: float) -> list[Event]:
-        """Return what has gone wrong by ``now``, seconds from the start, in order of time.
+        """Return the events due by ``now`` (seconds since the start), in chronological order.
 
-        Each event is returned once; ``now`` must not go back.
+        Each event is returned once; ``now`` must not decrease.
         """
         events: list[Event] = []
         while (time := min(self._next.values())) <= now:

@@ -1,4 +1,4 @@
-"""Opening and closing the plant that ``--plant`` names."""
+"""Opens and closes the plant selected by ``--plant``."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.errors import CamacError, ConfigurationError, PlantError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-_CLOSING = 25.0  # seconds that a plant has to release what it holds: longer than two requests that time out
+_CLOSING = 25.0  # seconds allowed for closing a plant; longer than two request timeouts
 _log = logging.getLogger(__name__)
 
 
@@ -30,12 +30,12 @@ def open_plant(
     baseline: bool = False,
     evict: bool = False,
 ) -> Plant:
-    """Return the simulated plant, a known kind of real one, or the user's own.
+    """Return the simulated plant, a built-in real plant, or a user-defined one.
 
     Args:
         interval: seconds per step; for agents that bid by slack, 0 means the training's step.
         price_file: the path of a `PriceFile`, which replaces the plant's own price.
-        baseline: a rule decides instead of trained agents, so a missing price is only a warning.
+        baseline: whether the policy is a baseline, for which a missing price is only a warning.
         evict: see `KubernetesPlant`.
 
     Raises:
@@ -68,7 +68,7 @@ def open_plant(
 
 
 def _check_eviction(plant: str | None, shadow: bool) -> None:
-    """Raise `ConfigurationError` where ``--evict`` would have no effect."""
+    """Raise `ConfigurationError` if ``--evict`` would have no effect."""
     if not (plant or "").startswith("kubernetes:"):
         raise ConfigurationError("--evict: needs --plant kubernetes:CONTEXT, the only plant that has pods")
     if shadow:
@@ -76,7 +76,7 @@ def _check_eviction(plant: str | None, shadow: bool) -> None:
 
 
 def _open_prices(price_file: str, plant: str | None, environment: EnvironmentConfig) -> PriceFile:
-    """Return the file of ``--price``; raise `ConfigurationError` if it is unreadable or has no use."""
+    """Open the ``--price`` file; raise `ConfigurationError` if it is unreadable or would be unused."""
     if plant is None:
         raise ConfigurationError(
             "--price: needs --plant. Without a plant, deploy plays held-out time at its recorded prices"
@@ -90,7 +90,7 @@ def _open_prices(price_file: str, plant: str | None, environment: EnvironmentCon
 
 
 def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: bool) -> None:
-    """Give the plant the file's prices; without a file, check that it has the price its agents need."""
+    """Attach the price file, or check that the plant reports a price if the agents need one."""
     environment = plant.env.config
     if prices is not None:
         plant.set_price_source(prices.read)
@@ -104,7 +104,7 @@ def _connect_price(plant: MeasuredPlant, prices: PriceFile | None, baseline: boo
 
 
 def _match_training_step(plant: MeasuredPlant, interval: float) -> None:
-    """Pace the plant by the training's step if no interval is set; warn about any other interval."""
+    """Default the plant's interval to the training step length; warn if the two differ."""
     training = plant.training_clock
     seconds = max(plant.interval, interval)
     if training.step_seconds is None:
@@ -132,7 +132,7 @@ def _named_plant(path: str, environment: EnvironmentConfig, interval: float, evi
     if kind not in PLANTS:
         known = ", ".join(f"{name}:..." for name in PLANTS)
         raise ConfigurationError(f"--plant: must be {known}, or a dotted path, got {path!r}")
-    if interval == 0.0 and environment.observation_type == "slack":  # control groups refuse 0
+    if interval == 0.0 and environment.observation_type == "slack":  # the cgroup plant rejects 0
         interval = TrainingClock.of(environment).step_seconds or 0.0
     try:
         if evict:
@@ -143,12 +143,12 @@ def _named_plant(path: str, environment: EnvironmentConfig, interval: float, evi
 
 
 def _own_plant(path: str, environment: EnvironmentConfig, seed: int) -> Plant:
-    """Return the plant that the function at a dotted path makes."""
+    """Build a user-defined plant by calling the factory at a dotted path."""
     make = import_callable(path, "--plant")
     call = f"--plant: {path}(environment, seed)"
     try:
         plant = make(environment, seed)
-    except Exception as error:  # whatever somebody else's plant raises
+    except Exception as error:  # a user-defined plant may raise anything
         raise ConfigurationError(f"{call} must return a plant, it raised {_shown(error)}") from error
     if not isinstance(plant, Plant):
         raise ConfigurationError(f"{call} must return a Plant, such as a MeasuredPlant, got {plant!r}")
@@ -163,7 +163,7 @@ def close_plant(plant: Plant, unclosed: list[CamacError]) -> None:
     thread = PlantThread()
     try:
         thread.call(plant.close, _CLOSING)
-    except Exception as error:  # noqa: BLE001 - whatever somebody else's plant raises
+    except Exception as error:  # noqa: BLE001 - a user-defined plant may raise anything
         _log.warning("The plant was not closed: %s", _shown(error))
         unclosed.append(PlantError("the plant was not closed, see above: its limits may still be set"))
     thread.close()
@@ -174,7 +174,7 @@ def _shown(error: Exception) -> str:
 
 
 def describe_plant(plant: Plant, path: str | None, interval: float, *, shadow: bool) -> str:
-    """Return a sentence on the pace of decisions, their time zone and their effect on the plant."""
+    """Describe the decision interval, the time zone and whether the plant is written to."""
     if path is None:
         meanwhile = ", where everybody gets a fair share" if shadow else ""
         return f"Without --plant, this plays held-out episodes{meanwhile}: nothing real is changed"

@@ -1,4 +1,4 @@
-"""One decision: what every process is told, what it answers, and what is made of the answers.
+"""The inputs and replies of agent processes, and how the replies are merged into one decision.
 
 Axes: N agents, n of them in one process, R resources, K capacity groups.
 """
@@ -17,7 +17,7 @@ from camac_dra.deployment.learning.background import Progress
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups
 
-# Who decided for an agent
+# The source of an agent's request
 AGENTS = "agents"
 RULE = "rule"
 OUTDATED = "outdated"
@@ -26,7 +26,7 @@ DEAD = "dead"
 LATE = "late"
 NOT_FINITE = "not_finite"
 NO_QUORUM = "no_quorum"
-FALLBACKS = {  # why an agent asks for its fair share instead
+FALLBACKS = {  # reasons for falling back to the fair share
     DEAD: "its process was dead",
     LATE: "its answer was late",
     NOT_FINITE: "its observation or answer was not finite",
@@ -36,35 +36,35 @@ FALLBACKS = {  # why an agent asks for its fair share instead
 
 @dataclass(frozen=True, slots=True)
 class Inputs:
-    """What the agents of one process are told."""
+    """The inputs sent to one agent process for a decision."""
 
-    state: PlantState  # of the plant, see `PlantState.of`
-    seconds: float  # left for this decision
+    state: PlantState  # see `PlantState.of`
+    seconds: float  # time budget for this decision
     gone: frozenset[str] = frozenset()  # agents that are known to be dead
-    cut: frozenset[str] = frozenset()  # agents that nothing passes between and the others, on purpose
-    episode_start: int = 0  # decision with which the episode began; a process may have missed that one
+    cut: frozenset[str] = frozenset()  # agents on one side of an injected network partition
+    episode_start: int = 0  # first step of the episode, which a process may have missed
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What the agents of one process ask for, after they agreed."""
+    """One process's requests after the agreement protocol."""
 
     step: int
     requests: np.ndarray  # (n, R)
     toll: CommunicationCost = field(default_factory=CommunicationCost)
-    prices: np.ndarray | float = np.nan  # (n or 1, R) that they found, where they trade
-    progress: Progress | None = None  # of an update that ended since the last answer
-    updating: bool = False  # whether another one is running
+    prices: np.ndarray | float = np.nan  # (n or 1, R) clearing prices, if the agents bid
+    progress: Progress | None = None  # result of an update that finished since the last answer
+    updating: bool = False  # whether an update is running
 
 
 @dataclass(slots=True)
 class Decided:
-    """What all agents ask for, and how it came about."""
+    """The requests of all agents, with their sources and communication cost."""
 
-    requests: np.ndarray  # (N, R), finite, from 0 to what each may ask for
-    fallbacks: Counter[str] = field(default_factory=Counter)  # agents without an answer of use, by reason
+    requests: np.ndarray  # (N, R), finite, from 0 to each agent's maximum request
+    fallbacks: Counter[str] = field(default_factory=Counter)  # agents without a usable answer, by reason
     toll: CommunicationCost = field(default_factory=CommunicationCost)
-    by: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) who decided for each
+    by: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) source of each request
     prices: np.ndarray | float = np.nan  # (N or 1, R) over the tariff, in mean weights; NaN: none
 
 
@@ -79,26 +79,23 @@ def assemble(
     *,
     prices: int | None = None,
 ) -> Decided:
-    """Return what all agents ask for, whatever became of their answers.
+    """Merge the processes' answers into requests for all agents, with fallbacks for unusable answers.
 
-    Agents whose process is dead ask for their fair share, since the team or machine they decide for still
-    runs. So do those whose answer is missing, older than the decision before, of the wrong shape or not
-    finite, and those that were shown something that is not finite. Where fewer than the share ``quorum`` of
-    the present agents have answered, everybody asks for the fair share. Where anybody fell back, or agents
-    did not hear of all others in time, all requests are cut to what fits: nobody could agree with whoever was
-    silent.
+    An agent whose process is dead requests its fair share, since the team or machine it represents is still
+    running. The same applies if its answer is missing, more than one step old, misshapen or not finite, or
+    if its observation is not finite. If fewer than ``quorum`` of the present agents answer, all agents
+    request their fair share. After any fallback or incomplete agreement, all requests are scaled to fit the
+    capacity, because the silent agents took no part in the agreement.
 
     Args:
-        state: of the plant.
-        members: numbers (n,) of the agents of each process.
-        answers: by process.
-        dead: processes that are.
-        groups: of the plant.
-        quorum: from 0 to 1.
-        coordinate: what a coordinator makes of all requests (N, R); None: agents have agreed among
-            themselves, if at all.
-        prices: P, where agents say what they would take at each of so many prices, and a coordinator takes
-            that (N, P, R).
+        state: the plant's state.
+        members: agent indices (n,) of each process.
+        answers: answers by process index.
+        dead: indices of the dead processes.
+        groups: the plant's capacity groups.
+        quorum: a fraction from 0 to 1.
+        coordinate: a central coordinator, applied to all requests (N, R); None if there is none.
+        prices: the number of price levels P, if the coordinator receives bids (N, P, R).
     """
     safe, most = np.minimum(state.askable, state.fair_share), state.askable  # (N, R)
     if prices is not None:
@@ -131,9 +128,7 @@ def assemble(
     if coordinate is not None:
         told = decided.requests.nbytes
         decided.requests = coordinate(decided.requests)
-        decided.toll += CommunicationCost(
-            2, 2 * len(answers), told + decided.requests.nbytes
-        )  # there and back
+        decided.toll += CommunicationCost(2, 2 * len(answers), told + decided.requests.nbytes)  # round trip
     elif decided.fallbacks or decided.toll.residual:
         fit = get_mechanism("proportional")
         decided.requests = fit(decided.requests[None], state.capacity[None], groups)[0]

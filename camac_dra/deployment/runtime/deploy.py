@@ -1,4 +1,4 @@
-"""A trained policy at work: agents as Ray actors around a plant, from a checkpoint to a summary."""
+"""Deploys a checkpoint: runs its agents as Ray actors against a plant and returns a summary."""
 
 from __future__ import annotations
 
@@ -41,31 +41,31 @@ from camac_dra.utils.reporting.progress import SECONDS_BETWEEN_LINES, EventWrite
 from camac_dra.utils.schema import Config
 from camac_dra.utils.shipping import data_files
 
-_DECISIONS_DRAWN = 5_000  # the last ones
+_DECISIONS_DRAWN = 5_000  # number of most recent decisions to plot
 
 
 @dataclass(frozen=True)
 class Request:
     """The policy, the plant and the duration of a deployment."""
 
-    checkpoint: StrPath | None  # of the policy
-    rule: str | None = None  # name of a heuristic that decides instead
-    seed: int | None = None  # of the simulated plant and of sampled actions; None: training.evaluation_seed
+    checkpoint: StrPath | None  # the trained policy
+    rule: str | None = None  # name of a baseline to run instead
+    seed: int | None = None  # for the simulated plant and action sampling; None: training.evaluation_seed
     steps: int | None = None  # decisions; None: one episode
-    plant: str | None = None  # one of `PLANTS` and where it is, or the dotted path of what makes a plant from
+    plant: str | None = None  # a `PLANTS` kind and its address, or the dotted path of a factory that takes
     # (environment section, seed); None: a simulated one
     options: Options = field(default_factory=Options)
-    address: str | None = None  # of a Ray cluster; None: one is started here
-    log_dir: StrPath | None = None  # of TensorBoard events; None: no events
-    trust: bool = False  # import whatever code the checkpoint names
+    address: str | None = None  # Ray cluster address; None: start a local cluster
+    log_dir: StrPath | None = None  # for TensorBoard events; None: no events
+    trust: bool = False  # allow importing code that the checkpoint refers to
     learn: bool = False  # agents keep learning, and save their state in ``log_dir``
-    learning_rate: float | None = None  # of that; None: as in training
-    price_file: str | None = None  # of a real plant's prices
-    action_mode: str | None = None  # of the trained agents; None: the checkpoint's
-    evict: bool = False  # a pod that Kubernetes admits above its quota
+    learning_rate: float | None = None  # for online learning; None: as in training
+    price_file: str | None = None  # price source for a real plant
+    action_mode: str | None = None  # None: use the checkpoint's mode
+    evict: bool = False  # evict pods that Kubernetes admits above their quota
 
     def __post_init__(self) -> None:
-        """Raise `ConfigurationError` where a number is out of range."""
+        """Raise `ConfigurationError` if a number is out of range."""
         if self.steps is not None and self.steps < 1:
             raise ConfigurationError(f"--steps: must be at least 1, got {self.steps}")
         if self.learn and (self.rule is not None or self.checkpoint is None):
@@ -76,13 +76,13 @@ class Request:
 
 
 def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda text: None) -> Deployed:
-    """Start bus and agents, run the decision loop, end everything, and return the figures.
+    """Start the bus and the agents, run the decision loop, shut down and return the result.
 
-    Ctrl-C, SIGTERM and SIGHUP end it after the decision under way, and do not wait for a plant that hangs.
+    Ctrl-C, SIGTERM and SIGHUP stop the loop after the current decision, without waiting for a hung plant.
 
     Raises:
-        CapabilityError: the problem is somebody else's environment, or its agents cannot learn in place.
-        CheckpointError: there is no policy there, or it does not fit the problem.
+        CapabilityError: the environment is third-party, or the agents cannot learn online.
+        CheckpointError: the checkpoint has no policy, or the policy does not match the problem.
         ConfigurationError: a setting is wrong, or the plant cannot be made.
         FleetError: agents do not start.
     """
@@ -94,7 +94,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     failures: list[CamacError] = []
     with ExitStack() as stack:
         plant = _connect(config, request, policy, stack, failures, say)
-        # Made only now, so that a deployment that is refused leaves nothing behind.
+        # Created after validation, so that a rejected deployment leaves no files behind.
         folder = None if request.log_dir is None else writable_directory(request.log_dir)
         learning = None
         if request.learn:
@@ -152,7 +152,7 @@ def _connect(
     failures: list[CamacError],
     say: Callable[[str], None],
 ) -> Plant:
-    """Open the plant and Ray until the ``stack`` closes; a failure to close the plant joins ``failures``."""
+    """Open the plant and Ray on ``stack``; errors from closing the plant are added to ``failures``."""
     options = request.options
     if request.address is not None:  # first: a second deploy must not touch the plant
         stack.enter_context(ray_session(1, request.address, data_files(config)))
@@ -178,7 +178,7 @@ def _seed(config: Config, request: Request) -> int:
 
 
 def _is_trial(config: Config, request: Request) -> bool:
-    """Return whether learning agents play exactly one held-out episode of a price trace."""
+    """Return whether learning agents run exactly one held-out episode of a price trace."""
     length = config.environment.held_out().max_episode_length
     simulated = request.plant is None and not request.options.shadow
     priced = config.environment.dynamics.has_price_trace
@@ -186,7 +186,7 @@ def _is_trial(config: Config, request: Request) -> bool:
 
 
 def _policy_of(config: Config, request: Request) -> BatchPolicy | Heuristic:
-    """Return the rule or the trained agents; raise `CapabilityError` if these are to learn and cannot."""
+    """Return the baseline or trained policy; raise `CapabilityError` if ``--learn`` is unsupported."""
     if request.rule is not None or request.checkpoint is None:
         return make_heuristic(str(request.rule), config)
     policy = load_policy_for(request.checkpoint, config.environment.held_out(), trust=request.trust or config)
@@ -211,7 +211,7 @@ def _open_store(
     plant: Plant,
     say: Callable[[str], None],
 ) -> LearningStore:
-    """Return the store of the agents' learning, in the log folder."""
+    """Open the online learning store in the log folder."""
     assert isinstance(policy, JointPolicy)
     assert request.checkpoint is not None
     folder = None if request.log_dir is None else Path(request.log_dir) / LEARNED
@@ -235,7 +235,7 @@ def _close_store(store: LearningStore, failures: list[CamacError]) -> None:
 
 @contextmanager
 def _sole_owner(plant: str | None) -> Iterator[None]:
-    """Be the cluster's only deployment that writes to a plant, by a name that dies with this process."""
+    """Hold a cluster-wide write lock on the plant, as a named actor that dies with this process."""
     if plant is None:
         yield
         return

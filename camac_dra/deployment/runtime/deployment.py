@@ -1,4 +1,4 @@
-"""The decision loop: observe, decide, agree, allocate, step; whatever fails, it goes on.
+"""The fault-tolerant decision loop: observe, decide, agree, allocate, step.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -48,10 +48,10 @@ from camac_dra.utils.errors import (
 from camac_dra.utils.schema import CoordinationConfig
 
 _ROUNDING = 1e-9
-_LOOK = 0.2  # seconds between two looks at whether to stop
-_STARTING = 5.0  # seconds that a new process takes, about: nobody is replaced who is silent for less
-_RESTARTING = 60.0  # seconds that fast motion waits for a lost process
-_FOR_AGENTS = 0.8  # share of the message timeout in which agents agree, so that they answer in time
+_LOOK = 0.2  # seconds between checks for a stop request
+_STARTING = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
+_RESTARTING = 60.0  # seconds that a simulation waits for a lost process
+_FOR_AGENTS = 0.8  # share of the message timeout allowed for agreement, so that answers arrive in time
 
 _log = logging.getLogger(__name__)
 
@@ -61,18 +61,18 @@ Report = Callable[[int, dict[str, float]], None]
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """How a deployment runs."""
+    """Runtime options of a deployment."""
 
-    agents_per_actor: int | None = 1  # None: as many as make one process for each core of the cluster
-    quorum: float = 0.5  # share of the present agents without whose answers everybody gets the fair share
-    patience: float = 3.0  # message timeouts, and 5 s at least, of silence until a process is replaced
-    interval: float = 0.0  # seconds from one decision to the next that `run` keeps, at least
+    agents_per_actor: int | None = 1  # None: one process per cluster core
+    quorum: float = 0.5  # fraction of present agents that must answer, or all get their fair share
+    patience: float = 3.0  # silence before a process is replaced, in message timeouts (at least 5 s)
+    interval: float = 0.0  # minimum seconds between decisions in `run`
     shadow: bool = False  # decide without writing to the plant
     chaos: ChaosSpec = field(default_factory=ChaosSpec)
-    outage: float = 180.0  # seconds that the plant, or the next process to start, may keep it waiting
+    outage: float = 180.0  # maximum seconds to wait for the plant, or for the next process to start
 
     def __post_init__(self) -> None:
-        """Raise `ConfigurationError` where an option is out of range."""
+        """Raise `ConfigurationError` if an option is out of range."""
         for name, value, fits, rule in (
             (
                 "agents_per_actor",
@@ -90,18 +90,18 @@ class Options:
 
 
 class Deployment:
-    """Agents at work on a plant: `run` or `step` it, then `close` it.
+    """Runs agents against a plant. Call `run` or `step`, then `close`.
 
-    Guarantees: what is applied never exceeds a capacity; no decision takes longer than the message timeout
-    (and the plant's own time); an agent that dies, hangs or answers nonsense costs its own part only, and the
-    others at most one late decision; in the shadow nothing is written to the plant.
+    Guarantees: applied grants never exceed a capacity; a decision takes at most the message timeout plus the
+    plant's own time; an agent that dies, hangs or returns invalid output affects only its own allocation and
+    delays the others by at most one late decision; shadow mode never writes to the plant.
 
-    Used from one thread, on Ray.
+    Runs on Ray. Not thread-safe.
 
     Attributes:
-        telemetry, fleet: figures so far, and the processes of agents.
-        bus: what the agents talk over.
-        on_effect: is called with the effect of every decision.
+        telemetry, fleet: the metrics so far, and the agent processes.
+        bus: the agents' message bus.
+        on_effect: callback that receives the effect of every decision.
     """
 
     def __init__(
@@ -116,9 +116,9 @@ class Deployment:
         folder: Path | None = None,
         learning: LearningStore | None = None,
     ) -> None:
-        """Start bus and agents. A heuristic needs neither: it decides here.
+        """Start the bus and the agents. A heuristic needs neither and runs in this process.
 
-        ``say`` is told of processes that start, are lost and are back. ``folder`` gets a `DecisionLog`.
+        ``say`` receives process start, loss and recovery messages. ``folder`` gets a `DecisionLog`.
         With ``learning``, agents keep learning and report their progress to it.
 
         Raises:
@@ -127,14 +127,14 @@ class Deployment:
         self.options = options or Options()
         self.plant = plant
         if self.options.shadow and type(plant).watch is Plant.watch:
-            plant.watch()  # says what is missing
+            plant.watch()  # raises an error that names the missing method
         self._timeout = coordination.message_timeout
-        # A coordinator is here, where all answers come in: it needs no messages of its own.
+        # The coordinator runs in this process, which receives all answers, so it needs no extra messages.
         bids = plant.env.config.action_type == "bids"
         self._central = coordination.protocol == "centralized" or (bids and coordination.protocol == "none")
         self._prices = len(PRICES) if bids and self._central else None
         self._objective = OBJECTIVES[coordination.objective]
-        self._paid: np.ndarray | None = None  # (1, N or 1, R) what the coordinator found last
+        self._paid: np.ndarray | None = None  # (1, N or 1, R) the coordinator's last clearing prices
         self._episode_start = 0
         self._report = report
         self._learning = learning
@@ -167,7 +167,7 @@ class Deployment:
         """Return the spec of each process of agents."""
         env = self.plant.env
         names = env.agent_ids
-        # A process has the mailbox of its first agent, so an agent by itself has its own.
+        # Each process uses the mailbox of its first agent.
         homes = {names[agent]: names[agents[0]] for agents in self._members for agent in agents}
         return [
             HostSpec(tuple(agents.tolist()), env.config, coordination, policy, homes, self.options.chaos)
@@ -186,13 +186,13 @@ class Deployment:
             undo.callback(self.fleet.close)
             self._plant_thread = PlantThread()
             undo.callback(self._plant_thread.close)
-            self._undo = undo.pop_all()  # nothing went wrong: it is for `close`
+            self._undo = undo.pop_all()  # startup succeeded: defer the cleanup to `close`
 
     def run(self, decisions: int, stop: Callable[[], bool] = lambda: False) -> Summary:
-        """Make so many decisions, or fewer where ``stop()`` is true before one; return the figures of all.
+        """Make up to ``decisions`` decisions, checking ``stop()`` before each; return the overall summary.
 
         Raises:
-            PlantError: the plant failed for longer than the options allow; what was decided still counts.
+            PlantError: the plant failed for longer than the options allow; earlier decisions stay recorded.
         """
         self._plant_thread.stop = stop
         try:
@@ -215,7 +215,7 @@ class Deployment:
             try:
                 self.step()
             except PlantError:
-                if stop():  # it was not waited for any longer
+                if stop():  # the stop request cut the wait short
                     break
                 raise
             self._pause(begun + self.options.interval, stop)
@@ -267,7 +267,7 @@ class Deployment:
         return outcome
 
     def _between_decisions(self, learning: LearningStore) -> None:
-        """Save the agents' progress. In fast motion, first let updates and restarts finish.
+        """Save the agents' progress. In simulation, first let updates and restarts finish.
 
         On a real plant these take a small part of a step, so the simulated clock must not run ahead of them.
         """
@@ -286,7 +286,7 @@ class Deployment:
 
     @contextlib.contextmanager
     def _despite_output_errors(self) -> Iterator[None]:
-        """Note what cannot be written in the block: a full disk is no reason to abandon the plant."""
+        """Log and suppress output errors, so that a full disk does not stop the deployment."""
         try:
             yield
         except OutputError as error:
@@ -295,18 +295,18 @@ class Deployment:
 
     @property
     def problems(self) -> dict[str, int]:
-        """What agents, the plant and listeners raised, and the plant's incidents, with counts."""
+        """Counts of the errors from agents, the plant and callbacks, and of the plant's incidents."""
         learning = {} if self._learning is None else dict(self._learning.problems)
         return dict(self.fleet.problems + self._plant_thread.problems) | self.plant.incidents() | learning
 
     def get_status(self, agent_id: str) -> dict[str, Any] | None:
-        """Return how an agent is; None while its process is dead or does not answer, and for a heuristic.
+        """Return an agent's status, or None for a heuristic or a dead or unresponsive process.
 
         Returns:
-            `agent_id`; `neighbors`: how many it has; `known_states`: of how many it knows the state;
-            `neighbor_states`: of those by name, what each could ask for of every resource when it last shared
-            that, which agents do every ``coordination.sync_interval`` decisions; `decisions`: how many its
-            process has made since it started.
+            `agent_id`; `neighbors`: the number of neighbours; `known_states`: the number of neighbours with a
+            known state; `neighbor_states`: their last published maximum request per resource, by name (agents
+            publish every ``coordination.sync_interval`` decisions); `decisions`: the decision count since
+            the agent's process started.
 
         Raises:
             AgentError: there is no such agent.
@@ -320,19 +320,19 @@ class Deployment:
 
     @staticmethod
     def _pause(until: float, stop: Callable[[], bool]) -> None:
-        """Wait for a time, or until there is reason to stop."""
+        """Sleep until the monotonic time ``until``, or until ``stop()`` is true."""
         while (left := until - time.monotonic()) > 0.0 and not stop():
             time.sleep(min(left, _LOOK))
 
     def summary(self) -> Summary:
-        """Return the figures of everything so far."""
+        """Return a summary of all decisions so far."""
         seconds = time.monotonic() - self._started
         fleet = self.fleet
         least = self._shortfalls.worst()
         return self.telemetry.summary(seconds, fleet.deaths, fleet.recoveries, self.bus.stats(), least)
 
     def close(self) -> None:
-        """End the agents, the bus and the refresh of the gauges."""
+        """Stop the agents, the bus and the gauge refresh thread."""
         self._undo.close()
 
     def __enter__(self) -> Deployment:
@@ -342,12 +342,12 @@ class Deployment:
         self.close()
 
     def _call(self, work: Callable[[], Result], kind: type[Result]) -> Result:
-        """Have the plant do something, however often that takes, and return an instance of ``kind``."""
+        """Call the plant with retries, and check that the result is an instance of ``kind``."""
         found = self._plant_thread.insist(work, self.options.outage + self.plant.interval)
         return check_instance("what the plant returns", found, kind, PlantError)
 
     def _decide(self, state: PlantState) -> Decided:
-        """Ask all processes that are free, and make the best of what they answer."""
+        """Query all idle processes and merge their answers."""
         env = self.plant.env
         if self._rule is not None:
             requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.askable)
@@ -377,7 +377,7 @@ class Deployment:
         return decided if self._paid is None else replace(decided, prices=self._paid[0])
 
     def _rule_requests(self, rule: Heuristic, state: PlantState) -> np.ndarray:
-        """Return a rule's requests (1, N, R); no work is held back for a price that is out of date."""
+        """Return a baseline's requests (1, N, R); a stale price never defers work."""
         env = self.plant.env
         if env.state.time == 0:
             rule.begin(env)
@@ -389,7 +389,7 @@ class Deployment:
         return at_once.requests(env)
 
     def _coordinated(self, state: PlantState, requests: np.ndarray) -> np.ndarray:
-        """Return what a coordinator makes of the requests (N, R), or of bids (N, P, R)."""
+        """Apply the central coordinator to requests (N, R) or bids (N, P, R)."""
         constraints = self.plant.env.constraints
         capacity = state.capacity[None]
         if self._prices is None:
@@ -399,7 +399,7 @@ class Deployment:
         return taken[0]
 
     def _play_chaos(self) -> None:
-        """Do what has gone wrong on purpose by now."""
+        """Inject the faults that are due."""
         for name, what in self._chaos.due(time.monotonic() - self._started):
             if name == "kill_agents":
                 self.fleet.kill(what)

@@ -1,4 +1,4 @@
-"""The processes of agents on a Ray cluster: started, asked, left out while they hang, replaced, ended."""
+"""Starts, queries, supervises and stops the agent processes on a Ray cluster."""
 
 from __future__ import annotations
 
@@ -22,35 +22,35 @@ from camac_dra.deployment.runtime.placement import Placement, head_answers, usab
 from camac_dra.deployment.runtime.plant_thread import note
 from camac_dra.utils.errors import FleetError
 
-_LEAST_AT_ONCE = 4  # processes that start at the same time, however few cores there are
+_LEAST_AT_ONCE = 4  # lower bound on the limit of concurrent process starts
 _SILENT = 1.0  # seconds without an answer after which a process's node is checked
-_TELLING = 5.0  # seconds between reports of the start
+_TELLING = 5.0  # seconds between startup progress messages
 _POLL = 0.05  # seconds between two checks for a replacement
-_PAUSE = 5.0  # seconds from one start of a process that fails to the next
+_PAUSE = 5.0  # seconds between attempts to restart a failing process
 
 
 @dataclass(slots=True)
 class _Process:
-    """One process of agents, and the only call that it works on."""
+    """An agent process and its single pending call."""
 
     actor: Any = None
-    call: Any = None  # its start or a decision, until that is over; None: it is free
+    call: Any = None  # pending start or decision; None: the process is idle
     asked: float = 0.0  # when that call was made
-    lost: float | None = None  # since when there is none that has started
-    updating: bool = False  # whether its agents have an update whose result has not come
+    lost: float | None = None  # when the process was lost; None once its replacement is ready
+    updating: bool = False  # whether its agents have an update with an uncollected result
 
 
 class Fleet:
-    """P Ray actors that host agents. Every wait has an end; nothing here raises because an actor died.
+    """P Ray actors that host agents. Every wait has a timeout, and an actor's death never raises.
 
-    A process has one call to answer at a time, so a busy one is not asked again. One that died, cannot be
-    reached or is silent for too long is replaced, on another node if there is one. Used from one thread.
-    `close` ends all actors, as does leaving the ``with`` block.
+    Each process has at most one pending call, so busy processes are skipped. A dead, unreachable or hung
+    process is replaced, on another node if possible. Not thread-safe. `close` stops all actors, as does
+    leaving the ``with`` block.
 
     Attributes:
-        deaths: how many processes had to be replaced.
+        deaths: number of processes that had to be replaced.
         recoveries: seconds from each loss until the new process was ready.
-        problems: what processes raised, and how often.
+        problems: counts of the errors raised by processes.
     """
 
     def __init__(
@@ -64,18 +64,18 @@ class Fleet:
     ) -> None:
         """Start an actor per spec and wait until all are up.
 
-        They start a few at a time: more at once than there are cores only keep each other waiting.
+        Actors start a few at a time, since further concurrent starts would only compete for cores.
 
         Args:
-            specs: of the processes.
-            bus: that they talk over.
+            specs: one per process.
+            bus: the message bus that connects them.
             patience: seconds that a process may work on one decision.
             start_timeout: seconds in which the next process must be up.
-            say: is told how the start proceeds, and which processes are lost and back.
+            say: receives messages about startup progress and lost or recovered processes.
             learning: keeps the agents' progress for their replacements; None: they are frozen.
 
         Raises:
-            FleetError: an actor did not start, or none did for ``start_timeout`` seconds; then none is left.
+            FleetError: an actor failed to start, or ``start_timeout`` expired. All actors are stopped.
         """
         self._bus = bus
         self._patience = patience
@@ -127,7 +127,7 @@ class Fleet:
 
     @property
     def free(self) -> list[int]:
-        """The processes that can be asked."""
+        """Indices of the processes that are ready for a call."""
         return [n for n, one in enumerate(self._processes) if one.call is None and one.lost is None]
 
     @property
@@ -136,7 +136,7 @@ class Fleet:
         return [number for number, process in enumerate(self._processes) if process.lost is not None]
 
     def look_after(self) -> None:
-        """Take back processes that have answered or started; replace those that are cut off or hang."""
+        """Collect finished calls, and replace unreachable or hung processes."""
         self._collect(range(len(self)), 0.0)
         now = time.monotonic()
         busy = [(number, one) for number, one in enumerate(self._processes) if one.call is not None]
@@ -153,10 +153,10 @@ class Fleet:
                 self._replace(number)
 
     def ask(self, inputs: Mapping[int, Inputs], seconds: float) -> dict[int, Answer]:
-        """Ask these processes, which must be free, for a decision; return the answers within ``seconds``.
+        """Request a decision from these idle processes; return the answers received within ``seconds``.
 
-        Nobody waits for processes that are busy with the decision before, unless all are: then it waits for
-        their old answers, up to one and a half times ``seconds`` after they were asked.
+        Processes still busy with the previous decision are awaited only if no process is idle, and then for
+        at most 1.5 times ``seconds`` from their original request.
         """
         busy = [number for number in range(len(self)) if number not in inputs]
         end = max((self._processes[n].asked for n in busy if self._processes[n].lost is None), default=0.0)
@@ -193,14 +193,14 @@ class Fleet:
             self.look_after()
 
     def get_status(self, number: int, agent: int, seconds: float) -> dict[str, Any] | None:
-        """Return what a process says of one of its agents; None where it does not answer in that time."""
+        """Return an agent's status from its process, or None if there is no answer within ``seconds``."""
         if number not in self.free:
             return None
         try:
             found: dict[str, Any] = ray.get(
                 self._processes[number].actor.get_status.remote(agent), timeout=seconds
             )
-        except RayError:  # the next decision sees to it
+        except RayError:  # the next decision handles the failure
             return None
         return found
 
@@ -209,11 +209,11 @@ class Fleet:
         return self._placement.host(number)
 
     def kill(self, number: int) -> None:
-        """Kill a process as a crash would; it is replaced once that is noticed."""
+        """Kill a process to simulate a crash; it is replaced once the loss is detected."""
         ray.kill(self._processes[number].actor)
 
     def close(self) -> None:
-        """End all actors."""
+        """Stop all actors."""
         self._placement.close()
         for process in self._processes:
             if process.actor is not None:
@@ -238,7 +238,7 @@ class Fleet:
         process.call, process.asked = process.actor.__ray_ready__.remote(), time.monotonic()
 
     def _replace(self, number: int) -> None:
-        """Put a new process in the place of one that is dead, or as good as that."""
+        """Replace a dead or unresponsive process."""
         process = self._processes[number]
         if process.lost is None:
             process.lost = time.monotonic()
@@ -251,7 +251,7 @@ class Fleet:
             process.call, process.asked = None, time.monotonic()
 
     def _collect(self, numbers: Collection[int], seconds: float) -> dict[int, Answer]:
-        """Wait for the calls of these processes to end; return the answers, and see to what failed."""
+        """Wait for these processes' pending calls, handle failures and return the answers."""
         calls = {self._processes[n].call: n for n in numbers if self._processes[n].call is not None}
         if not calls:
             return {}
@@ -267,12 +267,12 @@ class Fleet:
                 self._keep(number, result.progress)
             elif isinstance(result, Progress):
                 self._keep(number, result)
-            elif isinstance(result, RayTaskError):  # it lives, and could not decide
+            elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised
                 note(self.problems, _last_line(result.cause) or type(result.cause).__name__)
             elif isinstance(result, RayError):
                 if process.lost is None:
                     self._replace(number)
-                else:  # it died on its way back
+                else:  # the replacement died during startup
                     note(self.problems, _last_line(result))
             elif process.lost is not None:
                 self.recoveries.append(time.monotonic() - process.lost)
@@ -286,7 +286,7 @@ class Fleet:
 
 
 def _results(refs: list[Any]) -> list[Any]:
-    """Return what references that are ready hold, or the errors; one by one only where there are some."""
+    """Return the value or error of each ready reference, fetching in one batch unless one fails."""
     try:
         return list(ray.get(refs))
     except RayError:

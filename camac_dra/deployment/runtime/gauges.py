@@ -1,4 +1,4 @@
-"""Ray gauges that are there at every scrape.
+"""Ray gauges that stay visible at every scrape.
 
 Ray drops a gauge that is not set again within two export periods, so a thread repeats the latest values.
 
@@ -19,7 +19,7 @@ from ray.util import metrics
 
 def refresh_seconds() -> float:
     """Return half of Ray's export period, which is 10 s by default and never under 1 s."""
-    milliseconds = ray._config.metrics_report_interval_ms()  # Ray has no public way to it
+    milliseconds = ray._config.metrics_report_interval_ms()  # Ray has no public API for this
     return max(milliseconds / 1000.0, 1.0) / 2.0
 
 
@@ -38,7 +38,7 @@ class Gauges:
         self._thread = threading.Thread(target=self._refresh, name="camac-dra-gauges", daemon=True)
 
     def show(self, values: np.ndarray) -> None:
-        """Show values (G, N, R) from the next refresh on, the first ones at once. NaN is left out."""
+        """Set values (G, N, R) for the next refresh; the first call exports at once. NaNs are skipped."""
         self._values = values
         if self._thread.ident is None:
             self._set_all()
@@ -46,7 +46,7 @@ class Gauges:
             atexit.register(self.close)  # the thread must not be inside Ray while Python shuts down
 
     def close(self) -> None:
-        """End the thread; no gauge is set afterwards."""
+        """Stop the thread; no gauge is set afterwards."""
         atexit.unregister(self.close)
         self._closed.set()
         if self._thread.is_alive():

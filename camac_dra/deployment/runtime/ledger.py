@@ -1,4 +1,4 @@
-"""Why did this team get nothing? Every decision, agent by agent: in a file, as Ray metrics, and summed up.
+"""Per-agent records of every decision: a CSV log, Ray metrics and a summary of unmet demand.
 
 Axes: N agents, R resources, K capacity groups.
 """
@@ -26,7 +26,7 @@ from camac_dra.utils.reporting.reports import as_cell
 
 FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905
-MOST_BYTES = 64 * 2**20  # of the file: then it becomes decisions.1.csv, and so on
+MOST_BYTES = 64 * 2**20  # size at which the file is rotated to decisions.1.csv, and so on
 OLDER_FILES = 7
 USED_UP = "the capacity was used up"
 ASKED_LESS = "it asked for less, though there was room"
@@ -38,12 +38,12 @@ _NEGLIGIBLE = 1e-6  # fair shares of work: rounding errors stay far below
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One decision."""
+    """The record of one decision."""
 
     state: PlantState
     decided: Decided
     grants: np.ndarray  # (N, R)
-    seconds: float  # that it took
+    seconds: float  # decision latency
     used: np.ndarray | None = None  # (N, R), see `Effect`
     limits: np.ndarray | None = None  # (N, R), see `Effect`
     time: datetime = field(default_factory=lambda: datetime.now(UTC))
@@ -51,18 +51,18 @@ class Entry:
 
     @property
     def wanted(self) -> np.ndarray:
-        """(N, R) the most that each agent could ask for."""
+        """Each agent's maximum request (N, R)."""
         return self.state.askable * self.state.present[:, None]
 
     @property
     def got(self) -> np.ndarray:
-        """(N, R) what each agent could use: its grant, or what the plant made of it."""
+        """The amounts (N, R) available to each agent: its grant, as adjusted by the plant."""
         if self.limits is None:
             return self.grants
         return self.limits if self.used is None else np.maximum(self.limits, self.used)
 
     def columns(self) -> dict[str, np.ndarray]:
-        """Return all amounts (N, R) by name; NaN where there is none."""
+        """Return all amounts (N, R) by name; missing values are NaN."""
         used, limits = (np.nan if amounts is None else amounts for amounts in (self.used, self.limits))
         found = {"wanted": self.wanted, "asked": self.decided.requests, "granted": self.grants}
         more = {"limit": limits, "used": used, "price": self.decided.prices}
@@ -71,23 +71,23 @@ class Entry:
 
 @dataclass(frozen=True)
 class Shortfall:
-    """An agent that got less than it wanted; with patience, an agent with late work."""
+    """An agent with unmet demand or, if work has deadlines, with late work."""
 
     agent: str
-    resource: str  # that it lacked most
-    share: float  # of what it wanted of that resource that it got, the mean over decisions; or on time
-    why: str  # what cost it most
+    resource: str  # the resource with the largest shortfall
+    share: float  # mean fraction of its demand that was met; with deadlines, the fraction on time
+    why: str  # the main cause
 
 
 class Shortfalls:
-    """Adds up each agent's unmet demand by cause. With patience only late work counts: waiting is allowed."""
+    """Accumulates each agent's unmet demand by cause. With deadlines, only late work counts."""
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str], groups: Groups) -> None:
         self._agents = agents
         self._resources = resources
         self._groups = groups
         self._wants = np.zeros((len(agents), len(resources)))  # decisions with demand; or work due
-        self._scarce = np.zeros_like(self._wants)  # how often there was too little
+        self._scarce = np.zeros_like(self._wants)  # decisions in which the resource was scarce
         self._missed: defaultdict[str, np.ndarray] = defaultdict(
             lambda: np.zeros_like(self._wants)
         )  # by reason
@@ -121,7 +121,7 @@ class Shortfalls:
             self._attribute(entry, late, late * (got >= _FULL * entry.grants))
 
     def _attribute(self, entry: Entry, missed: np.ndarray, denied: np.ndarray) -> None:
-        """Add ``missed`` (N, R) by cause: the part ``denied`` by the decision, the rest by the plant."""
+        """Attribute ``missed`` (N, R): the ``denied`` part to the decision, the rest to the plant."""
         by = entry.decided.by
         full = self._groups.load(entry.grants[None]) >= _FULL * entry.state.capacity  # (1, K, R)
         scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
@@ -146,12 +146,12 @@ class Shortfalls:
         return ROUNDED
 
     def worst(self, count: int = 3) -> list[Shortfall]:
-        """Return the agents that got the smallest share of a resource, if less than all; the worst first."""
+        """Return up to ``count`` agents with unmet demand, the worst served first."""
         if not self._missed:
             return []
         reasons, missed = list(self._missed), np.array(list(self._missed.values()))  # (reasons, N, R)
         shares = 1.0 - missed.sum(axis=0) / np.maximum(self._wants, _NEGLIGIBLE)  # (N, R)
-        lacked = np.lexsort((-self._scarce, shares.round(6)))[:, 0]  # (N,) of equals, the scarcest
+        lacked = np.lexsort((-self._scarce, shares.round(6)))[:, 0]  # (N,) ties go to the scarcest
         agents = np.argsort(shares.min(axis=1), kind="stable")[:count]
         return [
             Shortfall(
@@ -165,7 +165,7 @@ class Shortfalls:
 class DecisionLog:
     """Appends a row per decision, agent and resource to ``decisions.csv`` in a folder.
 
-    The newest ``OLDER_FILES + 1`` files are kept. A row is on its way to the disk when `add` returns.
+    The newest ``OLDER_FILES + 1`` files are kept. Writes are unbuffered, but not synced.
     """
 
     def __init__(self, folder: Path, agents: Sequence[str], resources: Sequence[str]) -> None:
@@ -206,7 +206,7 @@ class DecisionLog:
 
 
 class DecisionMetrics:
-    """The same figures as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``.
+    """Exports each decision as Ray metrics, which Prometheus reads as ``ray_camac_dra_*``.
 
     The gauges show the latest decision until `close`.
     """
@@ -230,7 +230,7 @@ class DecisionMetrics:
         )
 
     def add(self, entry: Entry) -> None:
-        """Count a decision, and show its amounts."""
+        """Record a decision and update the gauges."""
         self._seconds.observe(entry.seconds)
         for agent, who in zip(self._agents, entry.decided.by.tolist(), strict=True):
             if who in FALLBACKS:

@@ -1,7 +1,6 @@
-"""Learned messages between agents, over the bus: all speak, then all decide on what they heard.
+"""Exchanges learned messages over the bus: all agents send, then act on the messages received.
 
-Axes: N agents of all, n of this process, M neighbours, D steps that messages may be under way, C numbers of a
-message.
+Axes: N agents in total, n in this process, M neighbours, D steps of message history, C message size.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ MESSAGES = "messages"
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """The last message from each neighbour that the delay of the problem lets through."""
+    """The latest message from each neighbour, subject to the configured delay."""
 
     messages: np.ndarray  # (n, M, C)
     mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding
@@ -29,14 +28,14 @@ class Heard:
 
 
 class MessageExchange:
-    """Says what the agents of one process have to say, and keeps what the others said.
+    """Sends the messages of one process's agents and stores those received from other processes.
 
-    A message is used ``message_delay`` steps per unit of edge weight after it was sent, as in the
-    environment. So a process says again what its agents said in the last D decisions: one that is lost comes
-    with the next. ``message_loss`` is not played here. Used from one thread.
+    As in the environment, a message is used ``message_delay`` steps per unit of edge weight after it was
+    sent. Each process resends its last D messages, so a lost message arrives with the next one.
+    ``message_loss`` is not simulated here. Not thread-safe.
 
     Attributes:
-        episode_start: the decision with which the episode began; earlier messages are not heard.
+        episode_start: the first step of the episode; earlier messages are masked out.
     """
 
     def __init__(
@@ -45,9 +44,9 @@ class MessageExchange:
         """Exchange messages for the agents of the channel's party (n,).
 
         Args:
-            channel: of the topic ``MESSAGES``.
-            environment: says how late messages are, and how many neighbours are heard.
-            topology: who hears whom.
+            channel: the channel for the topic ``MESSAGES``.
+            environment: sets the message delay and the maximum number of neighbours.
+            topology: the communication graph.
             message_size: C.
         """
         self.episode_start = 0
@@ -63,7 +62,7 @@ class MessageExchange:
         self._listeners = int(np.isin(index, mine).sum())
         steps = int(delay.max(initial=0)) + 1  # D
         self._said = np.zeros((steps, len(index), message_size), np.float32)  # (D, N, C) oldest first
-        self._newest = np.full(len(index), -1)  # (N,) decision that the last of those are of
+        self._newest = np.full(len(index), -1)  # (N,) step of each agent's newest message
 
     def run(
         self,
@@ -74,10 +73,10 @@ class MessageExchange:
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
     ) -> Heard:
-        """Say the messages (n, C) of decision ``step``; return what was heard.
+        """Send the messages (n, C) for decision ``step`` and return the neighbours' messages.
 
-        Nobody waits for agents in ``gone``, who are known to be dead, nor beyond a fifth of the time until
-        ``deadline``. Nothing passes between the processes in ``cut`` and the others.
+        Waits for at most a fifth of the time until ``deadline``, and never for the dead agents in ``gone``.
+        Processes in ``cut`` are partitioned from the others.
         """
         channel = self._channel
         own = self._members[self._channel.party]
@@ -92,7 +91,7 @@ class MessageExchange:
         for party, (version, message) in found.items():
             self._take(party, version, message.get(MESSAGES))
         newest = self._newest[self._senders]  # (n, M)
-        sent = np.minimum(step - self._delay, newest)  # (n, M) when the message was that is heard now
+        sent = np.minimum(step - self._delay, newest)  # (n, M) send step of the message used now
         mask = (self._senders >= 0) & (sent >= self.episode_start)
         places = np.maximum(len(self._said) - 1 - (newest - sent), 0)
         messages = np.where(mask[..., None], self._said[places, self._senders], 0)  # (n, M, C)
@@ -102,7 +101,7 @@ class MessageExchange:
         return Heard(messages, mask, toll)
 
     def _take(self, party: int, version: int, said: object) -> None:
-        """Keep what a party said, unless it is old or makes no sense."""
+        """Store another process's messages, unless they are stale or malformed."""
         shape = self._said[:, self._members[party]].shape
         if not isinstance(said, np.ndarray) or said.shape != shape or said.dtype != self._said.dtype:
             return

@@ -1,4 +1,4 @@
-"""Which node of a cluster each process of agents runs on, and whether that node can still be reached."""
+"""Assigns agent processes to cluster nodes and checks that those nodes are reachable."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import ray
 
 from camac_dra.utils.cluster.ray_settings import answers, pinned, silent_nodes
 
-_AVOIDED = 120.0  # seconds for which a node that lost a process comes last; Ray needs a minute to give it up
+_AVOIDED = 120.0  # seconds to avoid a node that lost a process; Ray takes a minute to declare it dead
 _HEAD = "node:__internal_head__"
 
 
@@ -23,14 +23,14 @@ class Placement:
     """
 
     def __init__(self) -> None:
-        self._nodes: dict[int, dict[str, Any]] = {}  # of each process, as ``ray.nodes()`` has it
-        # When a process was last lost, by node. A deployment of a rule has no processes, and needs no Ray.
+        self._nodes: dict[int, dict[str, Any]] = {}  # each process's entry in ``ray.nodes()``
+        # When a process was last lost, by node. A baseline has no processes and does not need Ray.
         self._lost = dict.fromkeys(silent_nodes() if ray.is_initialized() else (), time.monotonic())
-        self._knocks: dict[str, Future[bool]] = {}  # under way, by node
+        self._knocks: dict[str, Future[bool]] = {}  # pending probes, by node
         self._threads = ThreadPoolExecutor(8, "camac-knock")
 
     def place(self, process: int) -> dict[str, Any]:
-        """Choose the node of a process that starts, or replaces one that was lost; return its options."""
+        """Choose a node for a new or replacement process; return the Ray actor options."""
         now = time.monotonic()
         if (old := self._nodes.pop(process, None)) is not None:
             self._lost[old["NodeID"]] = now
@@ -54,12 +54,12 @@ class Placement:
                 self._knocks[node["NodeID"]] = self._threads.submit(answers, node)
 
     def cut_off(self, processes: list[int]) -> list[int]:
-        """Return those of these processes whose node has failed a `knock` since the last call."""
+        """Return the given processes whose node has failed a `knock` probe since the last call."""
         over = {key: self._knocks.pop(key).result() for key in list(self._knocks) if self._knocks[key].done()}
         return [process for process in processes if not over.get(self._nodes[process]["NodeID"], True)]
 
     def close(self) -> None:
-        """End its threads."""
+        """Stop the probe threads."""
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 

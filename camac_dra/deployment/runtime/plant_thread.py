@@ -1,4 +1,4 @@
-"""Calls to a plant that may fail or hang: every wait has an end, and what failed is tried again."""
+"""Timeouts and retries for calls to a plant that may fail or hang."""
 
 from __future__ import annotations
 
@@ -15,27 +15,27 @@ from camac_dra.utils.errors import PlantError
 
 Result = TypeVar("Result")
 
-_LOOK = 0.2  # seconds between two looks at whether to stop
-_LEAVE = 2.0  # seconds that a call may go on once there is reason to stop
-_KINDS = 100  # of problems that are told apart: some say the time, and are always new
+_LOOK = 0.2  # seconds between checks for a stop request
+_LEAVE = 2.0  # seconds that a call may keep running after a stop request
+_KINDS = 100  # maximum distinct problems; messages with timestamps would grow without bound
 _AGAIN = 0.2  # seconds from a failure to the next attempt
 
 _log = logging.getLogger(__name__)
 
 
 def note(problems: Counter[str], problem: str) -> bool:
-    """Count a problem; return whether it is new. After a hundred kinds all new ones are ``others``."""
+    """Count a problem and return whether it is new. Beyond 100 kinds, new ones count as ``others``."""
     new = problem not in problems and len(problems) < _KINDS
     problems[problem if new or problem in problems else "others"] += 1
     return new
 
 
 class PlantThread:
-    """The one thread that calls a plant, so that whoever waits for it can leave.
+    """Runs all plant calls on one thread, so that the caller can abandon a hung call.
 
     Attributes:
-        stop: whether to wait no longer.
-        problems: what calls raised, and how often.
+        stop: returns True once a stop has been requested.
+        problems: counts of the errors raised by calls.
     """
 
     def __init__(self) -> None:
@@ -46,16 +46,16 @@ class PlantThread:
         threading.Thread(target=self._serve, name="plant", daemon=True).start()
 
     def insist(self, call: Callable[[], Result], seconds: float) -> Result:
-        """Return what ``call()`` returns, called again where it raised, for so many seconds at most.
+        """Return the result of ``call()``, retrying on errors for at most ``seconds``.
 
         Raises:
-            PlantError: it still fails, or hangs; or there is reason to stop.
+            PlantError: the call still fails or hangs at the deadline, or after a stop request.
         """
         end = time.monotonic() + seconds
         while True:
             try:
                 return self.call(call, end - time.monotonic())
-            except Exception as error:  # whatever a plant of somebody else's raises
+            except Exception as error:  # a user-defined plant may raise anything
                 problem = f"{type(error).__name__}: {error}"
                 if time.monotonic() + _AGAIN >= end or self.stop():
                     raise PlantError(
@@ -66,11 +66,11 @@ class PlantThread:
             time.sleep(_AGAIN)
 
     def call(self, call: Callable[[], Result], seconds: float) -> Result:
-        """Return what ``call()`` returns, or raise what it raises.
+        """Run ``call()`` on the plant thread and return its result, or re-raise its exception.
 
         Raises:
-            TimeoutError: it takes longer than ``seconds``, or there is reason to stop and it goes on; it is
-                left to itself then, and this thread with it.
+            TimeoutError: the call exceeds ``seconds``, or the grace period after a stop request. It is then
+                abandoned and keeps the thread busy.
         """
         future: Future[Result] = Future()
         self._calls.put((call, future))
@@ -87,7 +87,7 @@ class PlantThread:
         return future.result()
 
     def close(self) -> None:
-        """End the thread once it has nothing to do."""
+        """Stop the thread once its pending calls have finished."""
         self._calls.put(None)
 
     def _serve(self) -> None:
@@ -95,5 +95,5 @@ class PlantThread:
             call, future = item
             try:
                 future.set_result(call())
-            except BaseException as error:  # noqa: BLE001 - it is for whoever waits
+            except BaseException as error:  # noqa: BLE001 - re-raised in the caller
                 future.set_exception(error)

@@ -21,12 +21,12 @@ from camac_dra.utils.reporting.page import (
     by_name,
 )
 
-_AS_GOOD = 0.005  # of what was earned: less is no difference
+_AS_GOOD = 0.005  # fraction of the reward below which a difference counts as a tie
 
 
 @dataclass(frozen=True)
 class Learned:
-    """The result of online learning; an update is one agent's."""
+    """The result of online learning. Updates are counted per agent."""
 
     updates: int
     accepted: int
@@ -50,13 +50,13 @@ class Deployed:
     """The result of a deployment."""
 
     summary: Summary
-    signal_number: int | None  # of what stopped it early; None: nothing did
-    problems: dict[str, int]  # what agents and the plant raised, and how often
-    failure: CamacError | None = None  # that ended it early, or prevented a clean end
-    figures: Sequence[Mapping[str, float]] = ()  # of the last decisions, by TensorBoard tag
+    signal_number: int | None  # the signal that stopped it early, if any
+    problems: dict[str, int]  # counts of the errors from agents and the plant
+    failure: CamacError | None = None  # error that stopped it early or broke the shutdown
+    figures: Sequence[Mapping[str, float]] = ()  # metrics of the last decisions, by TensorBoard tag
     simulated: bool = True  # whether there was no real plant
     learned: Learned | None = None  # None: the agents were frozen
-    grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on time that the agents had not seen
+    grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on held-out data
 
     @property
     def finished(self) -> bool:
@@ -64,7 +64,7 @@ class Deployed:
         return self.failure is None and self.signal_number is None
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the figures as plain values, for JSON."""
+        """Return the result as plain values, for JSON."""
         learned = {} if self.learned is None else {"learning": asdict(self.learned)}
         return {"problems": self.problems, **asdict(self.summary), **learned}
 
@@ -111,7 +111,7 @@ class Deployed:
         return Page([found], (), {"The command of this run:": [again]}, configuration)
 
     def _shared(self, name: str, place: int) -> Section:
-        """Return a resource's grants and backlog by agent; in the shadow, proposed and actual grants."""
+        """Return a resource's grants and backlog by agent; in shadow mode, proposed and actual grants."""
         summary = self.summary
         words = ("Who gets", "gets ●", "waits ○")
         compared = summary.waiting

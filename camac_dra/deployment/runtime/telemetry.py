@@ -1,4 +1,4 @@
-"""What a deployment counts and times, and the summary at its end."""
+"""Deployment metrics and the final summary."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from camac_dra.deployment.runtime.decision import LATE, Decided
 from camac_dra.deployment.runtime.ledger import NOT_IN_CHARGE, Shortfall
 from camac_dra.environment.rewards.metrics import jain_index
 
-_KEPT = 100_000  # decisions and episodes that the summary is of: deployments have no end
+_KEPT = 100_000  # latencies and episodes kept for the summary, since a deployment may run indefinitely
 _COSTS = ("rounds", "messages", "message_bytes", "learned_messages", "learned_bytes", "missed_messages")
 
 
 @dataclass(frozen=True)
 class Summary:
-    """A deployment as a whole. Times are in seconds."""
+    """Aggregate metrics of a deployment. Times are in seconds."""
 
-    shadow: bool  # whether the plant did something else than the agents decided
+    shadow: bool  # whether the agents' decisions were only recorded, not applied
     decisions: int
     seconds: float
     latency_p50: float  # from the observation to the allocation, over the last 100,000 decisions
@@ -31,7 +31,7 @@ class Summary:
     longest_step: float  # from one decision to the next, the plant's part included
     reward: float  # sum over agents and decisions
     jain: float  # index of the agents' service ratios over the whole time
-    conflict_rate: float  # share of decisions in which more was asked for than there was
+    conflict_rate: float  # share of decisions in which requests exceeded the capacity
     over_capacity: int  # decisions whose grants exceeded a capacity: must be 0
     fallbacks: dict[str, int]  # agent-decisions that fell back, by reason
     rounds: float  # per decision
@@ -39,39 +39,37 @@ class Summary:
     message_bytes: float  # per decision
     learned_messages: float  # per decision, one for each agent that listens
     learned_bytes: float  # per decision
-    missed_messages: float  # learned ones per decision that were not there in time
+    missed_messages: float  # learned messages per decision that did not arrive in time
     deaths: int
     restarts: int
-    recovery_p50: float  # from death to return; 0: nobody died and came back
+    recovery_p50: float  # from process loss to recovery; 0 without any recovery
     recovery_p99: float
     granted: dict[str, float]  # units of each resource per decision, as the agents decided
-    applied: dict[str, float]  # the same as the plant did; another thing only in the shadow
+    applied: dict[str, float]  # as applied by the plant; differs from ``granted`` only in shadow mode
     granted_to: dict[str, dict[str, float]]  # by resource and agent, as the agents decided
-    applied_to: dict[str, dict[str, float]]  # the same as the plant did
-    waiting: dict[str, dict[str, float]]  # demand that was not served at the end of a decision, likewise
-    shadow_gain: float  # what the agents' grants would have earned more per decision, in that step alone
+    applied_to: dict[str, dict[str, float]]  # by resource and agent, as applied by the plant
+    waiting: dict[str, dict[str, float]]  # unserved demand after a decision, by resource and agent
+    shadow_gain: float  # mean one-step reward gain had the agents' grants been applied
     bus: dict[str, Any]  # statistics of the message bus
-    episodes: list[
-        dict[str, float]
-    ]  # measures of those that ended, on a simulated plant; a real one has none
-    late_decisions: int  # in which an answer came too late
+    episodes: list[dict[str, float]]  # metrics of finished episodes; empty on a real plant
+    late_decisions: int  # decisions in which an answer came too late
     got_least: Sequence[Shortfall]
     on_time: float | None = (
-        None  # share of the served or overdue work that met its deadline; None: no patience
+        None  # share of the served or overdue work that met its deadline; None: no deadlines
     )
 
 
 class Telemetry:
-    """Collects the figures of a deployment, decision by decision.
+    """Collects a deployment's metrics, one decision at a time.
 
     Attributes:
-        decisions: how many there were.
-        latencies: seconds that the last ones took.
+        decisions: the number of decisions so far.
+        latencies: latencies of the most recent decisions, in seconds.
         fallbacks: agent-decisions that fell back, by reason.
     """
 
     def __init__(self, resources: Sequence[str], agents: Sequence[str], *, shadow: bool = False) -> None:
-        """Begin for resources and agents with these names, whose decisions the plant carries out, or not."""
+        """Set up counters for these resources and agents; ``shadow`` means grants are not applied."""
         self._shadow = shadow
         self.decisions = 0
         self.latencies: deque[float] = deque(maxlen=_KEPT)
@@ -83,9 +81,9 @@ class Telemetry:
         self._longest = 0.0
         self._late = 0
         self._episodes: deque[dict[str, float]] = deque(maxlen=_KEPT)
-        self._sums: defaultdict[str, float] = defaultdict(float)  # of the figures of all decisions
-        self._served: np.ndarray | float = 0.0  # (N,) of each step's demand, in shares
-        self._wanted: np.ndarray | float = 0.0  # (N,) what was served or lost for good counts as wanted
+        self._sums: defaultdict[str, float] = defaultdict(float)  # metric totals over all decisions
+        self._served: np.ndarray | float = 0.0  # (N,) served fractions of demand, summed over steps
+        self._wanted: np.ndarray | float = 0.0  # (N,) count of (step, resource) pairs with demand
         self._on_time_work = 0.0
         self._late_work: float | None = None  # None: work has no deadlines
 
@@ -99,8 +97,9 @@ class Telemetry:
         over_capacity: bool,
         shadow_gain: float = 0.0,
     ) -> dict[str, float]:
-        """Count a decision and its grants (N, R), which in the shadow are not what the plant did, and would
-        have earned ``shadow_gain`` more; return its figures, by TensorBoard tag.
+        """Record a decision and its grants (N, R); return its metrics by TensorBoard tag.
+
+        In shadow mode the grants are not applied, and ``shadow_gain`` is the extra reward they would earn.
         """
         self.decisions += 1
         self.latencies.append(latency)
@@ -136,7 +135,7 @@ class Telemetry:
         return {**figures, "allocation/jain": self.jain()}
 
     def on_time(self) -> float | None:
-        """Return the share of work that has met its deadline so far; None without patience."""
+        """Return the share of work that has met its deadline so far; None without deadlines."""
         if self._late_work is None:
             return None
         due = self._on_time_work + self._late_work
@@ -156,7 +155,7 @@ class Telemetry:
         bus: dict[str, Any],
         got_least: Sequence[Shortfall] = (),
     ) -> Summary:
-        """Return the figures of everything so far."""
+        """Return a summary of all decisions so far."""
         sums = self._sums
         each = max(self.decisions, 1)
         if self._shadow and self._late_work is not None:
@@ -203,7 +202,7 @@ class Telemetry:
 
 
 def described(summary: Summary) -> dict[str, str]:
-    """Return the summary as lines to read, by what they are about."""
+    """Return the summary as readable lines, keyed by label."""
     fallbacks = ", ".join(f"{count} {reason}" for reason, count in sorted(summary.fallbacks.items()))
     back = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
     lines = {
