@@ -38,7 +38,7 @@ def config_of(protocol: str = "none", **coordination: Any) -> Config:
 
 
 def policy_for(config: Config, seed: int = 0) -> JointPolicy:
-    """Return a policy with weights drawn from a seed: it acts differently in different states."""
+    """Return a policy with seeded random weights, whose actions depend on the state."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
     team = Team.of(env)
@@ -53,17 +53,17 @@ def policy_for(config: Config, seed: int = 0) -> JointPolicy:
 
 @dataclass
 class Fixed:
-    """A policy that always takes the same action, or does what a test wants it to do."""
+    """A constant-action policy that can be made to raise, hang or run slowly."""
 
     action: int = 9
-    nan_from: int | None = None  # number of the decision from which it raises
-    hang: Path | None = None  # while this file exists, the process of agent 0 does not get on
-    seconds: float = 0.0  # that a decision takes
+    nan_from: int | None = None  # raise after this many decisions
+    hang: Path | None = None  # while this file exists, agent 0's process hangs
+    seconds: float = 0.0  # duration of each decision
 
-    decisions: int = 0  # that it has made
+    decisions: int = 0  # decisions made so far
 
     def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
-        """Return the action for everybody."""
+        """Return the same action for every agent."""
         self.decisions += 1
         if self.nan_from is not None and self.decisions > self.nan_from:
             raise ValueError("weights are gone")
@@ -74,7 +74,7 @@ class Fixed:
 
 
 class PriceWatcher:
-    """Bids less the higher the last price that it is shown."""
+    """A policy whose bids fall as the last observed price rises."""
 
     def actions(self, observations: np.ndarray, agents: Any = None) -> np.ndarray:
         """Return bids (B, n, P, R) for the five resources of the default problem."""
@@ -100,7 +100,7 @@ class Flaky(SimulatedPlant):
 
 
 class Works(MeasuredPlant):
-    """Something real that gives everybody a tenth of the fair share and must not be written to."""
+    """A read-only measured plant in which every agent uses a tenth of its fair share."""
 
     def measure(self) -> Measurement:
         """Return ample demand."""
@@ -108,7 +108,7 @@ class Works(MeasuredPlant):
         return Measurement(10.0 * fair, used=0.1 * fair)
 
     def actuate(self, grants: np.ndarray) -> None:
-        """Nobody may do that."""
+        """Fail the test: this plant must not be written to."""
         raise AssertionError("somebody wrote to the plant")
 
 
@@ -122,7 +122,7 @@ def nothing(config: EnvironmentConfig, seed: int) -> None:
 
 
 def unreachable(config: EnvironmentConfig, seed: int) -> None:
-    """Raise, as a plant does that is switched off."""
+    """Raise a connection error, like a plant that is offline."""
     raise ConnectionRefusedError("nobody listens")
 
 
@@ -135,7 +135,7 @@ def talking_config(**environment: Any) -> Config:
 
 
 def talking_policy(config: Config, seed: int = 0, **options: Any) -> JointPolicy:
-    """Return a policy of `talking_config` with weights from a seed, which listens to what it is told."""
+    """Return a seeded policy for `talking_config`, whose actions depend on the messages it receives."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
     team = Team.of(env)

@@ -1,4 +1,4 @@
-"""The process of agents without Ray."""
+"""Tests of the agent process, without Ray."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.deployment.small_deployments import Fixed, config_of
 HOMES = {"agent_0": "agent_0", "agent_1": "agent_0", "agent_2": "agent_2", "agent_3": "agent_2"}
 
 
-def test_absent_agents_ask_for_nothing() -> None:
+def test_absent_agents_request_nothing() -> None:
     config = config_of()
     state = SimulatedPlant(config.environment, 1).observe()
     with MessageBus(backend="local") as bus:
@@ -45,7 +45,7 @@ def test_any_model_can_be_the_policy() -> None:
     assert requests.any()
 
 
-def test_agents_know_what_their_neighbours_may_ask_for_every_few_decisions() -> None:
+def test_neighbour_states_are_shared_every_sync_interval() -> None:
     config = config_of(sync_interval=3)
     plant = SimulatedPlant(config.environment, 3)
     policy = Fixed(3)
@@ -85,7 +85,7 @@ def test_agents_know_what_their_neighbours_may_ask_for_every_few_decisions() -> 
 
 
 class Bidder:
-    """Bids less the higher the price, and keeps what it saw."""
+    """A policy that bids less at higher prices and records its observations."""
 
     def __init__(self) -> None:
         self.seen: list[np.ndarray] = []
@@ -97,7 +97,7 @@ class Bidder:
         return np.repeat(bids, 5, axis=2)[None]
 
 
-def test_agents_find_the_price_that_an_environment_would_find() -> None:
+def test_gossip_price_matches_central_market_clearing() -> None:
     config = config_of("gossip")
     config = config.with_value("environment.action_type", "bids")
     config = config.with_value("environment.dynamics.synthetic.load", 20.0)

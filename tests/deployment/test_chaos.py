@@ -1,4 +1,4 @@
-"""Faults on purpose: what is asked for, and when it happens."""
+"""Tests of parsing and scheduling injected faults."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ def test_a_spec_is_read_from_the_command_line() -> None:
         ("delay=much", "delay: must be a number of at least 0, got 'much'"),
     ],
 )
-def test_wrong_specs_are_named(text: str, message: str) -> None:
+def test_invalid_specs_are_rejected(text: str, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         ChaosSpec.parse(text)
 
 
-def test_kills_come_at_the_stated_rates() -> None:
+def test_kills_occur_at_the_configured_rates() -> None:
     chaos = Chaos(ChaosSpec(kill_agents=0.1, kill_bus=3.0, seed=1), AGENTS, processes=20, shards=2)
     events = [event for second in range(60 * 200) for event in chaos.due(second)]
     agents = of(events, "kill_agents")
@@ -46,7 +46,7 @@ def test_kills_come_at_the_stated_rates() -> None:
     assert (set(agents), set(actors)) == (set(range(20)), {0, 1})
 
 
-def test_the_network_is_cut_in_halves_and_heals() -> None:
+def test_partitions_split_the_agents_in_half_and_heal() -> None:
     chaos = Chaos(ChaosSpec(partitions=6.0, partition_seconds=4.0, seed=2), AGENTS, 1, 1)
     open_since = None
     cuts = 0
@@ -64,7 +64,7 @@ def test_the_network_is_cut_in_halves_and_heals() -> None:
     assert cuts > 20
 
 
-def test_equal_seeds_go_wrong_alike_however_often_one_looks() -> None:
+def test_schedule_depends_on_the_seed_and_not_on_the_polling_rate() -> None:
     spec = ChaosSpec(kill_agents=1.0, kill_bus=5.0, partitions=2.0, seed=9)
     seldom = Chaos(spec, AGENTS, 3, 2).due(600.0)
     often = Chaos(spec, AGENTS, 3, 2)
@@ -72,5 +72,5 @@ def test_equal_seeds_go_wrong_alike_however_often_one_looks() -> None:
     assert Chaos(ChaosSpec(kill_bus=5.0, seed=8), AGENTS, 3, 2).due(600.0) != seldom
 
 
-def test_nothing_goes_wrong_unless_asked_for() -> None:
+def test_default_spec_injects_no_faults() -> None:
     assert Chaos(ChaosSpec(), AGENTS, 3, 2).due(1e9) == []

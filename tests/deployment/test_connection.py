@@ -1,4 +1,4 @@
-"""Opening a plant: its price, its pace, and the refusals at the start."""
+"""Tests of opening a plant: price source, decision interval and startup checks."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ def price(tmp_path: Path) -> str:
     return str(tmp_path / "now.txt")
 
 
-def test_a_price_file_serves_the_first_decision(tmp_path, price, caplog) -> None:
+def test_price_file_is_read_before_the_first_decision(tmp_path, price, caplog) -> None:
     plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 0.0, shadow=False, price_file=price)
     assert (plant.shown_price, plant.incidents(), caplog.messages) == ((0.25, True), {}, [])
 
 
-def test_a_price_file_without_a_use_is_refused(tmp_path: Path, price: str) -> None:
+def test_unusable_price_file_is_rejected(tmp_path: Path, price: str) -> None:
     for path, section, file, message in [
         (None, traced(tmp_path), price, "--price: needs --plant"),
         (OWN, problem(gpu=10.0), price, "--price: .* no price trace"),
@@ -37,7 +37,7 @@ def test_a_price_file_without_a_use_is_refused(tmp_path: Path, price: str) -> No
             open_plant(path, section, 0, 0.0, shadow=False, price_file=file)
 
 
-def test_slack_agents_are_refused_without_a_price_and_the_plant_is_closed(tmp_path, monkeypatch) -> None:
+def test_missing_price_rejects_slack_agents_and_closes_the_plant(tmp_path, monkeypatch) -> None:
     closed = []
     monkeypatch.setattr(Service, "close", lambda plant: closed.append(plant.now))
     with pytest.raises(ConfigurationError, match=r"--plant: reports no price.*--price FILE"):
@@ -46,7 +46,7 @@ def test_slack_agents_are_refused_without_a_price_and_the_plant_is_closed(tmp_pa
 
 
 @pytest.mark.parametrize(("slack", "baseline", "interval"), [(False, False, 0.0), (True, True, HOUR)])
-def test_other_policies_only_get_a_warning(tmp_path, caplog, slack, baseline, interval) -> None:
+def test_missing_price_only_warns_for_other_policies(tmp_path, caplog, slack, baseline, interval) -> None:
     section = traced(tmp_path, slack=slack, patience=3)
     assert open_plant(OWN, section, 0, 0.0, shadow=False, baseline=baseline).interval == interval
     (warning,) = caplog.messages
@@ -54,7 +54,7 @@ def test_other_policies_only_get_a_warning(tmp_path, caplog, slack, baseline, in
 
 
 @pytest.mark.slow
-def test_the_default_interval_of_slack_agents_is_the_trainings_step(tmp_path, price) -> None:
+def test_interval_of_slack_agents_defaults_to_the_training_step(tmp_path, price) -> None:
     section = traced(tmp_path, slack=True, replay={"timezone": "Europe/Berlin"})
     own = open_plant(OWN, section, 0, 0.0, shadow=False, price_file=price)
     own.step()
@@ -67,14 +67,14 @@ def test_the_default_interval_of_slack_agents_is_the_trainings_step(tmp_path, pr
     )
 
 
-def test_another_interval_keeps_the_steps_of_patience_and_warns(tmp_path, price, caplog) -> None:
+def test_different_interval_warns_and_keeps_deadlines_in_steps(tmp_path, price, caplog) -> None:
     plant = open_plant(OWN, traced(tmp_path, slack=True), 0, 900.0, shadow=False, price_file=price)
     assert plant.env.dynamics.patience.tolist() == [3, 3]
     (warning,) = caplog.messages
     assert "Deadlines count in decisions, so they are 0.25 times as long" in warning
 
 
-def test_a_missing_trace_is_named_since_the_step_is_then_unknown(tmp_path, price, caplog) -> None:
+def test_missing_trace_warns_that_the_step_length_is_unknown(tmp_path, price, caplog) -> None:
     section = traced(tmp_path, slack=True, patience=3)
     (tmp_path / "demand.csv").unlink()
     open_plant(OWN, section, 0, HOUR, shadow=False, price_file=price)

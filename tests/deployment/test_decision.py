@@ -1,4 +1,4 @@
-"""What is made of answers that come, come late, or make no sense."""
+"""Tests of merging valid, late and invalid answers into one decision."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def put(answers, quorum=0.5, dead=(), **changes):
     return assemble(state(**changes), MEMBERS, answers, dead, Groups.from_membership(np.ones((1, N))), quorum)
 
 
-def test_everybody_is_told_what_concerns_it() -> None:
+def test_each_process_receives_only_its_agents_state() -> None:
     told = state().of(MEMBERS[1])
     assert told.step == 7
     assert told.observations.tolist() == [[6.0, 7.0, 8.0]]
@@ -49,7 +49,7 @@ def test_everybody_is_told_what_concerns_it() -> None:
     assert told.capacity.tolist() == [[8.0, 8.0]]
 
 
-def test_sound_answers_are_taken_as_they_are() -> None:
+def test_valid_answers_are_accepted() -> None:
     decided = put(
         {
             0: answer([3.0, 4.0], toll=CommunicationCost(5, 10, 99)),
@@ -57,18 +57,18 @@ def test_sound_answers_are_taken_as_they_are() -> None:
             2: answer([9.0]),
         }
     )
-    assert decided.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is cut to what may be asked for
+    assert decided.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is clipped to its maximum
     assert not decided.fallbacks
     assert decided.toll == CommunicationCost(6, 15, 99)
 
 
-def test_the_dead_and_the_late_ask_for_their_fair_share() -> None:
+def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
     decided = put({0: answer([1.0, 1.0])}, dead=[1])
     assert decided.requests[:, 0].tolist() == [1.0, 1.0, 2.0, 2.0]
     assert decided.fallbacks == {"dead": 1, "late": 1}
 
 
-def test_an_answer_to_the_decision_before_counts_and_an_older_one_does_not() -> None:
+def test_answers_may_be_at_most_one_step_old() -> None:
     before = Answer(6, np.full((1, R), 1.0))
     older = Answer(5, np.full((1, R), 1.0))
     decided = put({0: answer([1.0, 1.0]), 1: before, 2: older})
@@ -76,7 +76,7 @@ def test_an_answer_to_the_decision_before_counts_and_an_older_one_does_not() -> 
     assert decided.fallbacks == {"outdated": 1, "late": 1}
 
 
-def test_who_was_shown_something_not_finite_gets_the_fair_share_and_nobody_else_does() -> None:
+def test_only_the_agent_with_a_non_finite_observation_falls_back() -> None:
     seen = state()
     seen.observations[1, 2] = np.nan
     assert np.isfinite(seen.of(MEMBERS[0]).observations).all()
@@ -87,7 +87,7 @@ def test_who_was_shown_something_not_finite_gets_the_fair_share_and_nobody_else_
 
 
 @pytest.mark.parametrize("name", ["askable", "fair_share", "weights", "capacity"])
-def test_amounts_of_a_plant_that_are_not_finite_are_refused(name: str) -> None:
+def test_nan_in_the_plant_state_is_rejected(name: str) -> None:
     amounts = getattr(state(), name).copy()
     amounts[0] = np.nan
     with pytest.raises(PlantError, match=f"observed {name} must be non-negative and not NaN, got nan at"):
@@ -95,7 +95,7 @@ def test_amounts_of_a_plant_that_are_not_finite_are_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize("bad", [np.nan, np.inf, -1.0])
-def test_answers_without_sense_fall_back_agent_by_agent(bad: float) -> None:
+def test_invalid_requests_fall_back_per_agent(bad: float) -> None:
     decided = put({0: answer([bad, 1.0]), 1: answer([1.0]), 2: answer([1.0])})
     assert decided.requests[:, 0].tolist() == [2.0, 1.0, 1.0, 1.0]
     assert decided.fallbacks == {"not_finite": 1}
@@ -107,13 +107,13 @@ def test_answers_of_the_wrong_shape_fall_back() -> None:
     assert decided.fallbacks == {"not_finite": 2}
 
 
-def test_where_anybody_fell_back_all_requests_are_made_to_fit() -> None:
+def test_requests_are_scaled_to_capacity_after_a_fallback() -> None:
     decided = put({0: answer([5.0, 5.0]), 2: answer([5.0])})
     np.testing.assert_allclose(decided.requests.sum(axis=0), 8.0)
     np.testing.assert_allclose(decided.requests[:, 0], np.array([5, 5, 2, 5]) * 8 / 17)
 
 
-def test_where_agents_did_not_hear_of_all_others_their_requests_are_made_to_fit() -> None:
+def test_requests_are_scaled_to_capacity_after_incomplete_agreement() -> None:
     decided = put(
         {0: answer([4.0, 4.0], toll=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
     )
@@ -122,13 +122,13 @@ def test_where_agents_did_not_hear_of_all_others_their_requests_are_made_to_fit(
     np.testing.assert_allclose(decided.requests[:, 0], 2.0)
 
 
-def test_without_a_quorum_everybody_gets_the_fair_share() -> None:
+def test_all_agents_get_their_fair_share_without_a_quorum() -> None:
     decided = put({0: answer([0.0, 0.0])}, quorum=0.6, dead=[1, 2])
     assert decided.requests[:, 0].tolist() == [2.0] * N
     assert decided.fallbacks == {"dead": 2, "no_quorum": 4}
 
 
-def test_absent_agents_ask_for_nothing_and_do_not_count() -> None:
+def test_absent_agents_request_nothing_and_are_not_fallbacks() -> None:
     decided = put({0: answer([1.0, np.nan]), 2: answer([1.0])}, present=[True, False, False, True])
     assert decided.requests[:, 0].tolist() == [1.0, 0.0, 0.0, 1.0]
     assert not decided.fallbacks
@@ -144,7 +144,7 @@ ANSWERS = st.lists(st.floats(allow_nan=True), min_size=1, max_size=3).map(answer
     st.floats(0, 1),
     st.lists(st.booleans(), min_size=4, max_size=4),
 )
-def test_whatever_comes_what_is_asked_for_makes_sense(answers, dead, quorum, present) -> None:
+def test_requests_are_valid_for_arbitrary_answers(answers, dead, quorum, present) -> None:
     given_state = state(present=present)
     decided = put(answers, quorum, dead, present=present)
     assert np.isfinite(decided.requests).all()

@@ -1,4 +1,4 @@
-"""Agents as Ray actors around a plant: parity with evaluation, faults, and what is left in the end."""
+"""Tests of deployments on Ray: parity with evaluation, fault tolerance and cleanup."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from tests.deployment.small_deployments import (
     talking_policy,
 )
 
-pytestmark = pytest.mark.usefixtures("ray_cluster")  # which also sees to it that no actor is left
+pytestmark = pytest.mark.usefixtures("ray_cluster")  # also checks that no actor is leaked
 
 
 def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> Deployment:
@@ -49,20 +49,20 @@ def deploy(config: Config, policy: Any, plant: Any = None, **options: Any) -> De
 @pytest.mark.parametrize(
     ("protocol", "processes"), [("none", 1), ("centralized", 2), ("distributed_consensus", 2)]
 )
-def test_it_decides_as_evaluation_does_and_leaves_nothing(protocol: str, processes: int) -> None:
+def test_deployment_matches_evaluation_and_leaks_no_actors(protocol: str, processes: int) -> None:
     config = config_of(protocol, objective="max_weight")
     policy = policy_for(config)
     env = VectorEnvironment(config.environment, 1, agreement=make_agreement(config), autoreset=True)
     env.reset(3)
     with deploy(config, policy, agents_per_actor=4 // processes) as deployment:
-        for _ in range(30):  # over the end of an episode
+        for _ in range(30):  # crosses an episode boundary
             expected = env.step(policy.actions(env.observations))
             grants = deployment.step().grants
             np.testing.assert_allclose(grants, expected.info["grants"][0], rtol=1e-9)  # sums in another order
         summary = deployment.summary()
     assert (summary.decisions, summary.over_capacity, summary.fallbacks) == (30, 0, {})
     took = {"none": (0, 0), "centralized": (2, 4), "distributed_consensus": (1, 2)}[protocol]
-    assert (summary.rounds, summary.messages) == took  # processes speak for their agents
+    assert (summary.rounds, summary.messages) == took  # counted per process, not per agent
     assert "Decisions:   30" in format_summary(summary)
 
 
@@ -87,7 +87,7 @@ def policy_with_state(kind):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["recurrent", "messages", "centralized", "distributed_consensus"])
-def test_nothing_outlives_an_episode(kind):
+def test_agent_state_is_reset_between_episodes(kind):
     config, policy = policy_with_state(kind)
     env = VectorEnvironment(config.environment, 1, agreement=make_agreement(config), autoreset=True)
     env.reset(3)
@@ -100,7 +100,7 @@ def test_nothing_outlives_an_episode(kind):
 
 
 @pytest.mark.slow
-def test_agents_that_hear_of_others_by_messages_only_decide_as_in_evaluation() -> None:
+def test_communicating_agents_match_evaluation() -> None:
     config = talking_config(message_delay=1.0)
     policy = talking_policy(config)
     env = VectorEnvironment(config.environment, 1, autoreset=True)
@@ -116,13 +116,13 @@ def test_agents_that_hear_of_others_by_messages_only_decide_as_in_evaluation() -
 
 
 @pytest.mark.slow
-def test_processes_that_hang_or_die_cost_their_own_part_and_come_back(tmp_path: Path) -> None:
+def test_hung_or_dead_processes_affect_only_their_agents_and_recover(tmp_path: Path) -> None:
     hang = tmp_path / "hang"
     config = config_of("distributed_consensus", sync_interval=4)
     with deploy(config, Fixed(hang=hang), agents_per_actor=2) as deployment:
 
         def recover() -> None:
-            """Decide until everybody has heard of all again."""
+            """Step until there are no fallbacks and the agreement is complete."""
             deadline = time.monotonic() + 60.0
             deployment.step()
             while deployment.last_decided.fallbacks or deployment.last_decided.toll.residual:
@@ -131,7 +131,7 @@ def test_processes_that_hang_or_die_cost_their_own_part_and_come_back(tmp_path: 
 
         deployment.run(5)
         hang.touch()
-        for _ in range(20):  # were more than one of these late, it would have been killed
+        for _ in range(20):  # if each step waited for the timeout, the process would be replaced
             deployment.step()
             assert deployment.last_decided.fallbacks == {"late": 2}
         hang.unlink()
@@ -154,11 +154,11 @@ def test_processes_that_hang_or_die_cost_their_own_part_and_come_back(tmp_path: 
         assert set(back["neighbor_states"]) == {"agent_1", "agent_3"}
         summary = deployment.summary()
     assert (summary.deaths, summary.restarts, summary.over_capacity) == (1, 1, 0)
-    assert summary.longest_step < 3.0 + 3.0  # the message timeout, and a machine that is busy
+    assert summary.longest_step < 3.0 + 3.0  # the message timeout plus a margin for a busy machine
 
 
 @pytest.mark.slow
-def test_what_agents_and_the_plant_raise_is_counted_and_ends_nothing() -> None:
+def test_agent_and_plant_errors_are_counted_and_not_fatal() -> None:
     config = config_of()
     plant = Flaky(config.environment, 3)
     with deploy(config, Fixed(nan_from=3), plant, agents_per_actor=4) as deployment:
@@ -166,11 +166,11 @@ def test_what_agents_and_the_plant_raise_is_counted_and_ends_nothing() -> None:
         assert deployment.fleet.deaths == 0
         assert deployment.problems == {"weights are gone": 2, "ConnectionResetError: reset by peer": 5}
         assert deployment.telemetry.fallbacks == {"late": 8, "no_quorum": 8}
-        assert deployment.run(5, stop=lambda: True).decisions == 5  # none more
+        assert deployment.run(5, stop=lambda: True).decisions == 5  # no further decisions
 
 
 @pytest.mark.slow
-def test_where_all_are_a_little_too_slow_their_late_answers_count() -> None:
+def test_late_answers_are_used_if_all_processes_are_slow() -> None:
     config = config_of(message_timeout=1.0)
     with deploy(config, Fixed(seconds=1.1), agents_per_actor=4) as deployment:
         deadline = time.monotonic() + 60.0
@@ -182,7 +182,7 @@ def test_where_all_are_a_little_too_slow_their_late_answers_count() -> None:
 
 
 @pytest.mark.slow
-def test_nobody_is_replaced_for_being_silent_for_less_than_a_start_takes() -> None:
+def test_silence_shorter_than_the_startup_time_causes_no_replacement() -> None:
     config = config_of(message_timeout=0.02)
     with deploy(config, Fixed(seconds=0.3), agents_per_actor=4, interval=0.05) as deployment:
         deployment.run(20)
@@ -190,15 +190,15 @@ def test_nobody_is_replaced_for_being_silent_for_less_than_a_start_takes() -> No
 
 
 @pytest.mark.slow
-def test_the_pace_is_kept_until_there_is_reason_to_stop() -> None:
+def test_pause_waits_for_the_interval_unless_stopped() -> None:
     begun = time.monotonic()
     Deployment._pause(begun + 0.3, lambda: False)
     assert time.monotonic() >= begun + 0.3
-    Deployment._pause(time.monotonic() + 1e6, lambda: True)  # else it would never end
+    Deployment._pause(time.monotonic() + 1e6, lambda: True)  # hangs unless the stop is honoured
 
 
 @pytest.mark.slow
-def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
+def test_shadow_mode_records_proposed_and_actual_grants_without_writing() -> None:
     config = config_of()
     figures = []
     plant = Works(config.environment, 0.0)
@@ -208,7 +208,7 @@ def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
     ) as deployment:
         summary = deployment.run(3)
     capacity = dict(zip(plant.env.resource_ids, plant.env.constraints.capacity[0].tolist(), strict=True))
-    assert summary.granted == pytest.approx(capacity)  # all that there is, where all ask for more
+    assert summary.granted == pytest.approx(capacity)  # requests exceed the capacity
     assert summary.applied == pytest.approx({name: 0.1 * amount for name, amount in capacity.items()})
     name = plant.env.resource_ids[0]
     assert figures[-1][f"applied/{name}"] == pytest.approx(0.1 * figures[-1][f"granted/{name}"])
@@ -217,11 +217,11 @@ def test_in_the_shadow_nothing_is_written_and_both_sides_are_recorded() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("coupling", ["additive", "leontief"])
-def test_the_shadow_estimates_what_the_agents_would_have_earned(coupling: str) -> None:
+def test_shadow_mode_estimates_the_reward_gain(coupling: str) -> None:
     problem = Config().with_value("environment.contention", 0.0).with_value("environment.coupling", coupling)
 
     def gain(rule: Heuristic) -> float:
-        plant = SimulatedPlant(problem.environment, 1)  # left to itself, it gives everybody the fair share
+        plant = SimulatedPlant(problem.environment, 1)  # allocates fair shares by default
         with Deployment(plant, rule, problem.coordination, Options(shadow=True)) as deployment:
             return deployment.run(60).shadow_gain
 
@@ -230,7 +230,7 @@ def test_the_shadow_estimates_what_the_agents_would_have_earned(coupling: str) -
 
 
 @pytest.mark.slow
-def test_a_plant_that_forgets_to_return_something_is_told() -> None:
+def test_plant_that_returns_none_raises_a_plant_error() -> None:
     class Forgetful(SimulatedPlant):
         def apply(self, grants: np.ndarray) -> Any:
             super().apply(grants)
@@ -245,7 +245,7 @@ def test_a_plant_that_forgets_to_return_something_is_told() -> None:
 
 
 @pytest.mark.slow
-def test_a_full_disk_ends_no_deployment() -> None:
+def test_full_disk_does_not_stop_the_deployment() -> None:
     def report(step: int, figures: dict[str, float]) -> None:
         raise OutputError("events: No space left on device")
 
@@ -267,7 +267,7 @@ def test_only_agents_with_a_process_have_a_status() -> None:
 
 
 @pytest.mark.slow
-def test_chaos_goes_wrong_at_its_rates_and_the_plant_is_never_overloaded() -> None:
+def test_capacity_is_never_exceeded_under_injected_faults() -> None:
     chaos = ChaosSpec.parse("kill_agents=20,kill_bus=20,drop=0.1,delay=0.001,partitions=20,seed=5")
     config = config_of("distributed_consensus", message_timeout=1.0)
     with deploy(config, Fixed(9), agents_per_actor=2, chaos=chaos) as deployment:
@@ -289,13 +289,13 @@ def test_chaos_goes_wrong_at_its_rates_and_the_plant_is_never_overloaded() -> No
         ({"interval": -1.0}, "interval must be a number of seconds, zero or more, got -1.0"),
     ],
 )
-def test_wrong_options_are_named(option: dict, message: str) -> None:
+def test_invalid_options_are_rejected(option: dict, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         Options(**option)
 
 
 @pytest.mark.slow
-def test_processes_that_do_not_start_in_time_are_counted_and_none_is_left() -> None:
+def test_startup_timeout_reports_the_process_count_and_leaks_no_actors() -> None:
     with pytest.raises(
         FleetError,
         match=r"2 processes of agents must start, the next within 0.001 s of the one before, got 0 that did",

@@ -1,4 +1,4 @@
-"""Processes of agents that do not start or do not answer, on a clock of their own and without Ray."""
+"""Tests of agent processes that fail to start or hang, with a fake clock and without Ray."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ START = 60.0
 
 
 class World:
-    """Processes whose starts are all over, and fail where they are ``broken``; no other call ever ends."""
+    """A fake Ray in which starts finish at once (and fail if ``broken``), and all other calls hang."""
 
     def __init__(self, patch: pytest.MonkeyPatch) -> None:
         self.now = 0.0
@@ -59,7 +59,7 @@ def make_fleet() -> module.Fleet:
     return module.Fleet([None], None, PATIENCE, START)  # type: ignore[list-item, arg-type]
 
 
-def test_a_process_that_cannot_start_again_is_not_tried_all_the_time(world: World) -> None:
+def test_failed_restarts_are_rate_limited(world: World) -> None:
     with make_fleet() as fleet:
         world.broken = True
         fleet._replace(0)

@@ -1,4 +1,4 @@
-"""Ray drops a gauge that is not set again, so ours are refreshed until the deployment ends."""
+"""Tests of the gauge refresh, which stops Ray from dropping gauges between decisions."""
 
 import threading
 from dataclasses import replace
@@ -35,7 +35,7 @@ def refreshing():
     return [thread for thread in threading.enumerate() if thread.name == "camac-dra-gauges"]
 
 
-def test_every_gauge_keeps_the_latest_decision_without_another_one(exported):
+def test_gauges_keep_their_values_between_decisions(exported):
     shown = DecisionMetrics(AGENTS, ["cpu"])
     shown.add(entry([1.0, 2.0, 3.0]))
     assert exported["granted", "b"] == 2.0

@@ -1,4 +1,4 @@
-"""``deploy --learn``: updates beside decisions, the saved state, and the whole on Ray."""
+"""Tests of ``deploy --learn``: background updates, saved state and end-to-end runs on Ray."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def contents(folder: Path) -> dict[Path, bytes]:
 
 
 @pytest.mark.slow
-def test_decisions_go_on_while_an_update_hangs(trained: Path, seen: np.ndarray) -> None:
+def test_decisions_continue_while_an_update_hangs(trained: Path, seen: np.ndarray) -> None:
     learner = learner_of(trained)
     release = threading.Event()
     calls = []
@@ -110,7 +110,7 @@ def test_an_update_pauses_during_a_decision(trained: Path, seen: np.ndarray) -> 
 
 
 @pytest.mark.slow
-def test_a_failed_update_is_reported_and_decisions_go_on(trained: Path, seen: np.ndarray) -> None:
+def test_failed_update_is_reported_and_decisions_continue(trained: Path, seen: np.ndarray) -> None:
     learner = learner_of(trained)
     learner.update = lambda pause: 1 / 0
     background = BackgroundLearner(learner)
@@ -200,7 +200,7 @@ def test_a_full_disk_is_reported_and_keeps_the_last_checkpoint(
         (["--policy", "greedy"], "the rule greedy, which has nothing to learn"),
     ],
 )
-def test_agents_that_cannot_learn_in_place_are_refused(
+def test_agents_that_cannot_learn_online_are_rejected(
     arguments: list[Any], message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert run.main(["deploy", "--learn", *map(str, arguments), "--log", str(tmp_path / "log")]) == 2
@@ -209,7 +209,7 @@ def test_agents_that_cannot_learn_in_place_are_refused(
 
 
 @pytest.mark.slow
-def test_learned_agents_are_no_training_to_resume(
+def test_resume_rejects_an_online_learning_checkpoint(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     store_of(trained, tmp_path).close()
@@ -218,7 +218,7 @@ def test_learned_agents_are_no_training_to_resume(
 
 
 @pytest.mark.slow
-def test_evaluation_says_that_learned_agents_may_have_seen_the_time(
+def test_evaluation_warns_that_online_learners_may_have_seen_the_held_out_data(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with store_of(trained, tmp_path) as store:
@@ -236,7 +236,7 @@ def test_evaluation_says_that_learned_agents_may_have_seen_the_time(
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("rule", "granted"), [("fair_share", 10.0), ("cheap_hours", 25.0)])
-def test_without_a_price_only_rules_that_follow_it_run_at_once(
+def test_missing_price_makes_only_price_aware_baselines_run_work_immediately(
     trained: Path, rule: str, granted: float
 ) -> None:
     class Unpriced(MeasuredPlant):
@@ -273,7 +273,7 @@ def test_due_work_runs_at_a_price_above_the_cost_of_lateness(trained: Path) -> N
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_actors_learn_as_arrays_do_and_leave_a_checkpoint(
+def test_learning_on_ray_matches_local_learning_and_saves_a_checkpoint(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     before = contents(trained)
@@ -304,7 +304,7 @@ def test_actors_learn_as_arrays_do_and_leave_a_checkpoint(
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_a_killed_actor_comes_back_with_what_it_had_learned(trained: Path) -> None:
+def test_killed_actor_restarts_with_its_learned_state(trained: Path) -> None:
     policy = load_policy(trained)
     plant = SimulatedPlant(policy.config.environment.held_out(), 0)
     with (
@@ -325,7 +325,7 @@ def test_a_killed_actor_comes_back_with_what_it_had_learned(trained: Path) -> No
 
 
 class DearPlant(MeasuredPlant):
-    """Has new work in every step, and a high price that is lost after the third."""
+    """A plant with new work in every step, and a high price that disappears after three steps."""
 
     measured = 0
 
@@ -349,7 +349,7 @@ def dear_plant(environment: Any, seed: int) -> DearPlant:
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("ray_cluster")
-def test_on_a_real_plant_the_same_command_resumes_and_a_lost_price_holds_nothing_back(
+def test_real_plant_resumes_learning_and_defers_no_work_without_a_price(
     trained: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     copy = shutil.copytree(trained, tmp_path / "run")

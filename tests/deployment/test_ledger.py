@@ -1,4 +1,4 @@
-"""What a deployment records for each agent, and whom it names at the end."""
+"""Tests of the per-agent decision log and the shortfall summary."""
 
 import csv
 import errno
@@ -20,7 +20,7 @@ POOL = Groups.from_membership(np.ones((1, 3)))
 
 
 def entry(asked, dead=(), capacity=6.0, step=0):
-    """Three agents in a process each want 4 of one resource; their fair share is 1."""
+    """Return a decision for three single-agent processes, each with demand 4 and fair share 1."""
     ones = np.ones((3, 1))
     state = PlantState(step, ones, np.ones(3, bool), 4 * ones, ones, np.array([[capacity]]), np.ones(3))
     answers = {n: Answer(step, np.array([[x]]), prices=0.5) for n, x in enumerate(asked) if x is not None}
@@ -54,7 +54,7 @@ def column(*amounts):
         ),
     ],
 )
-def test_the_agent_that_got_least_is_named_with_the_reason(decision, agent, share, why):
+def test_worst_served_agent_is_reported_with_the_cause(decision, agent, share, why):
     shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
     shortfalls.add(decision)
     worst = shortfalls.worst()[0]
@@ -62,7 +62,7 @@ def test_the_agent_that_got_least_is_named_with_the_reason(decision, agent, shar
     assert worst.why.endswith(why)
 
 
-def test_nobody_is_named_where_all_got_everything():
+def test_no_shortfall_is_reported_if_all_demand_is_met():
     shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
     shortfalls.add(entry([4.0] * 3, capacity=12.0))
     assert shortfalls.worst() == []
@@ -72,7 +72,7 @@ def rows(path):
     return list(csv.reader(path.read_text().splitlines()))
 
 
-def test_each_agent_has_a_row_in_which_its_name_stays_text(tmp_path):
+def test_log_has_one_row_per_agent_and_escapes_formulas(tmp_path):
     log = ledger.DecisionLog(tmp_path, AGENTS, ["gpu"])
     log.add(entry([3.0, None, 2.0], step=7))
     assert [row[1:] for row in rows(log.path)] == [
@@ -104,7 +104,7 @@ def test_only_the_newest_files_are_kept(tmp_path, monkeypatch):
     assert steps == {"decisions.csv": 19} | {f"decisions.{n}.csv": 19 - n for n in range(1, 8)}
 
 
-def test_a_full_disk_leaves_no_half_row(tmp_path, monkeypatch):
+def test_full_disk_leaves_no_partial_row(tmp_path, monkeypatch):
     class Full(io.FileIO):
         def write(self, data):
             super().write(data[:10])
@@ -134,7 +134,7 @@ def with_deadlines(decision, on_time, late):
         (replace(entry([4.0, 2.0, 0.0]), used=column(4, 0, 0)), ledger.ROUNDED),
     ],
 )
-def test_with_patience_only_agents_with_late_work_are_named(decision, why):
+def test_only_late_work_is_a_shortfall_with_deadlines(decision, why):
     shortfalls = ledger.Shortfalls(AGENTS, ["gpu"], POOL)
     shortfalls.add(with_deadlines(entry([0.0, 0.25, 0.0]), column(0, 0.25, 0), column(0, 0, 1e-15)))
     assert shortfalls.worst() == []  # all of them waited on purpose

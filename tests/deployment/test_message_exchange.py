@@ -1,4 +1,4 @@
-"""Learned messages over the bus: parity with evaluation, delays, losses, silence, and what is counted."""
+"""Tests of learned messages over the bus: parity with evaluation, delays, losses and costs."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ F32 = np.dtype(np.float32)
 
 
 class TestAgainstEvaluation:
-    """Hosts that see own rows only decide as evaluation does, which is shown the neighbours' rows."""
+    """Hosts see only their own observations, yet match evaluation, which also sees the neighbours'."""
 
     @pytest.mark.slow
     @pytest.mark.parametrize("per_actor", [1, 2, 4])
@@ -39,7 +39,7 @@ class TestAgainstEvaluation:
         ],
         ids=["ring", "all", "late", "later", "nearest"],
     )
-    def test_every_decision_is_the_same_to_the_bit(self, problem: dict[str, Any], per_actor: int) -> None:
+    def test_decisions_are_bit_identical(self, problem: dict[str, Any], per_actor: int) -> None:
         config = talking_config(**problem)
         policy = talking_policy(config)
         env = VectorEnvironment(config.environment, 1, autoreset=True)
@@ -57,8 +57,8 @@ class TestAgainstEvaluation:
                 distinct.add(requests.tobytes())
         assert len(distinct) > 12
 
-    def test_agents_decide_by_what_they_are_told(self) -> None:
-        """Else parity would prove nothing about messages."""
+    def test_actions_depend_on_messages(self) -> None:
+        """Otherwise the parity test would prove nothing about messages."""
         config = talking_config()
         policy = talking_policy(config)
         plant = SimulatedPlant(config.environment, 3)
@@ -84,7 +84,7 @@ def make_hosts(config: Any, policy: Any, bus: MessageBus, per_actor: int) -> lis
 
 
 def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, CommunicationCost]:
-    """Let all decide at the same time, as processes do: what they have to wait for comes meanwhile."""
+    """Run all hosts concurrently, since each waits for the others' messages."""
     state = plant.observe()
     with ThreadPoolExecutor(len(hosts)) as pool:
         answers = list(pool.map(lambda host: host.decide(Inputs(state.of(host.numbers), 20.0)), hosts))
@@ -92,7 +92,7 @@ def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, C
 
 
 class Ring:
-    """Three processes of one agent each in a ring, on a clock of their own; each says one number."""
+    """Three single-agent processes in a ring, on a virtual clock."""
 
     def __init__(self, faults: MessageFaults | None = None, **problem: Any) -> None:
         config = talking_config(num_agents=3, **problem).environment
@@ -110,8 +110,9 @@ class Ring:
         self.exchanges = [MessageExchange(channel, config, topology, 2) for channel in channels]
 
     def decide(self, *, silent: Collection[int] = (), **options: Any) -> tuple[float, dict[int, Heard]]:
-        """Let all speak but the silent, each its number and ten more in each step; return seconds and what
-        they heard.
+        """Run one exchange without the ``silent`` agents; return its duration and the received messages.
+
+        Each agent sends ``agent + 10 * step``.
         """
         begun = self.time.now
         step = self.step
@@ -130,7 +131,7 @@ def values(heard: Heard) -> list[float | None]:
     return [float(m[0]) if ok else None for m, ok in zip(heard.messages[0], heard.mask[0], strict=True)]
 
 
-def test_what_does_not_come_leaves_what_was_heard_before_and_is_waited_for_once() -> None:
+def test_silent_sender_is_awaited_once_and_its_last_message_is_reused() -> None:
     ring = Ring()
     _, first = ring.decide()
     assert values(first[0]) == [1.0, 2.0]
@@ -146,7 +147,7 @@ def test_what_does_not_come_leaves_what_was_heard_before_and_is_waited_for_once(
     assert values(back[-1][1][0]) == [71.0, 72.0]
 
 
-def test_the_dead_are_not_waited_for() -> None:
+def test_dead_agents_are_not_awaited() -> None:
     ring = Ring()
     ring.decide()
     seconds, heard = ring.decide(silent=[1], gone=frozenset(["agent_1"]))
@@ -154,7 +155,7 @@ def test_the_dead_are_not_waited_for() -> None:
     assert values(heard[0]) == [1.0, 12.0]
 
 
-def test_delayed_messages_wait_as_long_as_the_problem_says() -> None:
+def test_messages_arrive_after_the_configured_delay() -> None:
     ring = Ring(message_delay=2.0)
     heard = [ring.decide()[1][0] for _ in range(6)]
     assert all(result.toll.missed_messages == 0 for result in heard)
@@ -163,15 +164,15 @@ def test_delayed_messages_wait_as_long_as_the_problem_says() -> None:
     ]
 
 
-def test_who_is_heard_late_each_time_is_waited_for_each_time() -> None:
-    """The problem's delay lets old messages do, which is no silence."""
+def test_consistently_slow_sender_is_still_awaited() -> None:
+    """With a configured delay, older messages suffice, so the sender does not count as silent."""
     ring = Ring(message_delay=1.0)
     ring.bus.late["agent_2"] = 0.02
     heard = [ring.decide()[1][0] for _ in range(6)]
     assert [result.toll.missed_messages for result in heard] == [0] * 6
 
 
-def test_what_is_no_message_is_not_taken_in() -> None:
+def test_malformed_messages_are_ignored() -> None:
     bad = [np.zeros((1, 2, 2), F32), np.full((1, 1, 2), np.nan, F32), np.zeros((1, 1, 2)), "hello"]
     for message in bad:
         ring = Ring()
@@ -179,12 +180,12 @@ def test_what_is_no_message_is_not_taken_in() -> None:
         assert values(ring.decide(silent=[1])[1][0]) == [None, 2.0]
 
 
-def test_nothing_passes_a_cut() -> None:
+def test_messages_do_not_cross_a_partition() -> None:
     heard = Ring().decide(cut=frozenset(["agent_0", "agent_2"]))[1]
     assert values(heard[0]) == [None, 2.0]
 
 
-def test_lost_and_late_messages_are_asked_for_again() -> None:
+def test_lost_and_late_messages_are_requested_again() -> None:
     ring = Ring(MessageFaults(drop=0.2, delay=0.001, seed=4))
     for step in range(50):
         seconds, heard = ring.decide()

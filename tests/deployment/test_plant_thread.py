@@ -1,4 +1,4 @@
-"""Plants that fail or hang, and whoever waits for them."""
+"""Tests of retries and timeouts for plants that fail or hang."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def thread():
     thread.close()
 
 
-def test_what_failed_in_passing_is_called_again_and_counted(thread: PlantThread) -> None:
+def test_transient_failures_are_retried_and_counted(thread: PlantThread) -> None:
     answers = [ConnectionResetError("reset by peer"), PlantError("measured demand is NaN"), 5]
 
     def measure() -> int:
@@ -33,19 +33,19 @@ def test_what_failed_in_passing_is_called_again_and_counted(thread: PlantThread)
     }
 
 
-def test_who_fails_for_too_long_is_given_up(thread: PlantThread) -> None:
+def test_persistent_failure_raises_after_the_timeout(thread: PlantThread) -> None:
     with pytest.raises(PlantError, match=r"the plant must work, it failed for 0.5 s: ZeroDivisionError: "):
         thread.insist(lambda: 1 // 0, 0.5)
     assert thread.problems
 
 
-def test_who_hangs_is_given_up_and_at_once_where_there_is_reason_to_stop(thread: PlantThread) -> None:
+def test_hung_call_is_abandoned_on_timeout_or_stop(thread: PlantThread) -> None:
     with pytest.raises(PlantError, match=r"it failed for 0.1 s: TimeoutError: no answer"):
         thread.insist(threading.Event().wait, 0.1)
     another = PlantThread()
     another.stop = lambda: True
     with pytest.raises(PlantError, match="no answer"):
-        another.insist(threading.Event().wait, 1e6)  # else it would never end
+        another.insist(threading.Event().wait, 1e6)  # hangs unless the stop is honoured
 
 
 def test_all_calls_come_from_one_thread(thread: PlantThread) -> None:
@@ -54,7 +54,7 @@ def test_all_calls_come_from_one_thread(thread: PlantThread) -> None:
     assert threading.get_ident() not in callers
 
 
-def test_problems_that_are_always_new_fill_no_memory(thread: PlantThread, monkeypatch) -> None:
+def test_number_of_distinct_problems_is_bounded(thread: PlantThread, monkeypatch) -> None:
     monkeypatch.setattr("camac_dra.deployment.runtime.plant_thread._AGAIN", 0.0)
     failures = iter(range(1000))
 

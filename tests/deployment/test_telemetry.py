@@ -1,4 +1,4 @@
-"""What a deployment counts, worked by hand."""
+"""Tests of deployment metrics against worked examples."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def summary_of(telemetry: Telemetry):
     return telemetry.summary(9.0, 2, [3.0], {"admitted": 5})
 
 
-def test_figures_are_those_of_the_decisions() -> None:
+def test_metrics_match_the_recorded_decisions() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=True)
     decided = Decided(np.zeros((2, 1)), Counter(late=1), toll=CommunicationCost(4, 10, 80, 0.5))
     decided.toll += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
@@ -55,7 +55,7 @@ def test_figures_are_those_of_the_decisions() -> None:
     assert "2 deaths, 1 restarts, back after 3.0 s" in format_summary(summary)
 
 
-def test_a_deployment_without_end_keeps_a_bounded_past(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_KEPT", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])
     for number in range(5):
@@ -66,7 +66,7 @@ def test_a_deployment_without_end_keeps_a_bounded_past(monkeypatch: pytest.Monke
     assert summary_of(telemetry).latency_p50 == 3.0
 
 
-def test_without_decisions_there_are_no_figures() -> None:
+def test_summary_without_decisions_has_default_values() -> None:
     summary = summary_of(Telemetry(["cpu"], ["a", "b"]))
     assert (summary.decisions, summary.latency_p50, summary.jain) == (0, 0.0, 1.0)
     assert "not in time" not in format_summary(summary)
@@ -76,7 +76,7 @@ def test_without_decisions_there_are_no_figures() -> None:
     ("shadow", "line", "why"),
     [(False, "99.9% of the work", USED_UP), (True, "99.9% of the work, as the plant ran it", NOT_IN_CHARGE)],
 )
-def test_with_patience_the_share_on_time_is_reported(shadow: bool, line: str, why: str) -> None:
+def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: str) -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=shadow)
     nothing = np.zeros((2, 1))
     shares = []
@@ -91,7 +91,7 @@ def test_with_patience_the_share_on_time_is_reported(shadow: bool, line: str, wh
     assert lines["Got least"] == f"b: 75% of its cpu work on time; late mostly because {why}"
 
 
-def test_without_patience_there_is_no_share_on_time() -> None:
+def test_on_time_share_is_omitted_without_deadlines() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"])
     nothing = np.zeros((2, 1))
     assert "allocation/on_time" not in telemetry.add(
