@@ -1,5 +1,6 @@
-"""For people who write RLlib configurations: this project's networks, conflict resolution and fast env
-runners, with RLlib's own algorithms. ``docs/rllib.md`` shows how.
+"""Networks, conflict resolution and fast env runners for use with RLlib's algorithms.
+
+See ``docs/rllib.md`` for how to use them in an RLlib configuration.
 """
 
 from camac_dra.environment.adapters.rllib import RLlibEnvironment

@@ -1,9 +1,9 @@
-"""RLlib's PPO, APPO and IMPALA with an env runner that steps arrays, and learners that get arrays.
+"""Variants of RLlib's PPO, APPO and IMPALA whose env runners and learners work on arrays.
 
-RLlib's episodes hold a list per agent, and its connectors walk them. Here one connector in each learner turns
-`ArrayEpisodes` into its train batch; all else is RLlib's.
+RLlib's episodes hold one list per agent, which its connectors iterate over. Here a single connector in each
+learner converts `ArrayEpisodes` into the train batch; the rest of RLlib is unchanged.
 
-Axes: T steps, B copies, N agents, n agents of a module, D episodes that ended.
+Axes: T steps, B environments, N agents, n agents of a module, D finished episodes.
 """
 
 from __future__ import annotations
@@ -37,25 +37,25 @@ from camac_dra.utils.errors import CapabilityError, ConfigurationError, Training
 
 CONNECTORS = ("_env_to_module_connector", "_module_to_env_connector", "_learner_connector")
 NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
-# In the row after an episode's last step. V-trace does not mask that row's temporal difference, and would
-# carry it back: a huge log-probability of the behaviour policy gives it an importance weight of 0.
+# Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
+# propagate it backwards, so a huge behaviour log-probability sets its importance weight to 0.
 _FILLERS = {MASK: True, Columns.ACTION_LOGP: 50.0}
-VALUED_AT_ONCE = 2048  # rows: their activations stay in the cache, and memory does not grow with the batch
+VALUED_AT_ONCE = 2048  # rows per value pass: keeps activations in the cache and bounds memory use
 
 
 class _Arrays(AlgorithmConfig):
-    """Puts arrays between env runners and learners of one of RLlib's configurations."""
+    """Mixin that makes an RLlib configuration pass arrays from env runners to learners."""
 
-    algorithm: ClassVar[type]  # whose default configuration is this one, since Tune begins with that
+    algorithm: ClassVar[type]  # must have this class as its default configuration, which Tune starts from
 
     def __init__(self, algo_class: Any = None) -> None:
         super().__init__(algo_class or self.algorithm)
         self.env_runner_cls = ArrayEnvRunner
         self.add_default_connectors_to_learner_pipeline = False
-        self.disable_env_checking = True  # it checks environments of dicts
+        self.disable_env_checking = True  # the check expects a dict-based environment
 
     def build_learner_connector(self, *spaces: Any, **kwargs: Any) -> LearnerConnectorPipeline:
-        """Return what makes train batches of `ArrayEpisodes`."""
+        """Return the pipeline that converts `ArrayEpisodes` into train batches."""
         return LearnerConnectorPipeline(connectors=[self._to_batch()])
 
     def _to_batch(self) -> ConnectorV2:
@@ -63,19 +63,19 @@ class _Arrays(AlgorithmConfig):
 
     @property
     def learner_class(self) -> Any:
-        """Return RLlib's learner, or the user's own, as one of several."""
+        """Return the default or custom learner class, extended to synchronise with other learners."""
         return in_step(super().learner_class)
 
     def validate(self) -> None:
-        """Refuse what would have no effect, and more learners than there is to learn from.
+        """Reject settings that would have no effect or would leave a learner without data.
 
         Raises:
-            ConfigurationError: a setting does not go with arrays.
+            ConfigurationError: a setting is incompatible with the array env runner.
         """
         super().validate()
         for problem in (*self._without_effect(), *self._unfit_sizes()):
             raise ConfigurationError(problem)
-        if is_recurrent(self.rl_module_spec):  # here, since RLlib hides what remote env runners raise
+        if is_recurrent(self.rl_module_spec):  # checked here because RLlib hides remote env runner errors
             raise CapabilityError(NO_MEMORY)
 
     def _without_effect(self) -> Iterator[str]:
@@ -107,7 +107,10 @@ class _Arrays(AlgorithmConfig):
                 )
 
     def _unfit_sizes(self) -> Iterator[str]:
-        """Yield why a learner would get nothing: PPO shares out copies, APPO and IMPALA whole fragments."""
+        """Yield an error message if a learner would receive no data.
+
+        PPO shards by environment; APPO and IMPALA shard by whole fragment.
+        """
         learners = self.num_learners
         copies = self.num_envs_per_env_runner * max(1, self.num_env_runners)
         if learners > copies:
@@ -129,7 +132,7 @@ class _Arrays(AlgorithmConfig):
 
 
 def _overridden(env: Any) -> str | None:
-    """Name what a subclass changes of an environment while it inherits ``vectorized``; None: nothing."""
+    """Return the name of a method that a subclass overrides without overriding ``vectorized``, or None."""
     for kind in env.__mro__ if isinstance(env, type) else ():
         if "vectorized" in vars(kind):
             return None
@@ -140,13 +143,13 @@ def _overridden(env: Any) -> str | None:
 
 
 def _class_of(callback: Any) -> Any:
-    """Return the class of the callbacks that a class, a partial one or a function makes."""
+    """Return the callback class, given a class, a partial or a factory function."""
     kind = callback.func if isinstance(callback, partial) else callback
     return kind if isinstance(kind, type) else type(callback())
 
 
 class _StopsOnErrors(Algorithm):
-    """An algorithm that raises the errors of its remote env runners, where RLlib would restart them."""
+    """An algorithm that raises errors from remote env runners instead of restarting the runners."""
 
     def setup(self, config: AlgorithmConfig) -> None:
         super().setup(config)
@@ -154,7 +157,7 @@ class _StopsOnErrors(Algorithm):
 
 
 class ArrayPPO(_StopsOnErrors, PPO):
-    """What `PPOArrays` builds."""
+    """The algorithm built by `PPOArrays`."""
 
     @classmethod
     def get_default_config(cls) -> AlgorithmConfig:
@@ -163,20 +166,20 @@ class ArrayPPO(_StopsOnErrors, PPO):
 
 
 class PPOArrays(_Arrays, PPOConfig):
-    """RLlib's PPO; its batch sizes count agent-steps."""
+    """Configuration of RLlib's PPO on arrays. Batch sizes are in agent steps."""
 
     algorithm = ArrayPPO
 
     def __init__(self, algo_class: Any = None) -> None:
         super().__init__(algo_class)
-        self.count_steps_by = "agent_steps"  # as minibatch_size does anyway
+        self.count_steps_by = "agent_steps"  # the same unit as minibatch_size
 
     def _to_batch(self) -> ConnectorV2:
         return ArraysToBatch(self.gamma, self.lambda_)
 
 
 class ArrayAPPO(_StopsOnErrors, APPO):
-    """What `APPOArrays` builds."""
+    """The algorithm built by `APPOArrays`."""
 
     @classmethod
     def get_default_config(cls) -> AlgorithmConfig:
@@ -185,13 +188,13 @@ class ArrayAPPO(_StopsOnErrors, APPO):
 
 
 class APPOArrays(_Arrays, APPOConfig):
-    """RLlib's APPO, which learns while env runners sample."""
+    """Configuration of RLlib's APPO on arrays. Learning runs concurrently with sampling."""
 
     algorithm = ArrayAPPO
 
 
 class ArrayIMPALA(_StopsOnErrors, IMPALA):
-    """What `IMPALAArrays` builds."""
+    """The algorithm built by `IMPALAArrays`."""
 
     @classmethod
     def get_default_config(cls) -> AlgorithmConfig:
@@ -200,13 +203,13 @@ class ArrayIMPALA(_StopsOnErrors, IMPALA):
 
 
 class IMPALAArrays(_Arrays, IMPALAConfig):
-    """RLlib's IMPALA, which learns while env runners sample."""
+    """Configuration of RLlib's IMPALA on arrays. Learning runs concurrently with sampling."""
 
     algorithm = ArrayIMPALA
 
 
 class ArraysToBatch(ConnectorV2):
-    """Makes PPO's train batch, advantages included, with the learner's own networks."""
+    """Connector that builds PPO's train batch, computing advantages with the learner's networks."""
 
     def __init__(self, gamma: float, lambda_: float) -> None:
         super().__init__()
@@ -215,8 +218,9 @@ class ArraysToBatch(ConnectorV2):
     def __call__(
         self, *, rl_module: Any, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
     ) -> dict[str, Any]:
-        """Return the columns of each module: rows of agents that were present, or all rows, masked, if none
-        was.
+        """Return each module's columns, keeping only the rows of active agents.
+
+        A module without any active agent keeps all its rows, masked out.
         """
         for name, who in members(episodes[0].modules):
             parts = [self._columns(rl_module[name].unwrapped(), each, who) for each in episodes if len(each)]
@@ -269,7 +273,10 @@ class ArraysToBatch(ConnectorV2):
 
 
 class ArraysToSequences(ConnectorV2):
-    """Makes the train batch of V-trace: an agent's steps in a row, and where they end, what it saw last."""
+    """Connector that builds the V-trace train batch.
+
+    Each agent's steps are consecutive. An extra row with the final observation ends each episode or fragment.
+    """
 
     def __call__(
         self, *, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
@@ -289,7 +296,7 @@ class ArraysToSequences(ConnectorV2):
         observations = columns.pop(Columns.OBS)[:-1]
         active = columns.pop(ACTIVE)
         kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, N, 2)
-        rows = kept[:, :, who].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step, and what would follow it
+        rows = kept[:, :, who].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
 
         def in_a_row(steps: np.ndarray, following: np.ndarray) -> np.ndarray:
             both = np.stack([steps[:, :, who], following[:, :, who]], axis=3)  # (T, B, n, 2, ...)

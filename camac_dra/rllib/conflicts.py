@@ -1,4 +1,4 @@
-"""Conflicts in RLlib's trainings: who settles them, and what came of it."""
+"""RLlib callback for conflict resolution and conflict metrics."""
 
 from __future__ import annotations
 
@@ -14,40 +14,40 @@ from camac_dra.utils.errors import ConfigurationError
 
 
 class ConflictResolution(RLlibCallback):
-    """Has requests that collide settled by a strategy, and reports conflicts, fairness and who gave way.
+    """Callback that resolves conflicting requests with a strategy and reports conflict metrics.
 
     ::
 
         config.callbacks(partial(ConflictResolution, "weighted_random"))
 
-    Results are in ``result["env_runners"]["conflicts"]``, means over the latest episodes: ``rate`` (share of
-    steps and capacities where more was asked for than there was), ``fairness`` (Jain's index of who was
-    served) and, by agent, ``gave_way`` (share of what it asked for that it was not granted). Tune writes
-    them for TensorBoard too.
+    ``result["env_runners"]["conflicts"]`` holds means over recent episodes: ``rate`` (fraction of steps and
+    capacities in which requests exceeded the capacity), ``fairness`` (Jain's index of the service that agents
+    received) and ``gave_way`` (per agent, the fraction of the requested amount that was not granted). Tune
+    also writes them to TensorBoard.
     """
 
     def __init__(self, strategy: str | Callable[..., Any] | None = None) -> None:
-        """Settle conflicts by ``strategy`` in all env runners, those that evaluate included.
+        """Use ``strategy`` to resolve conflicts in all env runners, including evaluation runners.
 
-        It is one of `camac_dra.environment.allocation.STRATEGIES`, or a function of the user's own or its
-        dotted path, see `CustomMechanism`; None: as the environment is configured.
+        ``strategy`` is one of `camac_dra.environment.allocation.STRATEGIES`, a custom function or its dotted
+        path (see `CustomMechanism`). None keeps the environment's configured mechanism.
 
         Raises:
-            AllocationError, ConfigurationError: there is no such strategy.
+            AllocationError, ConfigurationError: the strategy is unknown.
         """
         if strategy is not None:
             get_mechanism(strategy)
         self.strategy = strategy
 
     def on_environment_created(self, *, env: Any, env_runner: Any = None, **kwargs: Any) -> None:
-        """Give every copy its resolver."""
+        """Install the resolver in every environment."""
         try:
             for core in dict.fromkeys(getattr(copy.unwrapped, "core", copy.unwrapped) for copy in env.envs):
                 self._install(core)
         except ConfigurationError as error:
             if not getattr(env_runner, "worker_index", 0):
                 raise
-            # RLlib would drop this runner and then fail with an IndexError: `on_algorithm_init` raises it.
+            # Defer to `on_algorithm_init`: RLlib would drop this runner and then fail with an IndexError.
             env_runner.refused_resolver = error
 
     def _install(self, core: Any) -> None:
@@ -60,7 +60,7 @@ class ConflictResolution(RLlibCallback):
             core.set_mechanism(self.strategy)
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Raise the `ConfigurationError` of a remote env runner on which the resolver failed its trial."""
+        """Raise the `ConfigurationError` of any remote env runner whose resolver failed validation."""
         for group in filter(None, (algorithm.env_runner_group, algorithm.eval_env_runner_group)):
             for error in group.foreach_env_runner(lambda runner: getattr(runner, "refused_resolver", None)):
                 if error is not None:
@@ -68,7 +68,7 @@ class ConflictResolution(RLlibCallback):
                     raise error
 
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
-        """Report the episode's conflicts."""
+        """Log the episode's conflict metrics."""
         played = env.envs[env_index].unwrapped
         gave_way: np.ndarray = played.gave_way  # (N,)
         conflicts = {

@@ -1,7 +1,7 @@
-"""The connectors between RLlib's environments and networks, as far as a checkpoint can hold them.
+"""Conversion of RLlib's env runner connectors into checkpoint weights.
 
-A checkpoint has no connectors. `MeanStdFilter` becomes an actor's observation scaler, and actions in the
-environment's units become part of its output layer. Any other connector is refused.
+A checkpoint has no connectors. `MeanStdFilter` becomes the actor's observation scaler, and unnormalised
+actions are handled by rescaling its output layer. Any other connector is rejected.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from camac_dra.utils.errors import CapabilityError
 Weights = dict[str, torch.Tensor]
 
 USE_RLLIB = "keep this policy with RLlib's algorithm.save_to_path"
-SCALER_CLIP = 10.0  # of a checkpoint's observation scaler, in standard deviations
+SCALER_CLIP = 10.0  # clip range of a checkpoint's observation scaler, in standard deviations
 
 _DEFAULT_ENV_TO_MODULE = (
     env_to_module.AddObservationsFromEpisodesToBatch,
@@ -52,9 +52,9 @@ class Connectors:
     """The effect of an env runner's connectors.
 
     Attributes:
-        scalers: by agent, the weights of an observation scaler that equals its `MeanStdFilter`; empty
-            without a filter.
-        normalize_actions: whether networks give continuous actions from -1 to 1, as a checkpoint's do.
+        scalers: per agent, the weights of an observation scaler equivalent to its `MeanStdFilter`; empty if
+            there is no filter.
+        normalize_actions: whether networks output continuous actions in [-1, 1], as checkpoints do.
     """
 
     scalers: dict[str, Weights]
@@ -65,7 +65,7 @@ def connectors_of(runner: Any) -> Connectors:
     """Return the effect of the connectors that an env runner calls.
 
     Raises:
-        CapabilityError: a checkpoint cannot hold one of them.
+        CapabilityError: a connector cannot be represented in a checkpoint.
     """
     if isinstance(runner, ArrayEnvRunner):  # it calls none
         return Connectors({}, runner.config.normalize_actions)
@@ -83,7 +83,7 @@ def connectors_of(runner: Any) -> Connectors:
 
 
 def _flattened(pipeline: Any) -> list[Any]:
-    """Return the connectors of a pipeline, which may hold further pipelines."""
+    """Return the connectors of a possibly nested pipeline as a flat list."""
     if type(pipeline) not in (env_to_module.EnvToModulePipeline, module_to_env.ModuleToEnvPipeline):
         return [pipeline]
     return [connector for part in pipeline.connectors for connector in _flattened(part)]
@@ -92,7 +92,7 @@ def _flattened(pipeline: Any) -> list[Any]:
 def _check_known(
     setting: str, connectors: list[Any], defaults: tuple[type, ...], optional: tuple[type, ...]
 ) -> None:
-    """Refuse a pipeline that is not RLlib's default, preceded by each optional connector at most once."""
+    """Check that a pipeline is RLlib's default, preceded by each optional connector at most once."""
     kinds = [type(connector) for connector in connectors]
     leading = kinds[: -len(defaults)]
     for kind in optional:
@@ -130,9 +130,9 @@ def _scalers_of(connector: env_to_module.MeanStdFilter) -> dict[str, Weights]:
 
 
 def check_filter_fits(actor: Actor, scales: bool) -> None:
-    """Refuse an actor whose observation scaler cannot stand in for a `MeanStdFilter`.
+    """Check that the actor's observation scaler can replace a `MeanStdFilter`.
 
-    ``scales`` says whether the scaler is in use already.
+    ``scales`` is True if the scaler is already in use.
     """
     if scales:
         raise CapabilityError(
@@ -147,10 +147,10 @@ def check_filter_fits(actor: Actor, scales: bool) -> None:
 
 
 def with_normalized_actions(actor: Actor, weights: Weights, space: Any) -> Weights:
-    """Return weights that give actions from -1 to 1, for an actor that gave them in the units of ``space``.
+    """Return the weights rescaled to output actions in [-1, 1] instead of in the units of ``space``.
 
     Raises:
-        CapabilityError: the actor does not end in a linear layer of ours.
+        CapabilityError: the actor does not end in the built-in linear output layer.
     """
     if not isinstance(actor.head, GaussianHead):  # RLlib normalizes continuous actions only
         return weights

@@ -12,10 +12,10 @@ from ray.rllib.core.distribution.torch.torch_distribution import TorchCategorica
 
 
 class Categorical(Distribution):
-    """Gives the results of RLlib's `TorchCategorical` for logits (..., A), in a quarter of the time.
+    """Equivalent of RLlib's `TorchCategorical` for logits (..., A) that takes a quarter of the time.
 
-    Torch vectorises a softmax poorly over a short last axis, so this one computes with the categories first.
-    It normalises on first use, since PPO makes a distribution of the old logits even without a KL loss.
+    Torch vectorises softmax poorly over a short last axis, so this class moves the category axis first.
+    It normalises lazily, because PPO builds a distribution from the old logits even without a KL loss.
     """
 
     def __init__(self, logits: torch.Tensor) -> None:
@@ -29,7 +29,7 @@ class Categorical(Distribution):
 
     @staticmethod
     def required_input_dim(space: spaces.Discrete, **kwargs: Any) -> int:
-        """Return A."""
+        """Return the number of actions, A."""
         return int(space.n)
 
     @cached_property
@@ -56,7 +56,7 @@ class Categorical(Distribution):
         return (cumulative[:-1] <= drawn).sum(-cumulative.ndim)
 
     def rsample(self, **kwargs: Any) -> torch.Tensor:
-        """Draw one-hot actions (..., A) through which gradients flow."""
+        """Draw differentiable one-hot actions (..., A)."""
         return TorchCategorical(probs=self.logits.softmax(-1)).rsample(**kwargs)
 
     def to_deterministic(self) -> TorchDeterministic:

@@ -1,6 +1,6 @@
-"""An env runner for RLlib that steps all copies and agents at once.
+"""An RLlib env runner that steps all environments and agents at once.
 
-Axes: T steps, B copies, N agents, n agents of a module.
+Axes: T steps, B environments, N agents, n agents of a module.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ NO_MEMORY = (
 
 
 class ArrayEnv:
-    """A vector environment with what RLlib and callbacks ask one of RLlib's for.
+    """Adapter that gives a vector environment the interface expected by RLlib and its callbacks.
 
     Attributes:
-        core: all copies.
-        envs: for each copy an object with the ``core``, and with ``episode_measures`` and ``gave_way`` (N,)
+        core: the wrapped vector environment.
+        envs: one object per environment, holding ``core`` and the ``episode_measures`` and ``gave_way`` (N,)
             of its last episode.
     """
 
@@ -63,7 +63,7 @@ class ArrayEnv:
             copy.unwrapped = copy
 
     def keep(self, result: StepResult) -> None:
-        """Keep the measures of episodes that ended."""
+        """Store the metrics of finished episodes."""
         for place, copy in enumerate(np.flatnonzero(result.done)):
             self.envs[copy].episode_measures = result.episodes[place]
             if result.gave_way is not None:
@@ -71,19 +71,19 @@ class ArrayEnv:
 
 
 class ArrayEnvRunner(ReportingEnvRunner):
-    """Samples `ArrayEpisodes` from what ``vectorized(config, num_envs, seed)`` of the environment's class
-    makes.
+    """Env runner that samples `ArrayEpisodes` from a vector environment.
 
-    Modules, weights, states, callbacks and metrics are those of RLlib's runner. No connectors are called, an
-    agent has the same policy in every episode, and of the callbacks about episodes there is `on_episode_end`
-    alone; its ``episode`` is a dict of the episode's measures.
+    The environment class must provide ``vectorized(config, num_envs, seed)``. Modules, weights, state,
+    callbacks and metrics work as in RLlib's runner, except that no connectors are called and each agent keeps
+    the same policy in every episode. The only episode callback is `on_episode_end`, whose ``episode``
+    argument is a dict of episode metrics.
     """
 
     env: ArrayEnv
-    _observations: np.ndarray  # (B, N, ...) upon which is decided next
+    _observations: np.ndarray  # (B, N, ...) input of the next policy step
 
     def make_env(self) -> None:
-        """Make the environment, and tell the callbacks."""
+        """Create the environment and notify the callbacks."""
         keep_freed_memory()
         if self.env is not None:
             self.env.close()
@@ -95,7 +95,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
                 "trainable: must be config.algo_class with arrays, as in Tuner(config.algo_class, "
                 f"param_space=config), got an algorithm that made a {type(self.config).__name__} of it"
             )
-        # RLlib's seed differs from runner to runner; without any seed each draws its own.
+        # RLlib gives each runner a different seed. If no seed is set, each runner draws a random one.
         own = None if given.get("seed") is None else [given["seed"], self.worker_index or 0]
         seed = np.random.SeedSequence(own if self._seed is None else self._seed).generate_state(1)[0]
         core = self.config.env.vectorized(dict(given), self.num_envs, int(seed))
@@ -114,12 +114,12 @@ class ArrayEnvRunner(ReportingEnvRunner):
         return {INPUT_ENV_SPACES: both, INPUT_ENV_SINGLE_SPACES: both, **dict.fromkeys(self._modules, own)}
 
     def make_module(self) -> None:
-        """Make the networks; refuse those that remember, whose memories travel in RLlib's episodes."""
+        """Create the networks. Recurrent ones are rejected: their hidden state needs RLlib's episodes."""
         super().make_module()
         if self.module is not None and self.module.is_stateful():
             raise CapabilityError(NO_MEMORY)
         for network in self.module.values() if self.module is not None else ():
-            network.eval()  # else RLlib switches every layer back and forth in every step
+            network.eval()  # otherwise RLlib toggles every layer's mode at every step
 
     def _sample(
         self,
@@ -173,7 +173,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         return [episodes]
 
     def _for_env(self, actions: np.ndarray) -> np.ndarray:
-        """Return actions (B, N, ...) on the scale of the environment, by the same settings as RLlib's."""
+        """Unsquash or clip actions (B, N, ...) for the environment, following RLlib's settings."""
         space = self.env.core.single_action_space
         if self.config.normalize_actions and isinstance(space, spaces.Box):
             # In float64, since RLlib's formula overflows for wide bounds.
@@ -181,7 +181,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         return clip_action(actions, space) if self.config.clip_actions else actions
 
     def _begin(self) -> None:
-        """Begin an episode in every copy."""
+        """Reset all environments and the episode statistics."""
         self._observations = self.env.core.reset().copy()  # (B, N, ...)
         cells = self._observations.shape[:2]
         self._earned, self._played = np.zeros(cells), np.zeros(cells, int)  # (B, N) in the running episodes
@@ -191,7 +191,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
     def _decide(
         self, observations: np.ndarray, masks: np.ndarray | None, explore: bool
     ) -> dict[str, np.ndarray]:
-        """Return actions (B, N, ...), and what learners want to know of them."""
+        """Return the actions (B, N, ...) and the other policy outputs that the learners need."""
         whole: dict[str, np.ndarray] = {} if masks is None else {MASK: masks}
         for name, who in members(self._modules):
             batch = {Columns.OBS: torch.from_numpy(observations[:, who]).flatten(0, 1).to(self._device)}
@@ -217,7 +217,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
     # Metrics and callbacks
 
     def _note(self, result: StepResult) -> None:
-        """Add up what agents earn, and report episodes that ended."""
+        """Accumulate per-agent returns and log finished episodes."""
         self._earned += result.rewards
         self._played += result.active
         self._length += 1

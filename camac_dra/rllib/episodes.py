@@ -1,6 +1,6 @@
-"""What RLlib's env runners and learners exchange where they work on arrays.
+"""The array-based sample format that env runners send to learners.
 
-Axes: T steps, B copies, N agents, D episodes that ended.
+Axes: T steps, B environments, N agents, D finished episodes.
 """
 
 from __future__ import annotations
@@ -16,26 +16,26 @@ from ray.rllib.env.multi_agent_episode import MultiAgentEpisode
 from camac_dra.utils.errors import ConfigurationError
 
 ACTIVE = "active"  # column: whether an agent took part in a step
-MASK = "action_mask"  # column, or entry of a Dict observation: which actions are possible
+MASK = "action_mask"  # column, or entry of a Dict observation: which actions are valid
 
 
 class ArrayEpisodes(MultiAgentEpisode):
-    """T steps of B copies, in the place of RLlib's episodes.
+    """T steps of B environments, used in place of RLlib's episodes.
 
-    Between env runner and learner RLlib counts the steps of episodes, and shares them out among learners by
-    slicing: here it gets whole copies.
+    RLlib counts the steps of episodes and shards them across learners by slicing. Slices of this class always
+    contain whole environments.
 
     Attributes:
-        columns: (T, B, N, ...) by name; observations are (T + 1, B, N, ...).
-        done: (T, B) where episodes ended.
-        finals: (D, N, ...) the last observations of these, by (t, copy).
-        modules: (N,) the module that decides for each agent.
+        columns: (T, B, N, ...) arrays by name; observations are (T + 1, B, N, ...).
+        done: (T, B) True where an episode ended.
+        finals: (D, N, ...) final observations of those episodes, ordered by (step, environment).
+        modules: (N,) the module that controls each agent.
     """
 
     def __init__(
         self, columns: dict[str, np.ndarray], done: np.ndarray, finals: np.ndarray, modules: Sequence[str]
     ) -> None:
-        """Hold what happened."""
+        """Store the sampled arrays."""
         self.columns = columns
         self.done = done
         self.finals = finals
@@ -46,21 +46,22 @@ class ArrayEpisodes(MultiAgentEpisode):
         }
 
     def __len__(self) -> int:
-        """T * B."""
+        """Return the number of environment steps, T * B."""
         return int(self.done.size)
 
     def env_steps(self) -> int:
-        """T * B."""
+        """Return the number of environment steps, T * B."""
         return len(self)
 
     def agent_steps(self) -> int:
-        """Rows of all agents."""
+        """Return the number of active steps, summed over agents."""
         return sum(map(len, self.agent_episodes.values()))
 
     def slice(self, slice_: slice, **kwargs: Any) -> ArrayEpisodes:
-        """Return whole copies, as if one came after the other: a cut moves back to the start of its copy.
+        """Return a slice of whole environments, indexed as if their steps were concatenated.
 
-        RLlib slices until every learner has its share, so a cut always leaves one copy before it.
+        Each bound is rounded down to the start of an environment. RLlib slices until every learner has its
+        share, so a nonzero bound always leaves at least one environment before it.
         """
         steps = len(self.done) or 1
         first, last = (place and max(1, place // steps) for place in (slice_.start, slice_.stop))
@@ -70,15 +71,15 @@ class ArrayEpisodes(MultiAgentEpisode):
         return ArrayEpisodes(columns, self.done[:, some], self.finals[theirs], self.modules)
 
     def __getitem__(self, item: Any) -> ArrayEpisodes:
-        """Return what `slice` does."""
+        """Delegate to `slice`."""
         return self.slice(item)
 
     def _del_agent(self, agent_id: Any) -> None:
-        """Keep an agent without rows, which RLlib 2.61 would remove: its rows are masked out anyway."""
+        """Keep an inactive agent, which RLlib 2.61 would remove. Its rows are masked out anyway."""
 
 
 def modules_of(config: Any, agents: Sequence[str]) -> list[str]:
-    """Return the module of each agent; raise `ConfigurationError` if that depends on the episode."""
+    """Return each agent's module; raise `ConfigurationError` if the mapping depends on the episode."""
     try:
         return [config.policy_mapping_fn(agent, None) for agent in agents]
     except (AttributeError, TypeError) as error:
@@ -89,9 +90,9 @@ def modules_of(config: Any, agents: Sequence[str]) -> list[str]:
 
 
 def members(modules: Sequence[str]) -> list[tuple[str, Any]]:
-    """Return every module with the index of its agents, given the module of each agent (N,).
+    """Return (module, agent indices) pairs, given the module of each agent (N,).
 
-    A module of all agents gets a slice, which indexes without copying.
+    A module shared by all agents gets a slice, which indexes without copying.
     """
     names = dict.fromkeys(modules)
     each = np.array(modules)
@@ -99,7 +100,7 @@ def members(modules: Sequence[str]) -> list[tuple[str, Any]]:
 
 
 def unmasked(seen: Any) -> Any:
-    """Return an observation, or its space, without the action mask that stands beside it in a Dict."""
+    """Return an observation or observation space with the action mask removed, if it is a Dict."""
     if not isinstance(seen, Mapping | spaces.Dict):
         return seen
     (shown,) = (part for name, part in seen.items() if name != MASK)
@@ -108,7 +109,7 @@ def unmasked(seen: Any) -> Any:
 
 @dataclass(frozen=True)
 class _Rows:
-    """What RLlib asks an agent's episode for."""
+    """Stand-in for a single-agent episode, with only the module id and length that RLlib reads."""
 
     module_id: str
     number: int

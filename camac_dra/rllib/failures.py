@@ -1,8 +1,8 @@
-"""Errors of remote env runners that end the training.
+"""Propagation of errors from remote env runners to the driver.
 
-RLlib logs whatever a remote env runner raises, restarts the runner and goes on. That suits a lost process,
-but an environment that returns NaN does so again after every restart. A `ReportingEnvRunner` therefore
-returns this project's errors as results, and `raise_reported_errors` has the algorithm raise them.
+RLlib logs any exception from a remote env runner, restarts the runner and continues. That suits a lost
+process, but an environment that returns NaN fails again after every restart. A `ReportingEnvRunner` therefore
+returns this project's errors as results, and `raise_reported_errors` makes the algorithm raise them.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ class ReportingEnvRunner(MultiAgentEnvRunner):
     """RLlib's env runner, whose remote calls return a `CamacError` instead of raising it."""
 
     def apply(self, func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
-        """Call ``func`` with this runner, as synchronous algorithms do to sample."""
+        """Call ``func`` with this runner. Synchronous algorithms sample through this method."""
         return super().apply(partial(_result_or_error, func), *args, **kwargs)
 
     def sample_get_state_and_metrics(self) -> Any:
-        """Sample, as APPO and IMPALA do."""
+        """Return the sampling result or its error. APPO and IMPALA sample through this method."""
         return _result_or_error(super().sample_get_state_and_metrics)
 
 
@@ -34,14 +34,14 @@ def _result_or_error(func: Callable[..., Any], *args: Any, **kwargs: Any) -> Any
         return func(*args, **kwargs)
     except CamacError as error:
         return error
-    except RuntimeError as error:  # RLlib's wrapper around what an environment's step raised
+    except RuntimeError as error:  # RLlib wraps exceptions from the environment's step
         if isinstance(error.__cause__, CamacError):
             return error.__cause__
         raise
 
 
 def raise_reported_errors(*, algorithm: Algorithm, **kwargs: Any) -> None:
-    """Have an algorithm raise the errors that its env runners return; fits ``on_algorithm_init``."""
+    """Make an algorithm raise the errors that its env runners return. Usable as ``on_algorithm_init``."""
     for group in (algorithm.env_runner_group, algorithm.eval_env_runner_group):
         if group is not None:
             # All results of remote calls pass through this method, and RLlib has no public hook for them.

@@ -1,4 +1,4 @@
-"""Learners that wait for each other, whatever each of them has to learn from."""
+"""Learners that stay synchronised even if their batches differ in size or are empty."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ from camac_dra.utils.machine import keep_freed_memory
 
 
 class MaskedLoss(TorchLearner):
-    """Gives a loss of 0 to a minibatch without valid rows, where RLlib divides 0 by 0."""
+    """Learner with zero loss for a minibatch without valid rows, for which RLlib would divide 0 by 0."""
 
     def compute_loss_for_module(
         self, *, module_id: str, config: Any, batch: dict[str, Any], fwd_out: dict[str, Any]
     ) -> torch.Tensor:
-        """Return the algorithm's loss, or 0 of the same networks where no row is valid."""
+        """Return the algorithm's loss or, if no row is valid, a zero that depends on the same networks."""
         if _valid_rows(batch):
             return super().compute_loss_for_module(
                 module_id=module_id, config=config, batch=batch, fwd_out=fwd_out
@@ -35,18 +35,18 @@ class MaskedLoss(TorchLearner):
 
 
 class InStep(MaskedLoss):
-    """Has all learners update the same modules equally often.
+    """Learner mixin that makes all learners update the same modules the same number of times.
 
-    Learners average their gradients in every update of a module, and wait for each other there. One without
-    rows of a module, since its agents were away, with fewer minibatches or with an error would keep the
-    others waiting for ever.
+    Every module update averages gradients across learners and blocks until all have arrived. A learner would
+    deadlock the others if it had no rows for a module (because its agents were inactive), had fewer
+    minibatches, or raised an error.
     """
 
     def build(self) -> None:
-        """Build as RLlib does; Adam then updates all weights in one call, unless it was told how."""
+        """Build the learner and switch Adam to its fused implementation, unless one was already chosen."""
         super().build()
         keep_freed_memory()
-        for name in self.module.keys():  # noqa: SIM118 (it is no dict)
+        for name in self.module.keys():  # noqa: SIM118 (not a dict)
             for _, optimizer in self.get_optimizers_for_module(name):
                 for group in optimizer.param_groups if type(optimizer) is torch.optim.Adam else ():
                     if group["fused"] is None and group["foreach"] is None:
@@ -70,9 +70,9 @@ class InStep(MaskedLoss):
                 n: rows for n, rows in batch.policy_batches.items() if self.should_module_be_updated(n, batch)
             }
             size = minibatch_size or batch.count
-        except Exception as error:  # noqa: BLE001 (raised below, once the others know)
+        except Exception as error:  # noqa: BLE001 (raised below, after notifying the other learners)
             failure = error
-        # Minibatches in which all rows of a module are seen, 0 where there is nothing to learn from.
+        # Count the minibatches needed to cover each module's rows; 0 if it has no valid rows.
         rows = [_valid_rows(modules.get(name, {})) for name in names]
         needed = [-(-num_epochs * number // size) if number else 0 for number in rows]
         most = torch.tensor([failure is not None, *needed], dtype=torch.long, device=self._device)
@@ -81,12 +81,12 @@ class InStep(MaskedLoss):
         stop, *needed = most.tolist()
         if stop:
             raise failure or TrainingDivergedError("another learner failed to make its batch: see its error")
-        if any(needed):  # RLlib cannot do without any module
+        if any(needed):  # RLlib needs at least one module
             modules = {name: modules[name] for name, number in zip(names, needed, strict=True) if number}
         batch = MultiAgentBatch(modules, batch.env_steps())
         count = num_total_minibatches or max(1, *needed)
         independent = modules and all(Postprocessing.ADVANTAGES in rows for rows in modules.values())
-        if minibatch_size and independent:  # V-trace needs steps in their order
+        if minibatch_size and independent:  # V-trace needs steps in order
             return minibatches(batch, minibatch_size, count, kwargs.get("shuffle_batch_per_epoch", False))
         return super()._create_iterator_if_necessary(
             training_data=TrainingData(batch=batch),
@@ -117,7 +117,7 @@ def minibatches(batch: MultiAgentBatch, size: int, count: int, reshuffle: bool) 
 
 
 def _valid_rows(batch: Any) -> int:
-    """Return the rows of a module, 0 where none of them is to be learned from."""
+    """Return the number of rows in a module's batch, or 0 if all are masked out."""
     if Columns.LOSS_MASK in batch and not batch[Columns.LOSS_MASK].any():
         return 0
     return len(batch[Columns.OBS]) if Columns.OBS in batch else 0
@@ -125,7 +125,7 @@ def _valid_rows(batch: Any) -> int:
 
 @cache
 def in_step(learner: type[TorchLearner]) -> type[TorchLearner]:
-    """Return the class of a learner that others can wait for."""
+    """Return the learner class with `InStep` mixed in."""
     if issubclass(learner, InStep):
         return learner
     return type(f"{learner.__name__}InStep", (InStep, learner), {})

@@ -1,7 +1,7 @@
-"""The project's networks as RLModules, for RLlib's own algorithms.
+"""The project's networks as RLModules for RLlib's algorithms.
 
-What an agent sees is an array, or a Dict of one and an ``action_mask``, as in PettingZoo and RLlib.
-Each module has an ``actor``, whose weights a checkpoint of the project takes as they are.
+An observation is an array, or a Dict of an array and an ``action_mask``, as in PettingZoo and RLlib.
+Each module has an ``actor`` whose weights can be stored unchanged in a project checkpoint.
 """
 
 from __future__ import annotations
@@ -51,23 +51,23 @@ from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.base import SCRIPT
 from camac_dra.utils.schema.model import ALGORITHMS, ENTITY_MODELS
 
-NETWORK = "network"  # key in RLlib's model_config of the settings of the ``model`` section
-MEMORY = "memory"  # key of what a recurrent network remembers
-_PLAIN = ("actor_critic", "policy_gradient")  # types that are fully connected layers
+NETWORK = "network"  # model_config key that holds the settings of the ``model`` section
+MEMORY = "memory"  # key of a recurrent network's hidden state
+_PLAIN = ("actor_critic", "policy_gradient")  # model types that use a fully connected network
 
 
 def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     """Return the spec of a network for RLlib's PPO, APPO, IMPALA, DQN or SAC.
 
     Args:
-        max_seq_len: steps through which a recurrent network learns, as RLlib has it.
+        max_seq_len: length of the sequences that a recurrent network is trained on, as in RLlib.
         model: settings of the ``model`` section that describe a network: ``type`` (``attention``, ``gnn``,
             ``communication``, ``choice``, a `BaseModel` of a module, script or notebook, or its dotted path;
             fully connected layers if omitted), ``hidden_sizes``, ``recurrent_size``, ... RLlib's settings
             control learning.
 
     Raises:
-        ConfigurationError: a setting is wrong, or says how to learn.
+        ConfigurationError: a setting is invalid, or configures learning rather than the network.
     """
     if "type" in model:
         model["type"] = _portable(model["type"])
@@ -88,13 +88,13 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
             )
     try:
         as_portable_dict(config)
-    except ConfigurationError as error:  # RLlib's own checkpoints can hold it
+    except ConfigurationError as error:  # RLlib's own checkpoints can still store it
         warn_once(f"save_policies will refuse this network: {error}")
     return NetworkSpec(model_config={NETWORK: model, "max_seq_len": max_seq_len})
 
 
 def _portable(kind: Any) -> Any:
-    """Return a network's type in a form by which remote env runners and learners find its class."""
+    """Return the network type in a form that remote env runners and learners can resolve to a class."""
     if isinstance(kind, str) and kind.startswith(SCRIPT):
         kind = import_callable(kind, "model.type")
     if not isinstance(kind, type):
@@ -104,20 +104,20 @@ def _portable(kind: Any) -> Any:
 
 
 def is_recurrent(spec: Any) -> bool:
-    """Return whether a spec is one of `network_spec` with memory."""
+    """Return whether ``spec`` comes from `network_spec` and describes a recurrent network."""
     settings = getattr(spec, "model_config", None)
     return isinstance(settings, dict) and bool(settings.get(NETWORK, {}).get("recurrent_size"))
 
 
 def described(model: dict[str, Any]) -> Config:
-    """Return the configuration of which networks are made."""
+    """Return the `Config` used to build networks from these ``model`` settings."""
     config = build_config({"model": model, "training": {"normalize_observations": False}})
     # Validation turns a `ScriptPath` into a plain string.
     return config.with_value("model.type", model.get("type", config.model.type))
 
 
 class NetworkSpec(RLModuleSpec):
-    """Makes the module that the algorithm needs, which RLlib names where a spec leaves it open."""
+    """Spec that replaces the algorithm's default module class with the project's equivalent."""
 
     module_class: Any
 
@@ -125,7 +125,7 @@ class NetworkSpec(RLModuleSpec):
         """Return the module.
 
         Raises:
-            CapabilityError: it is for another algorithm, or the network cannot be learned by this one.
+            CapabilityError: the algorithm is unsupported or cannot train this network.
         """
         if self.module_class not in (*MODULES, *MODULES.values()):
             known = "PPO, APPO, IMPALA, DQN and SAC"
@@ -137,20 +137,20 @@ class NetworkSpec(RLModuleSpec):
 
 
 class _Catalog:
-    """What RLlib's modules ask for the distribution of actions; all else is made in ``setup``."""
+    """Stub catalog that RLlib queries for the action distribution. ``setup`` builds everything else."""
 
     def __init__(self, **_: Any) -> None:
-        """Nothing is kept."""
+        """Ignore all arguments."""
 
     def get_action_dist_cls(self, framework: str) -> None:
-        """Leave it to the module."""
+        """Return None, so that the module chooses the distribution."""
 
 
-# What all modules share
+# Helpers shared by all modules
 
 
 def _team_of(module: TorchRLModule) -> Team:
-    """Return a team of one agent: all agents of a module are alike."""
+    """Return a single-agent `Team`, since all agents of a module have the same spaces."""
     shown = unmasked(module.observation_space)
     rows = module.model_config.get("shows_rows", True)
     return Team(("agent",), (SHARED,), (0,), tuple(shown.shape), module.action_space, rows=rows)
@@ -169,7 +169,7 @@ def _actor_of(module: TorchRLModule, config: Config) -> Actor:
 
 
 def _seen(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
-    """Return observations (rows, *shape), and which actions are possible (rows, A) bool; None: all."""
+    """Return the observations (rows, *shape) and the bool action mask (rows, A), or None for no mask."""
     seen = batch[Columns.OBS]
     masks = seen[MASK].bool() if isinstance(seen, dict) else batch.get(MASK)
     return unmasked(seen).float(), masks
@@ -182,7 +182,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
     """
 
     def setup(self) -> None:
-        """Make both as a training of the project does."""
+        """Build the actor and critic as the project's own trainer does."""
         config = described(self.model_config[NETWORK])
         self.actor = _actor_of(self, config)
         self.critic = make_critic(config, _team_of(self), 1)
@@ -194,7 +194,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
             self.action_dist_cls = TorchMultiCategorical.get_partial_dist_cls(input_lens=head.sizes)
 
     def get_initial_state(self) -> dict[str, torch.Tensor]:
-        """Return an empty memory, nothing where the network has none."""
+        """Return a zero hidden state, or an empty dict if the network is not recurrent."""
         return {MEMORY: torch.zeros(self.actor.memory_size)} if self.actor.memory_size else {}
 
     def _forward(self, batch: dict[str, Any], **kwargs: Any) -> dict[str, Any]:
@@ -209,12 +209,12 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return found | {Columns.STATE_OUT: {MEMORY: embeddings[:, -1]}} if self.actor.memory_size else found
 
     def _embeddings(self, actor: Actor, batch: dict[str, Any]) -> torch.Tensor:
-        """Return what actor and critic share: scaled observations (rows, ...), or memories (rows, T, M)."""
+        """Return the actor's and critic's input: scaled observations (rows, ...) or states (rows, T, M)."""
         seen = _seen(batch)[0]
         if not actor.memory_size:
             return actor.scaled(seen)
         x = actor.scaled(seen).unflatten(0, seen.shape[:2]).transpose(0, 1)  # (T, rows, F)
-        starts = x.new_zeros(x.shape[:2], dtype=torch.bool)  # an episode's memory is in STATE_IN
+        starts = x.new_zeros(x.shape[:2], dtype=torch.bool)  # STATE_IN holds the episode's hidden state
         return actor.torso.sequence(x, batch[Columns.STATE_IN][MEMORY], starts).transpose(0, 1)
 
     def _inputs(self, actor: Actor, batch: dict[str, Any], embeddings: torch.Tensor) -> torch.Tensor:
@@ -229,34 +229,34 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
         return inputs.unflatten(0, embeddings.shape[:2]) if actor.memory_size else inputs
 
     def compute_values(self, batch: dict[str, Any], embeddings: Any = None) -> torch.Tensor:
-        """Return the values (rows,) or (rows, T) of what was seen."""
+        """Return the value estimates, (rows,) or (rows, T)."""
         return self.critic(self._embeddings(self.actor, batch) if embeddings is None else embeddings)[..., 0]
 
     def get_non_inference_attributes(self) -> list[str]:
-        """Name what sampling can do without."""
+        """Return the attributes that sampling does not need."""
         return ["critic", "old_actor"]
 
     # APPO
 
     def make_target_networks(self) -> None:
-        """Keep a slower copy of the actor."""
+        """Create the actor's target network."""
         self.old_actor = make_target_network(self.actor)
 
     def get_target_network_pairs(self) -> list[tuple[nn.Module, nn.Module]]:
-        """Return the actor and its copy."""
+        """Return the actor paired with its target network."""
         return [(self.actor, self.old_actor)]
 
     def forward_target(self, batch: dict[str, Any]) -> dict[str, Any]:
-        """Return what the copy would do."""
+        """Return the target network's action distribution inputs."""
         embeddings = self._embeddings(self.old_actor, batch)
         return {TARGET_NETWORK_ACTION_DIST_INPUTS: self._inputs(self.old_actor, batch, embeddings)}
 
 
 class QNetworkModule(DefaultDQNTorchRLModule):
-    """The same networks for DQN: their outputs are Q-values, or with ``dueling`` advantages."""
+    """The project's networks for DQN. Outputs are Q-values, or advantages if ``dueling`` is set."""
 
     def setup(self) -> None:
-        """Put the network where RLlib has its encoder, and nothing but the state's value on top of it."""
+        """Use the network as RLlib's encoder, adding only a state-value head for dueling."""
         config = described(self.model_config[NETWORK])
         self.uses_double_q, self.uses_dueling = (self.model_config[name] for name in ("double_q", "dueling"))
         self.num_atoms = self.model_config["num_atoms"]
@@ -290,10 +290,10 @@ class QNetworkModule(DefaultDQNTorchRLModule):
 
 
 class SoftActorCriticModule(DefaultSACTorchRLModule):
-    """Fully connected layers for SAC: a squashed Gaussian policy and critics, as in the project's own."""
+    """A fully connected squashed Gaussian policy and critics for SAC, as in the project's own SAC."""
 
     def setup(self) -> None:
-        """Make policy and critics."""
+        """Build the policy and critics."""
         model = self.model_config[NETWORK]
         config = described(model)
         if config.model.type not in _PLAIN:
@@ -329,11 +329,11 @@ class _Policy(nn.Module):
 
 
 class _Critic(nn.Module):
-    """The value of what is seen and done."""
+    """Q-network that maps an observation and an action to a value."""
 
     def __init__(self, actor: Actor, config: Config) -> None:
         super().__init__()
-        self.scaler: Any = actor.observation_scaler  # one for policy and critics
+        self.scaler: Any = actor.observation_scaler  # shared by the policy and critics
         size = actor.input_shape[0] + actor.head.action_shape[0]
         layers = config.model
         self.value = ValueNetwork(size, hidden_sizes=layers.hidden_sizes, activation=layers.activation)

@@ -1,4 +1,4 @@
-"""Which policy decides for whom in RLlib, and policies that RLlib trained as checkpoints of the project."""
+"""Agent-to-policy mappings for RLlib, and export of RLlib-trained policies as project checkpoints."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
 
 SHARINGS = (SHARED, "by_group", "per_agent")
-MAPPING_TRIALS = 64  # episodes in which policy_mapping_fn must give the same answers
+MAPPING_TRIALS = 64  # number of episodes used to check that policy_mapping_fn is constant
 
 logger = logging.getLogger(__name__)
 
 
 def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any]:
-    """Return what ``config.multi_agent(**...)`` takes.
+    """Return the keyword arguments for ``config.multi_agent``.
 
     Args:
         problem: the environment's configuration, as in ``env_config``.
         sharing: ``shared``, one policy for all agents; ``by_group``, one for each capacity group; or
-            ``per_agent``, one for each.
+            ``per_agent``, one for each agent.
 
     Raises:
-        ConfigurationError: a setting of the problem is wrong, or it has no groups to go by.
+        ConfigurationError: a setting is invalid, or ``by_group`` is used on a problem without groups.
     """
     check_one_of("sharing", sharing, SHARINGS, ConfigurationError)
     team = Team.of(VectorEnvironment(problem), sharing)
@@ -59,15 +59,15 @@ def policies(problem: Mapping[str, Any], sharing: str = SHARED) -> dict[str, Any
 def save_policies(algorithm: Algorithm, path: StrPath) -> None:
     """Write the trained policies as a checkpoint for `evaluate`, `deploy` and `load_policy`.
 
-    It holds the problem as it was played, with its way to settle conflicts, and the effect of
-    ``MeanStdFilter`` and ``normalize_actions=False``. That filter has statistics for each agent, so each
-    agent then gets its own copy of its policy. An earlier checkpoint is replaced.
+    The checkpoint stores the environment settings used in training, including conflict resolution, and the
+    effect of ``MeanStdFilter`` and ``normalize_actions=False``. The filter has per-agent statistics, so with
+    it each agent gets a separate copy of its policy. An existing checkpoint is replaced.
 
     Raises:
-        CapabilityError: a checkpoint would decide otherwise than the algorithm, because of a network, a
-            connector, an env runner or an environment of the user's own. Nothing is written.
+        CapabilityError: a custom network, connector, env runner or environment would make the checkpoint act
+            differently from the algorithm. Nothing is written.
         ConfigurationError: an agent's policy changes between episodes, or a setting cannot be saved.
-        OutputError: it cannot be written there, or the disk is full.
+        OutputError: ``path`` is not writable, or the disk is full.
     """
     problem, connectors = _ask_env_runner(algorithm)
     mapping = _constant_mapping(algorithm.config, problem.agent_ids)
@@ -100,7 +100,7 @@ def save_policies(algorithm: Algorithm, path: StrPath) -> None:
 
 
 def _ask_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors]:
-    """Return the problem and the connectors of an env runner that samples."""
+    """Return the environment settings and connectors of a sampling env runner."""
     group = algorithm.env_runner_group
     if group.env_runner_cls not in (MultiAgentEnvRunner, ArrayEnvRunner):
         raise CapabilityError(
@@ -111,7 +111,7 @@ def _ask_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors
     def inspect(runner: Any) -> tuple[EnvironmentConfig, Connectors] | CapabilityError:
         try:
             return problem_of(runner), connectors_of(runner)
-        except CapabilityError as error:  # RLlib would end a remote runner that raises
+        except CapabilityError as error:  # RLlib would terminate a remote runner that raises
             return error
 
     remote = group.healthy_env_runner_ids()[:1]
@@ -137,7 +137,7 @@ def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
 
 
 def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]:
-    """Return the modules that decide, with the learners' weights. A checkpoint describes only one network."""
+    """Return the mapped modules, loaded with the learners' weights. All must have the same architecture."""
     modules = {name: algorithm.get_module(name) for name in dict.fromkeys(mapping)}
     for name, module in modules.items():
         if type(module) not in MODULES.values():
@@ -164,7 +164,7 @@ def _with_policies(team: Team, mapping: list[str]) -> Team:
 
 
 def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
-    """Return the weights of a checkpoint's actor, without a scaler if observations are taken as they are."""
+    """Return the actor weights for a checkpoint, omitting the scaler if observations are not scaled."""
     actor = module.actor
     scales = actor.observation_scaler.scales
     expected = input_shape(described(module.model_config[NETWORK]).model, team)
@@ -188,14 +188,14 @@ def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
 
 
 def _config_of(problem: EnvironmentConfig, module: Any, *, scales: bool) -> Config:
-    """Return the configuration of a checkpoint whose networks are like this module's."""
+    """Return a checkpoint configuration that describes this module's network."""
     network = dict(module.model_config[NETWORK])
     if isinstance(module, SoftActorCriticModule):
         network["type"] = "sac"
     elif "type" in network:
         network["type"] = str(network["type"])
     training: dict[str, Any] = {"normalize_observations": scales}
-    if isinstance(module, QNetworkModule):  # Q-values are no distribution to sample actions from
+    if isinstance(module, QNetworkModule):  # Q-values do not define an action distribution
         training |= {"trainer": "rllib", "algorithm": "DQN"}
     settings = {
         "environment": problem.model_dump(exclude_unset=True),

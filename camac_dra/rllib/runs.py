@@ -1,4 +1,4 @@
-"""RLlib's own algorithms in the project's runs: ``training.trainer: rllib``."""
+"""The trainer for ``training.trainer: rllib``, which runs RLlib's algorithms in project runs."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from camac_dra.utils.config.requirements import sampled
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
-# Names of figures in the project's curves, and RLlib's
+# The project's metric names, mapped to RLlib's
 _FIGURES = {
     "loss": "total_loss",
     "policy_loss": "policy_loss",
@@ -60,14 +60,14 @@ _FIGURES = {
     "temperature": "alpha_value",
 }
 _LEARNED = ("learning_rate", "gamma", "double", "dueling", "target_update_freq", "target_update_rate")
-_POINTS = 20  # of a schedule, between which RLlib goes straight
+_POINTS = 20  # segments per schedule; RLlib interpolates each linearly
 
 
 class RunEnvironment(RLlibEnvironment):
-    """The problem of a run, where agents agree and are rewarded as its configuration says."""
+    """A run's environment, with the agreement protocol and rewards set by the run configuration."""
 
     def __init__(self, config: EnvContext) -> None:
-        """``config`` has it as ``run``."""
+        """Create the environment from the `Config` in ``config["run"]``."""
         run: Config = config["run"]
         problem = EnvContext(
             run.environment.model_dump(), config.worker_index, num_workers=config.num_workers
@@ -77,34 +77,34 @@ class RunEnvironment(RLlibEnvironment):
 
     @staticmethod
     def vectorized(config: Mapping[str, Any], num_envs: int, seed: int) -> VectorMultiAgentEnvironment:
-        """Return many copies, of somebody else's environment too."""
+        """Return the run's vector environment, which may be a third-party one."""
         return vector_factory(config["run"])(num_envs, seed)
 
 
 class EpisodeMeasures(RLlibCallback):
-    """Reports the measures of each episode."""
+    """Callback that reports the metrics of each episode."""
 
     def on_episode_end(self, *, env: Any, env_index: int, metrics_logger: Any, **kwargs: Any) -> None:
-        """Put them among the results."""
+        """Add the episode's metrics to the training results."""
         measures = env.envs[env_index].unwrapped.episode_measures
         metrics_logger.log_value("measures", dict(measures), reduce="item_series")
 
 
 class RLlibTraining:
-    """One of RLlib's algorithms, as `TrainingLoop` trains it.
+    """Adapter that lets `TrainingLoop` train an RLlib algorithm.
 
-    A training that goes on begins new episodes, and DQN and SAC with nothing remembered.
+    A resumed run starts new episodes, and DQN and SAC start with an empty replay buffer.
 
     Attributes:
-        team: who acts, and which policy decides for whom.
-        counters: how far it came.
-        episodes: measures of the episodes that ended in the last iteration.
-        returns: (1, N) what each agent was rewarded in the latest episodes, on average.
-        stopping: set where the process is to end soon; an iteration is always finished.
+        team: the agents and their policy mapping.
+        counters: training progress.
+        episodes: metrics of the episodes that ended in the last iteration.
+        returns: (1, N) mean return of each agent over recent episodes.
+        stopping: set when the process is about to exit; the current iteration always completes.
     """
 
     def __init__(self, config: Config, team: Team) -> None:
-        """Build the algorithm; Ray must run."""
+        """Build the algorithm. Ray must be running."""
         self._run = config
         self.team = team
         self.counters = Counters()
@@ -117,14 +117,14 @@ class RLlibTraining:
 
     @property
     def num_envs(self) -> int:
-        """Copies of the environment in each process that samples."""
+        """Number of environments per sampling process."""
         return int(self.rllib.config.num_envs_per_env_runner)
 
     def train(self) -> dict[str, Any]:
-        """Make one of RLlib's iterations; return its result with the project's names of figures.
+        """Run one RLlib iteration and return its result, using the project's metric names.
 
-        An error of an environment or a network is raised here, in whichever process it occurred. If every
-        sampling process is down, the result is ``{}`` and the counters stay.
+        Environment and network errors from any process are raised here. If all sampling processes are down,
+        the result is ``{}`` and the counters are unchanged.
 
         Raises:
             ClusterError: all sampling processes stayed down past the deadline of `OutageTimer`.
@@ -139,7 +139,7 @@ class RLlibTraining:
             self._outage.check()
             return {}
         except Exception:
-            raise_learner_failure(self.rllib)  # weights that are not finite make sampling fail too
+            raise_learner_failure(self.rllib)  # non-finite weights make sampling fail too
             raise
         self._outage.reset()
         raise_learner_failure(self.rllib)
@@ -160,7 +160,7 @@ class RLlibTraining:
         return {**result, "learners": learners}
 
     def joint_policy(self) -> JointPolicy:
-        """Return a copy of the policies as they are now, to act with."""
+        """Return a snapshot of the current policies for inference."""
         return joint_policy(self._run, self.team, self._learned()["weights"])
 
     def get_training_state(self) -> dict[str, Any]:
@@ -168,12 +168,15 @@ class RLlibTraining:
         return {"learner": dict(self._learned()), "counters": asdict(self.counters)}
 
     def _learned(self) -> dict[str, Any]:
-        """Return weights and optimisers after the last iteration: APPO and IMPALA learn on in between."""
+        """Return the weights and optimiser state after the last iteration.
+
+        The result is cached because APPO and IMPALA keep learning between iterations.
+        """
         if self._latest is not None:
             return self._latest
         state = self.rllib.learner_group.get_state()["learner"]
         raise_learner_failure(self.rllib)
-        weights = {  # copies: what other processes send cannot be written to
+        weights = {  # copied, because arrays from other processes are read-only
             policy: {name.removeprefix("actor."): torch.tensor(value) for name, value in own.items()}
             for policy, own in state["rl_module"].items()
         }
@@ -181,11 +184,11 @@ class RLlibTraining:
         return self._latest
 
     def set_training_state(self, state: dict[str, Any]) -> None:
-        """Continue from what ``get_training_state`` returned; raise whatever comes where it does not fit."""
+        """Restore a state from ``get_training_state``. An incompatible state may raise any exception."""
         self.counters = Counters(**state["counters"])
         self._latest = None
         self.rllib.stop()
-        # RLlib counts from 0 again, so that its schedules must begin where they were.
+        # RLlib restarts its step count at 0, so the schedules must be shifted by the completed steps.
         self.rllib = _build(algorithm_config(self._run, self.team, self.counters.env_steps))
         learner = state["learner"]
         group = self.rllib.learner_group
@@ -199,14 +202,14 @@ class RLlibTraining:
         self.rllib.env_runner_group.sync_weights(from_worker_or_learner_group=group, inference_only=True)
 
     def lost_on_resume(self) -> str | None:
-        """Say what a training that was just resumed begins without, None where there was nothing yet."""
+        """Describe the state that is lost on resume, or return None if no iteration has run yet."""
         if not self.counters.iterations:
             return None
         replays = self._run.training.algorithm in ("DQN", "SAC")
         return "RLlib begins new episodes" + ", and remembers nothing to replay" * replays
 
     def stop(self) -> None:
-        """End all its processes."""
+        """Stop all of the algorithm's processes."""
         self.rllib.stop()
 
 
@@ -215,8 +218,8 @@ def _build(config: AlgorithmConfig) -> Algorithm:
     try:
         algorithm = config.build_algo()
     except IndexError:
-        # RLlib has dropped all runners, and found none to ask for the spaces. It raises their own error only
-        # if it may not restart them.
+        # RLlib dropped all runners and had none left to query for the spaces. It raises the runners' original
+        # error only if restarts are disabled.
         config.copy(copy_frozen=False).fault_tolerance(restart_failed_env_runners=False).build_algo().stop()
         raise
     raise_without_env_runners(algorithm)
@@ -227,7 +230,7 @@ def _build(config: AlgorithmConfig) -> Algorithm:
 
 
 def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
-    """Return RLlib's configuration of a run, ``done`` env steps of which lie behind."""
+    """Return the RLlib configuration for a run that has already completed ``done`` environment steps."""
     model = run.model
     training = run.training
     deciding = {agent: team.policies[own] for agent, own in zip(team.agent_ids, team.assignment, strict=True)}
@@ -286,7 +289,7 @@ def algorithm_config(run: Config, team: Team, done: int = 0) -> AlgorithmConfig:
 
 
 def _replay(config: AlgorithmConfig, run: Config, rates: Any, done: int) -> None:
-    """Set what DQN and SAC have besides."""
+    """Apply the settings specific to DQN and SAC."""
     training = run.training
     model = run.model
     buffer = {"type": "MultiAgentEpisodeReplayBuffer", "capacity": training.replay_buffer_size}
@@ -302,7 +305,7 @@ def _replay(config: AlgorithmConfig, run: Config, rates: Any, done: int) -> None
     if training.algorithm == "SAC":
         config.training(actor_lr=rates, critic_lr=rates, alpha_lr=rates, lr=None)
         return
-    first = total_env_steps(run) // 5  # in which exploration falls
+    first = total_env_steps(run) // 5  # steps over which epsilon decays
     now = LearningScheduler("linear", training.epsilon_start, training.epsilon_end, duration=first).value(
         done
     )
@@ -311,7 +314,7 @@ def _replay(config: AlgorithmConfig, run: Config, rates: Any, done: int) -> None
 
 
 def _schedule(run: Config, done: int, kind: str, start: float, end: float) -> Any:
-    """Return a value that changes until the end of the run, as RLlib takes it after ``done`` env steps."""
+    """Return an RLlib schedule for the rest of the run, starting after ``done`` environment steps."""
     if kind == "constant" or start == end:
         return start
     total = total_env_steps(run)

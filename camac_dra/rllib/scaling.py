@@ -1,4 +1,4 @@
-"""Observations scaled by their running mean and deviation, as in the project's own training."""
+"""Observation scaling by running mean and standard deviation, as in the project's own trainer."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMom
 from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes, members, unmasked
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
-_NO_LIMIT = 1e9  # finite, since target networks follow it by weighted means
+_NO_LIMIT = 1e9  # finite, because target networks track it by Polyak averaging
 
 
 class _FromRaw(ObservationScaler):
-    """Leaves observations as they are, unclipped, until moments are set."""
+    """Scaler that passes observations through, unscaled and unclipped, until its moments are set."""
 
     limit: torch.Tensor
 
@@ -51,45 +51,45 @@ class _FromRaw(ObservationScaler):
             try:
                 self._sampled = self._sampled.add(self.rows(observations))
             except TrainingDivergedError as error:
-                self._sampled = error  # RLlib would restart a remote env runner that raises, and go on
+                self._sampled = error  # RLlib would restart a remote env runner that raises
 
     def take(self) -> RobustMoments | TrainingDivergedError:
-        """Return the moments recorded since the last call, or the reason why there are none."""
+        """Return the moments recorded since the last call, or the error that occurred while recording."""
         sampled = self._sampled
         self._sampled = RobustMoments.empty(len(self.mean))
         return sampled
 
 
 class _EntitiesFromRaw(_FromRaw, EntityScaler):
-    """The same for rows of entities."""
+    """Variant of `_FromRaw` for observations with one row per entity."""
 
 
 def scaler_for(shape: tuple[int, ...]) -> _FromRaw:
-    """Return what `ObservationScaling` sets, for inputs (F,) or rows (E, F + 1) with a mask at their end."""
+    """Return a scaler for `ObservationScaling`, for inputs (F,) or rows (E, F + 1) that end in a mask."""
     return _EntitiesFromRaw(shape[1] - 1) if len(shape) == 2 else _FromRaw(shape[0])
 
 
 class ObservationScaling(RLlibCallback):
-    """Scales what networks of `network_spec` see by the mean and deviation of all that was sampled so far.
+    """Callback that scales the inputs of `network_spec` networks by their running mean and deviation.
 
     ::
 
         config.callbacks([partial(ConflictResolution, "max_min"), ObservationScaling])
 
-    Each policy scales by what its own agents saw, without outliers. The scaling changes after each
-    ``train()`` and holds still while networks learn.
+    Each policy uses the statistics of all observations of its agents so far, excluding outliers. The scaling
+    is updated after each ``train()`` and stays fixed during learning.
     """
 
     def __init__(self) -> None:
-        """Begin without any observation."""
+        """Start with empty statistics."""
         self._moments: dict[str, RobustMoments] = {}  # by module
 
     def on_algorithm_init(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Refuse networks that cannot scale what they see, with `CapabilityError`."""
+        """Raise `CapabilityError` if no network supports observation scaling."""
         _actors(algorithm.env_runner.module)
 
     def on_sample_end(self, *, env_runner: Any, samples: list[Any], **kwargs: Any) -> None:
-        """Take down the moments of what was seen."""
+        """Record the moments of the sampled observations."""
         seen = defaultdict(list)
         for name, observations in _observations(samples):
             seen[name].append(observations)
@@ -99,13 +99,13 @@ class ObservationScaling(RLlibCallback):
                 actor.observation_scaler.record(joined.reshape(-1, *actor.input_shape))
 
     def on_train_result(self, *, algorithm: Any, **kwargs: Any) -> None:
-        """Put the moments of all env runners together, and have all networks scale by them.
+        """Merge the moments from all env runners and apply them to all networks.
 
         Raises:
-            TrainingDivergedError: an observation was not finite; the scaling stays as it was.
+            TrainingDivergedError: an observation was not finite; the scaling is left unchanged.
         """
         for name, actor in _actors(algorithm.env_runner.module).items():
-            if name not in self._moments:  # those of a training that was restored, or none
+            if name not in self._moments:  # continue from restored moments, if any
                 self._moments[name] = RobustMoments.continuing(actor.observation_scaler.moments())
         for found in algorithm.env_runner_group.foreach_env_runner(_take):
             for name, sampled in found.items():
@@ -119,7 +119,7 @@ class ObservationScaling(RLlibCallback):
 
 
 def _actors(module: MultiRLModule) -> dict[str, Any]:
-    """Return the actors of the networks of `network_spec`, by module; others are left as they are."""
+    """Return the actors of `network_spec` networks by module id, skipping other networks."""
     networks = {name: network.unwrapped() for name, network in module.items()}
     actors = {name: network.actor for name, network in networks.items() if _has_scaler(network)}
     if not actors:
@@ -147,7 +147,7 @@ def _set(module: MultiRLModule, moments: dict[str, RunningMoments]) -> None:
 
 
 def _observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
-    """Yield modules, each with observations (rows, *shape) of its agents."""
+    """Yield each module id with the observations (rows, *shape) of its agents."""
     for episode in samples:
         if isinstance(episode, ArrayEpisodes):
             observations = episode.columns[Columns.OBS][:-1]  # (T, B, N, *shape)

@@ -1,8 +1,8 @@
-"""Learners and env runners for the project's runs, which stop at any error.
+"""Learners and env runners that stop a run at the first error.
 
-RLlib trains on after most errors: it sets gradients that are not finite to zero, waits for ever for a learner
-thread that died or for env runners that are all gone, and restarts a remote env runner that raised. A runner
-whose process was lost is still restarted.
+By default RLlib continues after most errors: it zeroes non-finite gradients, restarts a remote env runner
+that raised, and waits forever if the learner thread or all env runners have died. With these classes, a
+runner whose process was lost is still restarted.
 """
 
 from __future__ import annotations
@@ -24,9 +24,9 @@ from camac_dra.utils.errors import CamacError, ConfigurationError, TrainingDiver
 
 
 class _StrictLearner(MaskedLoss):
-    """Skips an update that fails or is not finite, and keeps the first error.
+    """Learner that skips failed or non-finite updates and records the first error.
 
-    It does not raise, since the other learners would wait for it in their next update.
+    It does not raise, because the other learners would then block in their next update.
     """
 
     failure: Exception | None = None
@@ -43,14 +43,14 @@ class _StrictLearner(MaskedLoss):
         return super().compute_gradients(loss_per_module, **kwargs)
 
     def postprocess_gradients(self, gradients_dict: dict[Any, Any]) -> dict[Any, Any]:
-        # Not earlier: only now have all learners exchanged their gradients.
+        # Check here and no earlier, so that all learners have finished exchanging gradients.
         for policy, loss in self._losses.items():
             _check_finite(f"policy {policy!r}: the loss", [torch.as_tensor(loss)])
         _check_finite("gradients", [gradient for gradient in gradients_dict.values() if gradient is not None])
         return super().postprocess_gradients(gradients_dict)
 
     def first_failure(self) -> Exception | None:
-        """Return the first error of an update, or else one for weights that are not finite."""
+        """Return the first update error, otherwise an error for non-finite weights, otherwise None."""
         try:
             for policy, module in self.module.items():
                 _check_finite(f"policy {policy!r}: weights", list(module.state_dict().values()))
@@ -68,7 +68,7 @@ def _check_finite(name: str, tensors: list[torch.Tensor]) -> None:
 
 
 class _StrictEnvRunner(ReportingEnvRunner):
-    """Reports every error of sampling, where its base class reports only the project's own."""
+    """Env runner that reports every sampling error, not just `CamacError`."""
 
     def sample(self, **kwargs: Any) -> list[Any]:
         try:
@@ -86,10 +86,10 @@ class _StrictEnvRunner(ReportingEnvRunner):
 
 
 def make_strict(config: AlgorithmConfig) -> None:
-    """Give a configuration env runners that raise in the driver, and learners for `raise_learner_failure`."""
+    """Configure env runners to raise in the driver, and learners to support `raise_learner_failure`."""
     runner = config.env_runner_cls or ReportingEnvRunner
     config.env_runners(env_runner_cls=_mixed(_StrictEnvRunner, runner))
-    if runner is ReportingEnvRunner:  # algorithms with arrays do this themselves
+    if runner is ReportingEnvRunner:  # the array algorithms install this hook themselves
         config.callbacks(on_algorithm_init=raise_reported_errors)
     config.learners(learner_class=_mixed(_StrictLearner, config.learner_class))
     config.framework(torch_skip_nan_gradients=True)  # turns off RLlib's own check, which is slower
@@ -105,9 +105,10 @@ class EnvRunnersDownError(Exception):
 
 
 def raise_without_env_runners(algorithm: Algorithm) -> None:
-    """Have an iteration raise `EnvRunnersDownError` if all remote env runners are down.
+    """Make an iteration raise `EnvRunnersDownError` if all remote env runners are down.
 
-    PPO, DQN and SAC would wait for ever; APPO and IMPALA would sample with a runner that has no environment.
+    Otherwise PPO, DQN and SAC would wait forever, and APPO and IMPALA would sample from a runner that has no
+    environment.
     """
     restore = algorithm.restore_env_runners  # RLlib calls it before every training step
 
@@ -124,7 +125,7 @@ def raise_without_env_runners(algorithm: Algorithm) -> None:
 
 
 def raise_learner_failure(algorithm: Algorithm) -> None:
-    """Raise the first error of a learner: `TrainingDivergedError` for numbers that are not finite."""
+    """Raise the first learner error, if any. Non-finite values raise `TrainingDivergedError`."""
     for result in algorithm.learner_group.foreach_learner(_failure_of):
         if (failure := result.get()) is not None:
             raise failure
@@ -138,7 +139,7 @@ def _failure_of(learner: _StrictLearner) -> Exception | None:
     origin = "".join(traceback.format_exception(failure))
     try:
         failure = pickle.loads(cloudpickle.dumps(failure))
-    except Exception:  # noqa: BLE001 (whatever pickling a user's exception raises)
+    except Exception:  # noqa: BLE001 (pickling a custom exception can raise anything)
         failure = RuntimeError(f"{type(failure).__name__}: {failure}")
     failure.add_note(f"Raised in RLlib's {type(learner).__name__}:\n{origin}")  # pickling drops the traceback
     return failure

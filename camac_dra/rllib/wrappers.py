@@ -1,7 +1,7 @@
-"""A check that wrappers and subclasses of the environment leave observations and actions as they are.
+"""Check that environment wrappers and subclasses do not modify observations or actions.
 
-A checkpoint holds the problem's settings, not the user's classes. Those that only shape rewards or keep
-records do no harm, so a copy of the environment is played for a few steps to tell them from the others.
+A checkpoint stores the environment's settings, not the user's classes. Classes that only shape rewards or log
+data are harmless, so a copy of the environment is run for a few steps to distinguish them from the rest.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ MAX_TRIAL_STEPS = 32
 
 
 def problem_of(runner: Any) -> EnvironmentConfig:
-    """Return the problem that an env runner plays, with its way to settle conflicts.
+    """Return the settings of an env runner's environment, including its conflict resolution mechanism.
 
     Raises:
-        CapabilityError: the environment is another one, or changes observations or actions.
+        CapabilityError: the environment is not the allocation problem, or modifies observations or actions.
     """
     arrays = isinstance(runner, ArrayEnvRunner)
     env = runner.env.core if arrays else runner.env.unwrapped.envs[0]
@@ -44,7 +44,7 @@ def problem_of(runner: Any) -> EnvironmentConfig:
         return core.config
     try:
         changed = next(_changes(copy.deepcopy(env), arrays), None)
-    except Exception as error:  # whatever a user's class raises
+    except Exception as error:  # a custom class can raise anything
         raise CapabilityError(
             f"environment: a copy of {names} must play the problem's own observations and actions for a "
             f"checkpoint, but raised {type(error).__name__}: {error}; {USE_RLLIB}"
@@ -58,7 +58,7 @@ def problem_of(runner: Any) -> EnvironmentConfig:
 
 
 def _own_classes(env: Any, core: Any) -> list[type]:
-    """Return the user's classes among the layers of an environment, from the outside in."""
+    """Return the custom classes in an environment's wrapper stack, outermost first."""
     kinds = []
     while isinstance(env, Wrapper):
         kinds.append(type(env))
@@ -69,7 +69,7 @@ def _own_classes(env: Any, core: Any) -> list[type]:
 
 
 class _Recording(VectorEnvironment):
-    """Records the problem's own observations and requests, below any subclass."""
+    """Environment that records the base class's observations and requests, underneath any subclass."""
 
     shown: np.ndarray  # (B, N, ...)
     requested: np.ndarray  # (B, N, R)
@@ -85,7 +85,7 @@ class _Recording(VectorEnvironment):
 
 
 def _changes(env: Any, arrays: bool) -> Iterator[str]:
-    """Play random actions; yield "observations" or "actions" whenever these differ from the problem's own."""
+    """Take random actions and yield "observations" or "actions" whenever a custom class modifies them."""
     core = env if arrays else env.unwrapped.core
     kind = type(core)
     core.__class__ = _Recording if kind is VectorEnvironment else type(kind.__name__, (kind, _Recording), {})
@@ -113,7 +113,7 @@ def _changes(env: Any, arrays: bool) -> Iterator[str]:
 
 
 def _are_shown(observations: Any, core: _Recording) -> bool:
-    """Return whether observations, (B, N, ...) or by agent, are the last ones of the problem itself."""
+    """Return whether observations, (B, N, ...) or a per-agent dict, match the base environment's latest."""
     if not isinstance(observations, dict):
         return np.array_equal(observations, core.shown)
     shown = dict(zip(core.agent_ids, core.shown[0], strict=True))

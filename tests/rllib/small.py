@@ -1,4 +1,4 @@
-"""Small configurations of RLlib, and rules and networks of somebody's own."""
+"""Small RLlib configurations, a custom allocation mechanism and a custom network."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ BY_ROW = ("attention", "gnn", "communication")
 
 
 def smallest_first(requests: np.ndarray, capacity: np.ndarray, groups: Any) -> np.ndarray:
-    """Serve whoever asks for least first."""
+    """Serve the smallest requests first."""
     return get_mechanism("first_come")(requests, capacity, groups, order=requests.sum(axis=2))
 
 
@@ -56,7 +56,7 @@ class Wide(BaseModel):
 
 
 def problem_for(name: str, **model: Any) -> dict[str, Any]:
-    """Return a problem that algorithm and network can play."""
+    """Return environment settings that are compatible with the algorithm and network."""
     problem: dict[str, Any] = dict(PROBLEM)
     if model.get("type") in BY_ROW:
         problem["observation_type"] = "graph"
@@ -66,7 +66,7 @@ def problem_for(name: str, **model: Any) -> dict[str, Any]:
 
 
 def small(name: str, sharing: str = "shared", strategy: Any = "max_min", **model: Any) -> AlgorithmConfig:
-    """Return a configuration that trains in a moment, in this process."""
+    """Return a configuration that trains quickly in the current process."""
     problem = problem_for(name, **model)
     config = KINDS[name]()
     config.environment(RLlibEnvironment, env_config=problem, disable_env_checking=True)
@@ -77,7 +77,7 @@ def small(name: str, sharing: str = "shared", strategy: Any = "max_min", **model
     config.learners(num_learners=0)
     config.reporting(min_time_s_per_iteration=0, min_sample_timesteps_per_iteration=20)
     if name.startswith("PPO"):
-        rows = 80 if name == "PPOArrays" else 20  # agent-steps there, steps here
+        rows = 80 if name == "PPOArrays" else 20  # PPOArrays counts agent steps, PPO env steps
         config.training(train_batch_size_per_learner=rows, minibatch_size=20, num_epochs=1)
         config.env_runners(rollout_fragment_length="auto")
     elif name in ("DQN", "SAC"):

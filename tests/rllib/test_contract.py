@@ -1,4 +1,4 @@
-"""What ``camac_dra/rllib/`` takes for granted about RLlib. Run it first when Ray is updated:
+"""Tests of the assumptions that ``camac_dra/rllib/`` makes about RLlib. Run these first when upgrading Ray:
 ``python -m pytest tests/rllib/test_contract.py``. Then run all tests, and widen the range in ``setup.py``.
 """
 
@@ -44,7 +44,7 @@ SPACES = {"default_policy": (spaces.Box(-1.0, 1.0, (3,), np.float32), spaces.Dis
         ("SAC", ("twin_q",)),
     ],
 )
-def test_a_spec_without_a_class_gets_that_of_the_algorithm(name: str, keys: tuple[str, ...]) -> None:
+def test_spec_without_a_class_gets_the_default_module_class(name: str, keys: tuple[str, ...]) -> None:
     config = KINDS[name]().rl_module(rl_module_spec=RLModuleSpec(model_config={"network": {}}))
     spec = config.get_multi_rl_module_spec(spaces=SPACES).rl_module_specs["default_policy"]
     assert spec.module_class in MODULES
@@ -52,11 +52,11 @@ def test_a_spec_without_a_class_gets_that_of_the_algorithm(name: str, keys: tupl
 
 
 def parameters(method):
-    """The parameters as written: Ray adds one to every method once an actor is made of its class."""
+    """Return the parameter names, without the tracing parameter that Ray adds to actor methods."""
     return [name for name in inspect.signature(method).parameters if name != "_ray_trace_ctx"]
 
 
-def test_env_runners_have_the_hooks_that_arrays_fill() -> None:
+def test_env_runner_has_the_hooks_used_by_the_array_runner() -> None:
     assert set(parameters(MultiAgentEnvRunner._sample)) == {
         *("self", "num_timesteps", "num_episodes", "explore", "random_actions", "force_reset")
     }
@@ -70,7 +70,7 @@ def test_env_runners_have_the_hooks_that_arrays_fill() -> None:
     )
 
 
-def test_configurations_have_what_arrays_refuse() -> None:
+def test_config_has_the_connector_and_callback_attributes() -> None:
     config = KINDS["PPO"]()
     assert [getattr(config, name) for name in CONNECTORS] == [None] * 3
     for name in NEVER_CALLED:
@@ -78,7 +78,7 @@ def test_configurations_have_what_arrays_refuse() -> None:
         assert callable(getattr(RLlibCallback, name))
 
 
-def test_learners_have_the_hooks_that_keep_them_in_step() -> None:
+def test_learner_has_the_hooks_used_for_synchronisation() -> None:
     iterate = inspect.signature(TorchLearner._create_iterator_if_necessary).parameters
     assert {"training_data", "num_total_minibatches", "num_epochs", "minibatch_size"} <= set(iterate)
     loss = inspect.signature(TorchLearner.compute_loss_for_module).parameters
@@ -86,15 +86,15 @@ def test_learners_have_the_hooks_that_keep_them_in_step() -> None:
     assert "training_data" in inspect.signature(TorchLearner._make_batch_if_necessary).parameters
 
 
-def test_as_many_minibatches_are_made_as_asked_for() -> None:
-    """Which is how learners with more and fewer rows make the same number."""
+def test_iterator_yields_the_requested_number_of_minibatches() -> None:
+    """Learners with different batch sizes rely on this to make the same number of updates."""
     rows = MultiAgentBatch({"a": SampleBatch({Columns.OBS: torch.arange(3)})}, env_steps=3)
     assert len(list(MiniBatchCyclicIterator(rows, minibatch_size=2, num_total_minibatches=5))) == 5
 
 
 @pytest.mark.parametrize("fragments", [1, 2, 3])
-def test_whole_copies_are_shared_out_evenly_among_learners(fragments: int) -> None:
-    """Every copy comes to one learner, and ended episodes stay with theirs."""
+def test_environments_are_sharded_evenly_across_learners(fragments: int) -> None:
+    """Each environment goes to exactly one learner, together with its final observations."""
     for copies, learners in itertools.product(range(1, 17), range(2, 7)):
         if learners <= copies * fragments:
             shards = list(ShardEpisodesIterator([episodes(copies) for _ in range(fragments)], learners))
@@ -106,16 +106,16 @@ def test_whole_copies_are_shared_out_evenly_among_learners(fragments: int) -> No
             assert all(e.done.sum() == len(e.finals) for shard in shards for e in shard)
 
 
-def test_impala_shares_out_whole_fragments() -> None:
-    """Which is why its batch must hold one for each learner."""
+def test_impala_shards_by_whole_fragment() -> None:
+    """An IMPALA batch must therefore hold at least one fragment per learner."""
     shards = TrainingData(episodes_refs=["first", "second"]).shard(num_shards=3)
     # Before 2.61, each shard comes in a pair with options. Only RLlib itself unpacks them.
     shards = [shard[0] if isinstance(shard, tuple) else shard for shard in shards]
     assert [shard.episodes_refs for shard in shards] == [["first"], ["second"], []]
 
 
-def test_v_trace_leaves_a_perfect_critic_as_it_is() -> None:
-    """Rewards of 1 are worth 100 for ever; the masked rows between episodes must not lower that."""
+def test_v_trace_targets_match_a_perfect_critic() -> None:
+    """A constant reward of 1 has value 100; the masked rows between episodes must not lower the targets."""
     rows = ArraysToSequences()(batch={}, episodes=[episodes(2)])["a"]
     valid = rows[Columns.LOSS_MASK][:, None]
     targets, _ = vtrace_torch(
@@ -145,12 +145,12 @@ def test_results_can_hold_a_dict_for_each_episode() -> None:
     assert found["env_runners"]["measures"] == [{"reward": 1.0}, {"reward": 2.0}]
 
 
-def test_tune_makes_the_configuration_again_from_a_dict() -> None:
+def test_tune_can_rebuild_the_config_from_a_dict() -> None:
     config = small("PPOArrays")
     again = config.algo_class.get_default_config().update_from_dict(config.to_dict())
     assert type(again) is type(config)
     assert again.env_runner_cls is config.env_runner_cls
 
 
-def test_the_private_export_period_of_metrics_can_be_read():
+def test_private_metrics_export_interval_is_readable():
     assert 0.5 <= refresh_seconds() <= 5.0

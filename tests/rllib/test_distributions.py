@@ -1,4 +1,4 @@
-"""The fast categorical distribution gives what RLlib's does."""
+"""Tests that the fast categorical distribution matches RLlib's."""
 
 import pytest
 import torch
@@ -9,7 +9,7 @@ from camac_dra.rllib.distributions import Categorical
 
 
 @pytest.mark.parametrize("shape", [(4,), (7, 4), (7, 3, 4)])
-def test_values_and_gradients_are_rllibs(shape):
+def test_values_and_gradients_match_rllib(shape):
     torch.manual_seed(0)
     logits = torch.randn(shape)
     other = torch.randn(shape)
@@ -27,7 +27,7 @@ def test_values_and_gradients_are_rllibs(shape):
     torch.testing.assert_close(figures(Categorical), figures(TorchCategorical))
 
 
-def test_actions_are_drawn_by_their_probability_and_masked_ones_never():
+def test_samples_follow_the_probabilities_and_exclude_masked_actions():
     torch.manual_seed(0)
     wanted = torch.tensor([0.0, 0.7, 0.0, 0.2, 0.1, 0.0])
     drawn = Categorical(wanted.log().clamp(min=IMPOSSIBLE).expand(100_000, -1)).sample()

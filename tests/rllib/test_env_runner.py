@@ -1,4 +1,4 @@
-"""Env runners in this process, without an algorithm: what callbacks and metrics get."""
+"""Tests of env runner callbacks and metrics, run in-process without an algorithm."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-m
 
 
 def mean(found: Any) -> float:
-    """Return the number in one of RLlib's metrics."""
+    """Return the value of an RLlib metric."""
     return float(found.peek())
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("name", "kind"), [("PPO", MultiAgentEnvRunner), ("PPOArrays", ArrayEnvRunner)])
-def test_both_env_runners_report_the_same(name: str, kind: type[MultiAgentEnvRunner]) -> None:
-    """The same figures, under the same names."""
+def test_both_env_runners_report_the_same_metrics(name: str, kind: type[MultiAgentEnvRunner]) -> None:
+    """Both the metric names and their values are checked."""
     runner = kind(config=small(name))
     try:
         runner.sample(num_episodes=4)
@@ -56,7 +56,7 @@ def test_both_env_runners_report_the_same(name: str, kind: type[MultiAgentEnvRun
 
 
 @pytest.mark.slow
-def test_callbacks_find_what_each_agent_asked_for_and_got() -> None:
+def test_callbacks_see_requests_and_grants_per_agent() -> None:
     found = []
 
     class Watching(RLlibCallback):
@@ -76,7 +76,7 @@ def test_callbacks_find_what_each_agent_asked_for_and_got() -> None:
 
 
 class Masked:
-    """Somebody else's environment, in which some actions are impossible."""
+    """A third-party environment with invalid actions."""
 
     @staticmethod
     def vectorized(config: dict[str, Any], num_envs: int, seed: int) -> ForeignVectorEnvironment:
@@ -84,7 +84,7 @@ class Masked:
 
 
 @pytest.mark.slow
-def test_arrays_have_masks_and_never_impossible_actions() -> None:
+def test_array_runner_records_and_respects_action_masks() -> None:
     config = small("PPOArrays").environment(Masked).callbacks(RLlibCallback)
     config.multi_agent(policies={"all"}, policy_mapping_fn=lambda *_, **__: "all")
     runner = ArrayEnvRunner(config=config)
@@ -101,8 +101,8 @@ def test_arrays_have_masks_and_never_impossible_actions() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("normalised", [True, False])
-def test_actions_are_scaled_as_rllib_is_told(normalised: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The environment takes numbers from 0 to 1; what a network says is from -1 to 1 only if normalised."""
+def test_action_scaling_follows_normalize_actions(normalised: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The environment takes actions in [0, 1]; network outputs are mapped from [-1, 1] only if normalised."""
     played = []
     step = VectorEnvironment.step
 
@@ -122,8 +122,8 @@ def test_actions_are_scaled_as_rllib_is_told(normalised: bool, monkeypatch: pyte
 
 
 @pytest.mark.slow
-def test_what_is_not_learned_from_is_not_kept(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The figures of a step take many times what a learner gets of it."""
+def test_step_info_is_freed_during_sampling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A step's info arrays take many times the memory of the data sent to the learner."""
     kept = []
     most = []
     step = VectorEnvironment.step
@@ -143,7 +143,7 @@ def test_what_is_not_learned_from_is_not_kept(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.slow
-def test_callbacks_hear_whose_environment_was_made() -> None:
+def test_on_environment_created_receives_the_env_context() -> None:
     found = []
     config = small("PPOArrays").callbacks(
         on_environment_created=lambda *, env_context, **_: found.append(env_context)
@@ -153,14 +153,14 @@ def test_callbacks_hear_whose_environment_was_made() -> None:
 
 
 class Bonus(RLlibEnvironment):
-    """Rewards in another way."""
+    """An environment that overrides ``step`` but not ``vectorized``."""
 
     def step(self, action_dict: Any) -> Any:
         """Never called with arrays."""
 
 
 class Listening(RLlibCallback):
-    """Wants to hear of every step."""
+    """A callback with a per-step hook."""
 
     def on_episode_step(self, **kwargs: Any) -> None:
         """Never called with arrays."""
@@ -192,14 +192,14 @@ class Listening(RLlibCallback):
         ),
     ],
 )
-def test_what_would_have_no_effect_with_arrays_is_refused(change: Any, message: str) -> None:
+def test_settings_unsupported_with_arrays_are_rejected(change: Any, message: str) -> None:
     config = small("PPOArrays")
     change(config)
     with pytest.raises(ConfigurationError, match=message):
         config.validate()
 
 
-def test_a_batch_without_a_fragment_for_each_learner_is_refused() -> None:
+def test_batch_with_fewer_fragments_than_learners_is_rejected() -> None:
     config = small("IMPALAArrays").learners(num_learners=2).env_runners(num_envs_per_env_runner=8)
     with pytest.raises(
         ConfigurationError, match=r"train_batch_size_per_learner: must be at least 40 .* got 20"
@@ -207,20 +207,20 @@ def test_a_batch_without_a_fragment_for_each_learner_is_refused() -> None:
         config.validate()
 
 
-def test_a_mapping_that_needs_episodes_is_refused() -> None:
+def test_episode_dependent_policy_mapping_is_rejected() -> None:
     config = small("PPOArrays").multi_agent(policy_mapping_fn=lambda agent, episode: episode.id_)
     with pytest.raises(ConfigurationError, match="policy_mapping_fn: must not use its episode"):
         ArrayEnvRunner(config=config)
 
 
-def test_an_algorithm_that_tune_makes_by_name_is_refused() -> None:
+def test_tune_trainable_given_by_name_is_rejected() -> None:
     config = KINDS["PPO"]().update_from_dict(small("PPOArrays").to_dict())
     with pytest.raises(ConfigurationError, match=r"trainable: must be config\.algo_class"):
         ArrayEnvRunner(config=config)
 
 
 @pytest.mark.slow
-def test_the_seed_of_the_problem_decides_the_episodes() -> None:
+def test_env_config_seed_determines_the_episodes() -> None:
     def first(seed: int) -> list[Any]:
         runner = ArrayEnvRunner(config=small("PPOArrays").environment(env_config={"seed": seed}))
         return runner.env.core.reset().tolist()
@@ -228,12 +228,12 @@ def test_the_seed_of_the_problem_decides_the_episodes() -> None:
     assert first(1) == first(1) != first(2)
 
 
-def test_functions_that_make_callbacks_are_fine_with_arrays() -> None:
+def test_callback_factories_are_accepted_with_arrays() -> None:
     small("PPOArrays").callbacks(lambda: ConflictResolution("max_min")).validate()
 
 
-def test_conflicts_of_other_problems_are_not_settled() -> None:
-    """Those of an environment of somebody's own, with RLlib's env runner."""
+def test_conflict_resolution_rejects_other_environments() -> None:
+    """Uses a custom environment with RLlib's default env runner."""
 
     class Other(MultiAgentEnv):
         def __init__(self, config: Any) -> None:
@@ -248,20 +248,20 @@ def test_conflicts_of_other_problems_are_not_settled() -> None:
 
 
 @pytest.mark.slow
-def test_networks_that_remember_are_refused_with_arrays() -> None:
+def test_recurrent_networks_are_rejected_with_arrays() -> None:
     with pytest.raises(CapabilityError, match=r"model\.recurrent_size: must be null with arrays"):
         ArrayEnvRunner(config=small("PPOArrays", recurrent_size=4))
 
 
 @pytest.mark.slow
-def test_only_networks_of_the_project_scale_what_they_see() -> None:
+def test_observation_scaling_requires_network_spec() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").rl_module(rl_module_spec=RLModuleSpec()))
     with pytest.raises(CapabilityError, match="ObservationScaling needs networks of network_spec, got a Def"):
         ObservationScaling().on_algorithm_init(algorithm=SimpleNamespace(env_runner=runner))
 
 
 @pytest.mark.parametrize("name", ["PPO", "PPOArrays"])
-def test_a_resolver_that_grants_too_much_is_refused(name: str) -> None:
+def test_resolver_that_exceeds_capacity_is_rejected(name: str) -> None:
     kind = ArrayEnvRunner if name == "PPOArrays" else MultiAgentEnvRunner
     with pytest.raises(
         ConfigurationError, match=r"environment\.mechanism: .* must grant at most the capacity"
@@ -270,8 +270,8 @@ def test_a_resolver_that_grants_too_much_is_refused(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_copies_without_a_seed_differ() -> None:
-    """Two runners play other episodes than each other, and the same under the same seed."""
+def test_runners_differ_unless_given_the_same_seed() -> None:
+    """Two unseeded runners sample different episodes; runners with the same seed sample identical ones."""
     starts = []
     for seed in (None, None, 7, 7):
         runner = ArrayEnvRunner(config=small("PPOArrays").debugging(seed=seed))

@@ -1,4 +1,4 @@
-"""What RLlib does with arrays between env runners and learners, and what learners get."""
+"""Tests of the conversion of `ArrayEpisodes` into train batches."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from camac_dra.utils.errors import TrainingDivergedError
 
 
 def episodes(copies: int, steps: int = 3, agents: int = 2) -> ArrayEpisodes:
-    """Observations are 100 * copy + 10 * agent + step; copy 0 ends an episode at step 1, which 999 ends."""
+    """Return episodes whose observations are 100 * environment + 10 * agent + step.
+
+    Environment 0 ends an episode at step 1, with final observation 999.
+    """
     copy = np.arange(copies)[:, None]
     agent = np.arange(agents)
     seen = (100 * copy + 10 * agent + np.arange(steps + 1)[:, None, None])[..., None].astype(np.float32)
@@ -33,15 +36,15 @@ def episodes(copies: int, steps: int = 3, agents: int = 2) -> ArrayEpisodes:
     return ArrayEpisodes(columns, done, np.full((1, agents, 1), 999, np.float32), ["a", "b"])
 
 
-def test_sequences_end_with_what_was_seen_last() -> None:
-    """The rows of V-trace: each agent's steps, and a masked one where its episode or the fragment ends."""
+def test_sequences_end_with_the_final_observation() -> None:
+    """A V-trace batch holds each agent's steps, plus a masked row at each episode or fragment end."""
     batch = ArraysToSequences()(batch={}, episodes=[episodes(2)])
     assert batch["a"][Columns.OBS][:, 0].tolist() == [0, 1, 999, 2, 3, 100, 101, 102, 103]
     assert batch["b"][Columns.LOSS_MASK].tolist() == [True, True, False, True, False, True, True, True, False]
 
 
-def test_rows_of_agents_that_were_away_are_masked() -> None:
-    """Every learner gets some of every module, see `InStep`."""
+def test_rows_of_inactive_agents_are_masked() -> None:
+    """Every learner must get rows for every module; see `InStep`."""
     alone = episodes(2)
     alone.columns[ACTIVE][..., 1] = False
     modules = {"a": Worth(), "b": Worth()}
@@ -53,7 +56,7 @@ def test_rows_of_agents_that_were_away_are_masked() -> None:
 
 
 class Worth(torch.nn.Module):
-    """Values what is seen at a hundredth of it."""
+    """A critic whose value is the observation divided by 100."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -78,7 +81,7 @@ def test_value_targets_bootstrap_from_the_end_of_an_episode() -> None:
     assert float(advantages.std(correction=0)) == pytest.approx(1.0, abs=1e-5)
 
 
-def test_rewards_that_are_no_numbers_stop_the_training() -> None:
+def test_nan_rewards_stop_training() -> None:
     broken = episodes(1)
     broken.columns[Columns.REWARDS][0] = np.nan
     modules = {"a": Worth(), "b": Worth()}

@@ -1,4 +1,4 @@
-"""An environment's error in a remote env runner ends the training, where RLlib would restart the runner."""
+"""Tests that an environment error in a remote env runner stops training instead of restarting the runner."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OWN = {"num_agents": 2, "dynamics": {"kind": "tests.environment.spoiled.Spoiled"
 
 
 @pytest.mark.parametrize(("algorithm", "environment"), [("APPO", FOREIGN), ("DQN", OWN)])
-def test_a_value_that_is_not_finite_ends_the_training(
+def test_non_finite_environment_value_stops_training(
     algorithm: str, environment: dict[str, Any], ray_cluster: Any
 ) -> None:
     training = {"trainer": "rllib", "algorithm": algorithm, "num_workers": 1, "num_envs": 2, "batch_size": 8}

@@ -39,7 +39,7 @@ def assert_learned_on_the_gpu(cuda):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", RUNS)
-def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(algorithm, cuda, tmp_path, monkeypatch):
+def test_gpu_run_trains_resumes_and_exports_only_cpu_tensors(algorithm, cuda, tmp_path, monkeypatch):
     monkeypatch.setattr(torch_learner, "get_device", lambda *_: CUDA)  # its torch.device(0) needs a driver
     rllib = {"training.trainer": "rllib", "training.algorithm": algorithm, "training.num_episodes": 8}
     config = build_config(None, {**SMALL, **RUNS[algorithm], **rllib, "training.output_dir": str(tmp_path)})

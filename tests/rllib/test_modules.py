@@ -1,4 +1,4 @@
-"""Networks as RLModules, without an algorithm around them."""
+"""Tests of the project's RLModules, without an algorithm."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ SEEN = spaces.Box(-np.inf, np.inf, (3,), np.float32)
 
 
 def built(name: str, seen: Any = SEEN, actions: Any = None, **model: Any) -> TorchRLModule:
-    """Return the module that an algorithm makes of a spec."""
+    """Return the module that an algorithm builds from a spec."""
     config = KINDS[name]().environment(observation_space=seen, action_space=actions or spaces.Discrete(4))
     config.rl_module(rl_module_spec=network_spec(hidden_sizes=[8], **model))
     spaces_ = {"default_policy": (seen, actions or spaces.Discrete(4))}
@@ -40,7 +40,7 @@ def test_masked_actions_are_never_taken(
     shown = spaces.Dict({"observations": SEEN, "action_mask": spaces.MultiBinary(size)})
     module = built(name, shown, space)
     possible = torch.zeros(500, size, dtype=torch.int8)
-    possible[:, [1, size - 1]] = 1  # of two components: the last of the first, and of the second
+    possible[:, [1, size - 1]] = 1  # with two components, the last choice of each
     batch = {Columns.OBS: {"observations": torch.randn(500, 3), "action_mask": possible}}
     if name == "DQN":
         actions = torch.cat(
@@ -56,7 +56,7 @@ def test_masked_actions_are_never_taken(
     assert taken == possible_ones
 
 
-def test_parts_of_an_action_may_have_other_numbers_of_choices() -> None:
+def test_multi_discrete_components_may_differ_in_size() -> None:
     module = built("PPO", actions=spaces.MultiDiscrete([2, 5, 3]))
     inputs = module.forward_exploration({Columns.OBS: torch.randn(300, 3)})[Columns.ACTION_DIST_INPUTS]
     distribution = module.get_exploration_action_dist_cls().from_logits(inputs)
@@ -67,7 +67,7 @@ def test_parts_of_an_action_may_have_other_numbers_of_choices() -> None:
     assert float(first.logp(rows).exp().sum()) == pytest.approx(1.0, abs=1e-5)
 
 
-def test_what_a_network_remembers_is_the_same_step_by_step_and_in_a_row() -> None:
+def test_recurrent_outputs_match_between_steps_and_sequences() -> None:
     module = built("PPO", recurrent_size=4)
     seen = torch.randn(2, 6, 3)  # (rows, T, F)
     state = {key: value.expand(2, -1) for key, value in module.get_initial_state().items()}
@@ -93,7 +93,7 @@ def test_what_a_network_remembers_is_the_same_step_by_step_and_in_a_row() -> Non
         ("SAC", {"type": "gnn"}, r"model\.type: must be left out with RLlib's SAC"),
     ],
 )
-def test_a_network_that_does_not_fit_the_algorithm_is_refused(
+def test_network_unsupported_by_the_algorithm_is_rejected(
     name: str, model: dict[str, Any], message: str
 ) -> None:
     with pytest.raises(CapabilityError, match=message):
@@ -109,11 +109,11 @@ def test_a_network_that_does_not_fit_the_algorithm_is_refused(
         ({"gamma": 0.5}, r"model\.gamma: must be left out, got 0\.5: set it in RLlib's config\.training"),
     ],
 )
-def test_a_wrong_setting_is_refused_at_once(model: dict[str, Any], message: str) -> None:
+def test_network_spec_rejects_invalid_settings(model: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         network_spec(**model)
 
 
-def test_a_network_that_is_shown_nobody_else_is_said(caplog: pytest.LogCaptureFixture) -> None:
+def test_gnn_with_flat_observations_logs_a_warning(caplog: pytest.LogCaptureFixture) -> None:
     built("PPO", type="gnn")
     assert "'gnn' sees others row by row, but the environment shows one row of numbers" in caplog.text

@@ -1,4 +1,4 @@
-"""The code of ``docs/rllib.md`` runs as it stands, from top to bottom."""
+"""Tests that the code blocks in ``docs/rllib.md`` run unmodified, in order."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [
 ]
 
 
-def test_the_page_about_rllib_runs(
+def test_rllib_docs_examples_run(
     ray_cluster: Any, root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: Any
 ) -> None:
     text = (root / "docs" / "rllib.md").read_text()

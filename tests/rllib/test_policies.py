@@ -1,4 +1,4 @@
-"""A checkpoint of `save_policies` decides as the algorithm does, or is refused by name."""
+"""Tests that `save_policies` either reproduces the algorithm's actions or names the unsupported setting."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def filtered(config: AlgorithmConfig, kind: type = MeanStdFilter, **options: Any
 
 
 def play(runner: Any) -> list[tuple[np.ndarray, np.ndarray]]:
-    """Return observations (B, N, ...) and the actions that reached the problem, without exploration."""
+    """Sample without exploration; return the observations (B, N, ...) and the environment's actions."""
     for connector in runner._env_to_module.connectors:
         connector._update_stats = False
     core = runner.env.unwrapped.envs[0].unwrapped.core
@@ -171,7 +171,7 @@ SAVED: dict[str, Callable[[], AlgorithmConfig]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", SAVED)
-def test_the_checkpoint_decides_as_the_algorithm_does(case: str, build: Build, tmp_path: Path) -> None:
+def test_checkpoint_actions_match_the_algorithm(case: str, build: Build, tmp_path: Path) -> None:
     algorithm = build(SAVED[case]())
     algorithm.train()
     assert_saved_alike(algorithm, tmp_path / "saved")
@@ -179,11 +179,11 @@ def test_the_checkpoint_decides_as_the_algorithm_does(case: str, build: Build, t
 
 
 @pytest.mark.slow
-def test_raw_actions_keep_their_spread(build: Build, tmp_path: Path) -> None:
+def test_unnormalised_actions_keep_their_standard_deviation(build: Build, tmp_path: Path) -> None:
     algorithm = build(raw_actions(continuous()))
     save_policies(algorithm, tmp_path / "saved")
     saved = load_policy(tmp_path / "saved").actors[0].log_std.exp()
-    # From -1 to 1 is twice as far as from 0 to 1.
+    # The range [-1, 1] is twice as wide as [0, 1].
     torch.testing.assert_close(saved, 2.0 * algorithm.get_module("shared").actor.log_std.exp())
 
 
@@ -219,7 +219,7 @@ REFUSED: dict[str, Callable[[], AlgorithmConfig]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("message", REFUSED)
-def test_what_a_checkpoint_cannot_hold_is_refused(message: str, build: Build, tmp_path: Path) -> None:
+def test_save_policies_rejects_unsupported_setups(message: str, build: Build, tmp_path: Path) -> None:
     algorithm = build(REFUSED[message]())
     with pytest.raises(ConfigurationError, match=message):
         save_policies(algorithm, tmp_path / "saved")
@@ -227,7 +227,7 @@ def test_what_a_checkpoint_cannot_hold_is_refused(message: str, build: Build, tm
 
 
 @pytest.mark.slow
-def test_observations_that_are_scaled_twice_are_refused(build: Build, tmp_path: Path) -> None:
+def test_double_observation_scaling_is_rejected(build: Build, tmp_path: Path) -> None:
     algorithm = build(filtered(unscaled()).callbacks(ObservationScaling))
     algorithm.train()
     with pytest.raises(ConfigurationError, match=r"MeanStdFilter: .* ObservationScaling"):
@@ -235,7 +235,7 @@ def test_observations_that_are_scaled_twice_are_refused(build: Build, tmp_path: 
 
 
 @pytest.mark.slow
-def test_a_class_of_a_script_and_a_filter_in_a_remote_env_runner(
+def test_script_class_and_filter_are_saved_from_a_remote_runner(
     build: Build, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     kind = type("InScript", (Wide,), {"__module__": "__main__"})
@@ -248,7 +248,7 @@ def test_a_class_of_a_script_and_a_filter_in_a_remote_env_runner(
         load_policy(tmp_path / "saved", trust=True)
 
 
-def test_a_class_of_a_function_is_refused_at_once() -> None:
+def test_network_spec_rejects_a_local_class() -> None:
     class Local(Wide):
         pass
 
@@ -256,6 +256,6 @@ def test_a_class_of_a_function_is_refused_at_once() -> None:
         network_spec(type=Local)
 
 
-def test_an_option_that_cannot_be_saved_is_named_before_training(caplog: pytest.LogCaptureFixture) -> None:
+def test_unsavable_option_logs_a_warning_before_training(caplog: pytest.LogCaptureFixture) -> None:
     network_spec(type=Wide, options={"squash": lambda x: x})
     assert "save_policies will refuse this network: model.options.squash" in caplog.text

@@ -1,4 +1,4 @@
-"""Runs whose algorithm is RLlib's: the same folder, commands and results as of the project's own."""
+"""Tests that RLlib runs have the same folder layout, commands and results as the project's own trainer."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ TINY = {"environment.max_episode_length": 5, "training.fragment_length": 5, "tra
         ("SAC", {}),
     ],
 )
-def test_it_trains_stops_and_goes_on(
+def test_run_trains_and_resumes(
     algorithm: str, more: dict[str, Any], ray_cluster: Any, root: Path, tmp_path: Path
 ) -> None:
     given = {
@@ -75,7 +75,7 @@ def test_it_trains_stops_and_goes_on(
 
 
 @pytest.mark.slow
-def test_a_resumed_run_plays_other_episodes(root: Path) -> None:
+def test_resumed_run_samples_different_episodes(root: Path) -> None:
     config = build_config(root / "rllib_configs" / "test.yaml", {"training.trainer": "rllib"})
     team = check_training_setup(config)
     runners = [ArrayEnvRunner(config=algorithm_config(config, team, done)) for done in (0, 0, 80)]
@@ -83,14 +83,14 @@ def test_a_resumed_run_plays_other_episodes(root: Path) -> None:
     assert first == again != resumed
 
 
-def test_more_learners_than_copies_are_refused() -> None:
+def test_more_learners_than_environments_are_rejected() -> None:
     given = {"trainer": "rllib", "num_learners": 2, "num_envs": 1}
     config = build_config({"training": given, "model": {"recurrent_size": 4}})
     with pytest.raises(ConfigurationError, match=r"training\.num_learners: must be at most .* 1 .* got 2"):
         algorithm_config(config, check_training_setup(config))
 
 
-def test_the_commands_are_the_same(
+def test_train_and_evaluate_commands_work_with_rllib(
     ray_cluster: Any, root: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     words = ["--config", str(root / "rllib_configs" / "test.yaml"), "--quiet", "--training.trainer", "rllib"]
@@ -120,6 +120,6 @@ def test_the_commands_are_the_same(
         ({"training.algorithm": "PP0"}, r"training\.algorithm: must be one of .* Did you mean 'PPO'"),
     ],
 )
-def test_what_rllib_cannot_learn_is_refused(more: dict[str, Any], message: str) -> None:
+def test_settings_unsupported_by_rllib_are_rejected(more: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         build_config(None, {"training.trainer": "rllib", **more})

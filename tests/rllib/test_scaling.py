@@ -1,4 +1,4 @@
-"""`ObservationScaling` keeps moments by module; a user's layers behave alike in sampling and in learning."""
+"""Tests of per-module `ObservationScaling`, and of custom layers in sampling versus learning."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-m
 
 
 def scale(runner: Any, samples: list[Any]) -> None:
-    """Call back as an algorithm does whose only env runner returned these samples."""
+    """Invoke the callback as an algorithm would if its only env runner had returned these samples."""
     algorithm = SimpleNamespace(
         env_runner=runner,
         env_runner_group=SimpleNamespace(foreach_env_runner=lambda call: [call(runner)]),
@@ -34,7 +34,7 @@ def scale(runner: Any, samples: list[Any]) -> None:
 
 
 @pytest.mark.slow
-def test_each_module_scales_by_the_arrays_of_its_own_agents() -> None:
+def test_scaling_is_per_module_with_the_array_runner() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", "per_agent").callbacks([]))
     (episodes,) = runner.sample(num_timesteps=40)
     observations = episodes.columns[Columns.OBS]
@@ -47,7 +47,7 @@ def test_each_module_scales_by_the_arrays_of_its_own_agents() -> None:
 
 
 @pytest.mark.slow
-def test_each_module_scales_by_the_episodes_of_its_own_agents() -> None:
+def test_scaling_is_per_module_with_the_default_runner() -> None:
     runner = MultiAgentEnvRunner(config=small("PPO", "by_group").callbacks([]))
     samples = runner.sample(num_timesteps=20)
     scale(runner, samples)
@@ -58,7 +58,7 @@ def test_each_module_scales_by_the_episodes_of_its_own_agents() -> None:
 
 
 @pytest.mark.slow
-def test_an_observation_that_is_not_finite_stops_training() -> None:
+def test_non_finite_observation_stops_training() -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays").callbacks([]))
     (episodes,) = runner.sample(num_timesteps=20)
     episodes.columns[Columns.OBS][1, 0, 0, 2] = np.nan
@@ -69,7 +69,7 @@ def test_an_observation_that_is_not_finite_stops_training() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", ["Dropout", "BatchNorm1d"])
-def test_modules_learn_with_the_probabilities_of_sampling(layer: str) -> None:
+def test_action_probabilities_match_in_sampling_and_learning(layer: str) -> None:
     runner = ArrayEnvRunner(config=small("PPOArrays", type=ModeDependent, options={"layer": layer}))
     module = runner.module["shared"]
     batch = {Columns.OBS: torch.randn(10, *module.actor.input_shape)}

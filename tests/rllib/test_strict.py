@@ -1,4 +1,4 @@
-"""A run with RLlib stops at an error of its learners or environments, in whichever process it occurs."""
+"""Tests that an RLlib run stops on a learner or environment error in any process."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ SMALL = {
 
 
 class NanGradients(Wide):
-    """Its outputs are finite, but the square root has no slope at 0."""
+    """A network with finite outputs but NaN gradients, because sqrt is not differentiable at 0."""
 
     def forward(self, state: Any) -> Any:
         outputs = super().forward(state)
@@ -71,7 +71,7 @@ def train(trainer: Any, iterations: int = 25) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["PPO", "APPO"])
-def test_gradients_that_are_not_finite_stop_the_run(algorithm: str) -> None:
+def test_non_finite_gradients_stop_the_run(algorithm: str) -> None:
     with training(algorithm, {"model.type": f"{__name__}.NanGradients"}) as trainer:
         with pytest.raises(TrainingDivergedError, match="gradients must be finite"):
             train(trainer)
@@ -82,21 +82,21 @@ def test_gradients_that_are_not_finite_stop_the_run(algorithm: str) -> None:
 # RLlib's DQN turns NaN targets into zeros, so its loss stays finite.
 @pytest.mark.slow
 @pytest.mark.parametrize(("algorithm", "spoiled"), [("DQN", "weights"), ("SAC", "the loss")])
-def test_targets_that_are_not_finite_stop_the_run(algorithm: str, spoiled: str) -> None:
+def test_non_finite_targets_stop_the_run(algorithm: str, spoiled: str) -> None:
     def spoil_targets(learner: Any) -> None:
         for _, target in learner.module["shared"].get_target_network_pairs():
             for weight in target.parameters():
                 weight.data.fill_(torch.nan)
 
     with training(algorithm, {}) as trainer:
-        train(trainer, 2)  # until there is enough to replay
+        train(trainer, 2)  # fill the replay buffer
         trainer.rllib.learner_group.foreach_learner(spoil_targets)
         with pytest.raises(TrainingDivergedError, match=f"policy 'shared': {spoiled} must be finite"):
             trainer.train()
 
 
 @pytest.mark.slow
-def test_weights_that_are_not_finite_are_not_handed_out() -> None:
+def test_get_training_state_rejects_non_finite_weights() -> None:
     with training("PPO", {}) as trainer:
         trainer.rllib.learner_group.foreach_learner(
             lambda learner: learner.module["shared"].critic.output.bias.data.fill_(torch.inf)
@@ -115,8 +115,8 @@ def test_an_error_in_the_learner_thread_is_raised() -> None:
 
 
 @pytest.mark.slow
-def test_a_minibatch_of_padding_is_no_divergence() -> None:
-    # An episode's last observation gets a sequence of its own here, without a row to learn from.
+def test_padding_only_minibatch_does_not_count_as_divergence() -> None:
+    # With these settings an episode's last observation forms a separate sequence with no valid rows.
     settings = {
         "model.recurrent_size": 4,
         "environment.max_episode_length": 20,
@@ -136,10 +136,10 @@ def test_any_error_of_a_remote_environment_is_raised() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("algorithm", ["PPO", "APPO"])
-def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
+def test_training_waits_for_lost_runners_until_a_deadline(
     algorithm: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Meanwhile the training loop has control, so that a signal can end it with a checkpoint."""
+    """Control returns to the training loop while waiting, so a signal can stop the run with a checkpoint."""
     caplog.set_level(logging.CRITICAL, "ray.rllib.utils.actor_manager")  # its records keep actors alive
     with training(algorithm, {"training.num_workers": 1}) as trainer:
         trainer.train()
@@ -148,7 +148,7 @@ def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
         while trainer.counters.iterations < 6:
             trainer.train()
         ray.kill(runner, no_restart=True)
-        while trainer.train():  # fragments that were on their way
+        while trainer.train():  # drain in-flight fragments
             pass
         counters = asdict(trainer.counters)
         assert trainer.train() == {}
@@ -159,7 +159,7 @@ def test_a_training_waits_for_its_last_sampling_process_until_a_deadline(
 
 
 @pytest.mark.slow
-def test_an_aborted_iteration_leaves_the_weights_that_were_validated(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aborted_iteration_keeps_the_validated_weights(monkeypatch: pytest.MonkeyPatch) -> None:
     with training("PPO", {}) as trainer:
         trainer.train()
         validated = trainer.get_training_state()["learner"]["weights"]

@@ -1,4 +1,4 @@
-"""RLlib's algorithms train the project's networks, and what they trained acts elsewhere as it did there."""
+"""Tests that RLlib's algorithms train the project's networks, and that saved policies act the same."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ NETWORKS: list[dict[str, Any]] = [
     *({"type": kind} for kind in (*BY_ROW, "tests.rllib.small.Wide")),
     {"recurrent_size": 4},
 ]
-# All that docs/rllib.md says works; run with --benchmark.
+# Every combination that docs/rllib.md lists as supported; run with --benchmark.
 EVERY = [
     (name, {**network, "sharing": sharing})
     for name in KINDS
@@ -56,7 +56,7 @@ EVERY = [
     [*TRAINED, *(pytest.param(*case, marks=pytest.mark.performance) for case in EVERY)],
     ids=lambda given: given if isinstance(given, str) else "-".join(map(str, given.values())),
 )
-def test_it_trains_and_the_checkpoint_decides_alike(
+def test_algorithm_trains_and_checkpoint_actions_match(
     name: str, settings: dict[str, Any], ray_cluster: Any, tmp_path: Path
 ) -> None:
     algorithm = small(name, strategy="tests.rllib.small.smallest_first", **settings).build_algo()
@@ -104,13 +104,13 @@ def test_it_trains_and_the_checkpoint_decides_alike(
             kind = module.get_inference_action_dist_cls()
             actions = kind.from_logits(found[Columns.ACTION_DIST_INPUTS]).to_deterministic().sample()
         expected = decided[:, who].reshape(-1, *decided.shape[2:])
-        if name == "SAC":  # on the scale from -1 to 1, before it is squeezed
+        if name == "SAC":  # squash to [-1, 1], then rescale to [0, 1]
             actions = (actions.tanh() + 1.0) / 2.0
         np.testing.assert_allclose(actions.reshape(expected.shape).numpy(), expected, atol=1e-6)
 
 
 @pytest.mark.slow
-def test_ten_deployed_processes_decide_as_evaluation_does(ray_cluster: Any, tmp_path: Path) -> None:
+def test_deployment_on_ten_processes_matches_evaluation(ray_cluster: Any, tmp_path: Path) -> None:
     problem = {"num_agents": 10, "max_episode_length": 30}
     config = small("PPOArrays", strategy="tests.rllib.small.smallest_first")
     algorithm = config.environment(env_config=problem).multi_agent(**policies(problem)).build_algo()
@@ -142,9 +142,7 @@ def test_ten_deployed_processes_decide_as_evaluation_does(ray_cluster: Any, tmp_
 
 
 @pytest.mark.slow
-def test_the_learners_weights_are_saved_where_only_remote_runners_get_them(
-    ray_cluster: Any, tmp_path: Path
-) -> None:
+def test_learner_weights_are_saved_if_the_local_runner_is_stale(ray_cluster: Any, tmp_path: Path) -> None:
     algorithm = small("IMPALAArrays").env_runners(num_env_runners=1).build_algo()
     try:
         first = algorithm.learner_group.get_weights()["shared"]["actor.output.weight"].copy()
@@ -157,14 +155,14 @@ def test_the_learners_weights_are_saved_where_only_remote_runners_get_them(
 
 
 @pytest.mark.slow
-def test_a_resolver_that_fails_in_a_remote_runner_is_named(ray_cluster: Any) -> None:
+def test_resolver_error_in_a_remote_runner_is_raised(ray_cluster: Any) -> None:
     config = small("PPO", strategy=lambda requests, capacity, groups: requests * 0.0 / requests)
     with pytest.raises(ConfigurationError, match=r"environment\.mechanism: .* finite grants .* got nan"):
         config.env_runners(num_env_runners=1).build_algo()
 
 
 class Away(VectorEnvironment):
-    """Agent 1 comes only to the last of three copies, and in every other fragment nobody is there."""
+    """Agent 1 is active only in the last of three environments; in every other fragment no agent is."""
 
     steps = 0
 
@@ -183,8 +181,8 @@ class Visited(RLlibEnvironment):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["PPOArrays", "IMPALAArrays"])
-def test_two_learners_have_equal_weights_whatever_each_has_to_learn_from(name: str, ray_cluster: Any) -> None:
-    """Also with copies that do not divide, and where an agent was away in all copies of one learner."""
+def test_two_learners_keep_equal_weights_with_uneven_batches(name: str, ray_cluster: Any) -> None:
+    """Covers an uneven split of environments, and an agent inactive in all environments of one learner."""
     config = small(name, "per_agent").environment(Visited)
     config.env_runners(num_envs_per_env_runner=3)
     config.learners(num_learners=2, num_gpus_per_learner=0)
@@ -205,7 +203,7 @@ def test_two_learners_have_equal_weights_whatever_each_has_to_learn_from(name: s
 
 
 @pytest.mark.parametrize("name", ["PPOArrays", "IMPALAArrays"])
-def test_a_policy_stays_as_it_is_while_its_agent_is_away(name: str, ray_cluster: Any) -> None:
+def test_policy_is_not_updated_while_its_agent_is_inactive(name: str, ray_cluster: Any) -> None:
     algorithm = (
         small(name, "per_agent").environment(Visited).env_runners(num_envs_per_env_runner=1).build_algo()
     )
@@ -226,7 +224,7 @@ def test_a_policy_stays_as_it_is_while_its_agent_is_away(name: str, ray_cluster:
     assert moved == {"agent_0", "agent_2", "agent_3"}
 
 
-def test_evaluation_in_rllib_settles_conflicts_alike(ray_cluster: Any) -> None:
+def test_rllib_evaluation_uses_the_same_conflict_resolution(ray_cluster: Any) -> None:
     config = small("PPOArrays", strategy="equal")
     config.evaluation(evaluation_interval=1, evaluation_duration=4, evaluation_num_env_runners=0)
     algorithm = config.build_algo()

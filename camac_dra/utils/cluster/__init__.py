@@ -1,1 +1,1 @@
-"""Starting and joining Ray, and checks of a cluster's nodes."""
+"""Ray startup, cluster connection and node checks."""

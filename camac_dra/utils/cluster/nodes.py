@@ -1,4 +1,4 @@
-"""Before work starts on a cluster: are its nodes fit for it, and is there room?"""
+"""Preflight checks of a cluster's package versions and free resources."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ from camac_dra.utils.schema import TrainingConfig
 from camac_dra.utils.time_limit import duration
 
 PACKAGES = "ray torch numpy scipy pandas pyarrow pydantic gymnasium networkx pyyaml rich".split()  # noqa: SIM905
-PROBE_SECONDS = 30.0  # for all nodes to unpack the code and answer
-WAIT_SECONDS = 600.0  # for room, by default: a cluster may have to add machines first
-BRIEF_SECONDS = 2.0  # for room that is there, or that is freed by processes which have just ended
+PROBE_SECONDS = 30.0  # time for all nodes to unpack the code and respond
+WAIT_SECONDS = 600.0  # default wait for resources; the cluster may have to scale up first
+BRIEF_SECONDS = 2.0  # wait for resources that are free, or being released by processes that just exited
 
 logger = logging.getLogger(__name__)
 
 
 def check_nodes() -> None:
-    """Warn of nodes that do not answer, or whose Python or packages differ from this process's.
+    """Warn about nodes that are unresponsive or have different Python or package versions than the driver.
 
     Raises:
         ConfigurationError: a node lacks a package.
@@ -54,21 +54,21 @@ def check_nodes() -> None:
 
 
 def _versions_function() -> Callable[[], dict[str, str]]:
-    """Return a function that travels by value, so that a node imports nothing of ours to run it."""
+    """Return a version probe that is pickled by value, so nodes can run it without importing this package."""
     names = (*PACKAGES, "camac-dra")
 
     def versions() -> dict[str, str]:
         found = {"Python": platform.python_version()}
         for name in names:
             for package in importlib.metadata.distributions(name=name):
-                found.setdefault(name, package.version.partition("+")[0])  # builds for CPU and GPU mix
+                found.setdefault(name, package.version.partition("+")[0])  # CPU and GPU builds may mix
         return found
 
     return versions
 
 
 def _remark(answer: ray.ObjectRef, here: dict[str, str], node: str) -> str:
-    """Return how a node's versions differ from those here, or an empty string."""
+    """Describe how a node's versions differ from the driver's, or return an empty string."""
     try:
         there = ray.get(answer, timeout=0)
     except GetTimeoutError:
@@ -90,17 +90,19 @@ def node_name(node: dict[str, Any]) -> str:
 
 
 def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, instead: str) -> None:
-    """Wait until the cluster has room for these bundles of cores and GPUs, and say so if it takes a while.
+    """Wait until the cluster can schedule these CPU and GPU bundles, and warn if that takes a while.
 
-    An autoscaler sees the request. Nothing stays reserved. A trial of Tune has its room already.
+    The request is visible to an autoscaler, and nothing stays reserved afterwards. A Tune trial already has
+    its resources, so it does not wait.
 
     Args:
-        bundles: each must fit on one node.
-        limit: seconds; None: `WAIT_SECONDS`, or no time at all if the cluster is too small and cannot grow.
-        instead: the option that asks for fewer cores; ``{}`` stands for those that are free.
+        bundles: resource bundles, each of which must fit on one node.
+        limit: timeout in seconds. None means `WAIT_SECONDS`, or 0 if the cluster is too small and cannot
+            grow.
+        instead: the option to suggest for requesting fewer cores; ``{}`` is replaced by the free core count.
 
     Raises:
-        ConfigurationError: there is no room in time.
+        ConfigurationError: the resources did not become available in time.
     """
     if not bundles or get_current_placement_group() is not None:
         return
@@ -114,7 +116,7 @@ def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, inst
         if limit > BRIEF_SECONDS:
             logger.warning("%s: waiting up to %s; Ctrl-C, or %s", lack, duration(limit), remedy)
         deadline = time.monotonic() + limit - BRIEF_SECONDS
-        while not group.wait(1.0):  # in short waits, since Ctrl-C does not interrupt one
+        while not group.wait(1.0):  # poll, because Ctrl-C cannot interrupt a wait
             if time.monotonic() > deadline:
                 lack, remedy, _ = _lack(bundles, instead)
                 raise ConfigurationError(f"{lack}: use {remedy}, or wait longer with --wait SECONDS")
@@ -123,7 +125,7 @@ def wait_for_room(bundles: Sequence[dict[str, float]], limit: float | None, inst
 
 
 def _lack(bundles: Sequence[dict[str, float]], instead: str) -> tuple[str, str, bool]:
-    """Return what the cluster lacks, the option that does without, and whether it lacks it even when idle."""
+    """Return the shortage, an option that avoids it, and whether even the idle cluster is too small."""
     free = ray.available_resources()
     total = ray.cluster_resources()
     asked = {name: sum(bundle.get(name, 0.0) for bundle in bundles) for name in ("GPU", "CPU")}
@@ -138,15 +140,15 @@ def _lack(bundles: Sequence[dict[str, float]], instead: str) -> tuple[str, str, 
 
 
 def may_grow() -> bool:
-    """Return whether Ray's launcher or KubeRay made this cluster, so that an autoscaler may add nodes."""
+    """Return whether Ray's launcher or KubeRay created this cluster, so an autoscaler may add nodes."""
     managed = any("ray.io/node-group" in node["Labels"] for node in ray.nodes())
     return managed or "RAY_CLUSTER_NAME" in os.environ or (Path.home() / "ray_bootstrap_config.yaml").exists()
 
 
 def room_to_train(training: TrainingConfig) -> None:
-    """Wait for the least that a training needs, see `wait_for_room`.
+    """Wait for the minimum resources that a training run needs; see `wait_for_room`.
 
-    The project's own algorithms start with ``min_workers`` processes; RLlib's need all of theirs.
+    The project's own algorithms can start with ``min_workers`` processes; RLlib's need all their workers.
     """
     core = {"CPU": 1.0}
     gpu = {"GPU": training.num_gpus}

@@ -1,5 +1,6 @@
-"""Starts or joins Ray, which takes about ten seconds and half a gigabyte. If everything runs in this process,
-Ray is not even imported.
+"""Sessions that start Ray or connect to a cluster.
+
+Ray takes about ten seconds and half a gigabyte, so it is not even imported for single-process runs.
 """
 
 from __future__ import annotations
@@ -40,14 +41,14 @@ NOISY = ("ray.rllib", "ray.rllib.algorithms.sac.sac", "ray.tune", "ray._common.d
 
 @contextmanager
 def ray_session(processes: int, address: str | None = None, files: Iterable[str] = ()) -> Iterator[None]:
-    """Run the block with a Ray for so many ``processes``: the one at ``address``, one started here, or none.
+    """Run the block with Ray: connect to ``address``, or start a local instance sized for ``processes``.
 
-    A Ray that runs already in this process is used and left running. Data ``files`` travel to the nodes of a
-    cluster.
+    Ray is not started if ``processes`` is 0 and there is no address. If it is already initialised in this
+    process, it is reused and left running. Data ``files`` are shipped to the cluster's nodes.
 
     Raises:
-        ConfigurationError: no Ray cluster answers at ``address``, one of its nodes lacks a package, or this
-            machine has no memory for so many processes.
+        ConfigurationError: no Ray cluster responds at ``address``, a node lacks a package, or this machine
+            has too little memory for ``processes`` processes.
     """
     set_surroundings()
     if (processes == 0 and address is None) or import_module("ray").is_initialized():
@@ -59,8 +60,7 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
 
     if address is None:
         ResourceEstimate(processes * PROCESS).check_requirements(f"training.num_workers {processes}")
-        # As many logical CPUs as there are processes, whatever the machine has: else Ray would wait
-        # forever.
+        # Declare a logical CPU for every process, even with fewer cores; otherwise Ray would wait forever.
         _start(max(processes + 1, available_cores()))
     else:
         _connect(address, files)
@@ -77,7 +77,7 @@ def ray_session(processes: int, address: str | None = None, files: Iterable[str]
 def _start(num_cpus: int) -> None:
     try:
         start_ray(num_cpus=num_cpus)
-    except Exception as error:  # Ray raises plain ones, when its processes do not come up in time say
+    except Exception as error:  # Ray raises plain Exception, for example if its processes start too slowly
         raise ConfigurationError(
             f"other processes need Ray, which did not start here: {_reason(error)}; doctor says what is "
             "amiss, and a training with training.num_workers 0 does without"
@@ -85,19 +85,19 @@ def _start(num_cpus: int) -> None:
 
 
 def _reason(error: Exception) -> str:
-    """Return the first line of a message, or all of it on one line if the first only announces the rest."""
+    """Return an error's first line, or the whole message on one line if the first line ends in a colon."""
     first = str(error).strip().partition("\n")[0]
     return " ".join(str(error).split()) if first.endswith(":") else first or type(error).__name__
 
 
 def _connect(address: str, files: Iterable[str]) -> None:
-    """Join a cluster as Ray does by itself, with the user's ``RAY_AUTH_MODE`` and token."""
+    """Connect to a cluster with Ray's standard authentication: the user's ``RAY_AUTH_MODE`` and token."""
     from ray.exceptions import RayError
 
     try:
         _knock(address)
         join_ray(address, files)
-    except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: without its token
+    except (OSError, RuntimeError, ValueError, RayError) as error:  # RayError: missing or wrong token
         place, wrong = " or ".join((TOKEN, f"~/{TOKEN_FILE}")), type(error) is ConnectionError  # not _knock's
         token = f"; is the token in {place} the cluster's?" if has_token() else f"; {place} has no token"
         raise ConfigurationError(
@@ -107,7 +107,7 @@ def _connect(address: str, files: Iterable[str]) -> None:
 
 
 def _knock(address: str) -> None:
-    """Find out at once whether HOST:PORT can be joined from here: Ray would keep trying for minutes."""
+    """Fail fast if this machine cannot join the cluster at HOST:PORT; Ray would retry for minutes."""
     if address.startswith(("http://", "https://")):
         raise ValueError("that is a dashboard, which takes `ray job submit`; the head's port is usually 6379")
     host, _, port = address.rpartition(":")
@@ -128,8 +128,9 @@ def _knock(address: str) -> None:
 
 
 def resources_of(config: Config) -> PlacementGroupFactory:
-    """Return what a run takes of a cluster: a core for itself, and one for each process that samples or
-    learns; GPUs go to the learners.
+    """Return the cluster resources that a run needs.
+
+    The driver and each sampling or learner process take one core. GPUs go to the learners.
     """
     from ray.tune import PlacementGroupFactory
 
@@ -142,13 +143,13 @@ def resources_of(config: Config) -> PlacementGroupFactory:
 
 
 def in_short(error: Exception) -> str:
-    """Return what went wrong in a run without the traceback that Ray makes part of the message."""
+    """Return a run's error message without the traceback that Ray embeds in it."""
     cause = getattr(error, "cause", None) or error
     return str(cause).strip().rpartition("\n")[2] or type(cause).__name__
 
 
 def quiet_ray() -> None:
-    """Keep RLlib's remarks about its own past and Tune's tables off the screen; errors still come through."""
+    """Silence RLlib's deprecation warnings and Tune's tables. Errors are still logged."""
     os.environ.setdefault("RAY_AIR_NEW_OUTPUT", "0")
     for name in NOISY:
         logging.getLogger(name).setLevel(logging.ERROR)

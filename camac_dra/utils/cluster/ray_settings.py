@@ -1,5 +1,6 @@
-"""The one place where Ray is started: for this machine alone, behind a token; and what it reads from the
-environment.
+"""Ray initialisation and environment variables.
+
+Ray is started only here. A local instance listens on loopback only and requires a token.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ from typing import Any
 from camac_dra.utils.shipping import packed
 
 SURROUNDINGS = {
-    "RAY_USAGE_STATS_ENABLED": "0",  # no reports to its makers
-    "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that ask for none
-    "RAY_worker_niceness": "0",  # at Ray's 15, an agent gets 3 % of a core that another program wants
+    "RAY_USAGE_STATS_ENABLED": "0",  # no usage telemetry
+    "RAY_ACCEL_ENV_VAR_OVERRIDE_ON_ZERO": "0",  # GPUs stay visible to processes that request none
+    "RAY_worker_niceness": "0",  # at Ray's default of 15, an agent gets 3 % of a contended core
 }
 JOB = "RAY_JOB_CONFIG_JSON_ENV_VAR"  # set for the entry point of a Ray job
-TRIES = 4  # to connect, one a second: a cluster that does not take the token says nothing else
+TRIES = 4  # connection attempts, one per second; a rejected token shows only as a failure to connect
 TOKEN = "RAY_AUTH_TOKEN"
 TOKEN_PATH = "RAY_AUTH_TOKEN_PATH"
 TOKEN_FILE = Path(".ray") / "auth_token"  # in the home folder, where Ray looks for it
@@ -38,20 +39,20 @@ QUIET: dict[str, Any] = {
 
 
 def set_surroundings() -> None:
-    """Set what Ray reads from the environment, where the user has not."""
+    """Set defaults for Ray's environment variables, keeping any that the user has set."""
     for name, value in SURROUNDINGS.items():
         os.environ.setdefault(name, value)
-    # It warns that there is a token.
+    # This logger warns whenever a token is present.
     logging.getLogger("ray._private.authentication.authentication_token_setup").setLevel(logging.ERROR)
 
 
 def start_ray(**options: Any) -> None:
-    """Start a Ray that only this machine can reach, and only with its token; ``options`` are `ray.init`'s.
+    """Start a token-protected Ray instance that listens on loopback only. ``options`` go to `ray.init`.
 
-    Without the token nobody can run code there. It is the user's own where there is one, as Ray finds it
-    (``RAY_AUTH_TOKEN``, ``RAY_AUTH_TOKEN_PATH``, ``~/.ray/auth_token``). Else it is made up for this process
-    and its children: Ray by itself would leave one in the home folder, which others may read, and which
-    changes how clusters start. Only ``RAY_AUTH_MODE=disabled``, where the user says so, does without.
+    Running code on the instance requires the token. The user's token is used if Ray can find one
+    (``RAY_AUTH_TOKEN``, ``RAY_AUTH_TOKEN_PATH``, ``~/.ray/auth_token``). Otherwise one is generated for this
+    process and its children. Ray's default would write a token to the home folder, where others may read it
+    and where it changes how clusters start. Only an explicit ``RAY_AUTH_MODE=disabled`` turns the token off.
     """
     import ray
 
@@ -63,10 +64,10 @@ def start_ray(**options: Any) -> None:
 
 
 def join_ray(address: str, files: Iterable[str] = ()) -> None:
-    """Connect to a Ray that runs (``address`` is HOST:PORT, or auto), with the user's token if there is one.
+    """Connect to a running cluster at ``address`` (HOST:PORT or auto), with the user's token if there is one.
 
-    The code that this process runs goes along, and so do these data ``files``: other nodes need only what
-    requirements.txt lists.
+    This process's code and the data ``files`` are shipped to the cluster, so other nodes need only the
+    packages in requirements.txt.
     """
     import ray
     from ray._private import ray_constants
@@ -87,7 +88,7 @@ def join_ray(address: str, files: Iterable[str] = ()) -> None:
 
 def is_node() -> bool:
     """Return whether a Ray node runs on this machine, or starts within 3 s. A driver needs one."""
-    from ray._private.services import find_node_ids  # what `ray.init` asks, for a minute
+    from ray._private.services import find_node_ids  # `ray.init` polls this for a minute
 
     deadline = time.monotonic() + 3.0
     while not (found := find_node_ids()) and time.monotonic() < deadline:
@@ -96,7 +97,7 @@ def is_node() -> bool:
 
 
 def _job_environment() -> dict[str, Any] | None:
-    """Return the runtime environment of the Ray job (``ray job submit``, RayJob) that this is, or None."""
+    """Return the runtime environment of the current Ray job (``ray job submit``, RayJob), or None."""
     text = os.environ.get(JOB)
     return None if text is None else json.loads(text).get("runtime_env") or {}
 
@@ -107,22 +108,25 @@ def job_address() -> str | None:
 
 
 def lasting(path: str) -> str:
-    """Return where to write: a Ray job's folder is temporary, so its relative paths start at home."""
+    """Return an output path that outlives a Ray job.
+
+    A job's working directory is temporary, so relative paths are resolved against the home folder there.
+    """
     return str(Path.home() / path) if "working_dir" in (_job_environment() or {}) else path
 
 
 def pinned(node_id: str | None = None) -> dict[str, Any]:
-    """Return the options of an actor that reserves no core and runs on a node; None: the caller's."""
+    """Return actor options that reserve no CPU and pin the actor to a node (by default, the caller's)."""
     import ray
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
     there = NodeAffinitySchedulingStrategy(node_id or ray.get_runtime_context().get_node_id(), soft=False)
-    # Ray hands an actor without any resource to a random node to schedule, which may be one that is lost.
+    # Request one byte of memory: Ray schedules zero-resource actors via a random node, which may be dead.
     return {"num_cpus": 0, "memory": 1, "scheduling_strategy": there}
 
 
 def answers(node: dict[str, Any]) -> bool:
-    """Return within a second whether an entry of ``ray.nodes()`` accepts a connection, however busy it is.
+    """Return whether a node from ``ray.nodes()`` accepts a connection within a second, even under load.
 
     Ray itself takes from 15 s to a minute to declare a node dead.
     """
@@ -134,7 +138,7 @@ def answers(node: dict[str, Any]) -> bool:
 
 
 def silent_nodes() -> set[str]:
-    """Return the ids of the nodes that Ray considers alive, and that do not answer."""
+    """Return the ids of nodes that Ray considers alive but that do not respond."""
     import ray
 
     alive = [node for node in ray.nodes() if node["Alive"]]
@@ -150,10 +154,11 @@ def has_token() -> bool:
 
 @contextmanager
 def _on_loopback() -> Iterator[None]:
-    """Let Ray start as it does where it knows no clusters (macOS, Windows): all its ports on 127.0.0.1.
+    """Bind all Ray ports to 127.0.0.1, as Ray does on platforms without cluster support (macOS, Windows).
 
-    Contract with Ray: 127.0.0.1 is replaced by the machine's address in the network, also where one
-    connects to it, unless this constant says so; any other loopback address opens the ports to everybody.
+    This relies on Ray internals: unless ``ENABLE_RAY_CLUSTER`` is False, Ray replaces 127.0.0.1 with the
+    machine's network address, also when connecting. Any other loopback address exposes the ports to the
+    network.
     """
     from ray._private import ray_constants
 
@@ -167,11 +172,12 @@ def _on_loopback() -> Iterator[None]:
 
 @contextmanager
 def _in_own_process_groups() -> Iterator[None]:
-    """Start Ray's processes outside this process's group, which a closing terminal and ``timeout`` signal as
-    a whole: a last checkpoint needs them alive.
+    """Start Ray's processes in separate process groups, so that they stay alive for a final checkpoint.
 
-    Contract with Ray: it starts them all with this class. On Linux the kernel ends them with this process;
-    elsewhere Ray finds them by the group, so they stay in it.
+    A closing terminal and ``timeout`` both signal this process's whole group.
+
+    This relies on Ray starting all its processes with ``ConsolePopen``. On Linux the kernel terminates them
+    when this process exits; on other platforms Ray finds them by group, so they stay in this one.
     """
     from ray._private import services
 
