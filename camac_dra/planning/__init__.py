@@ -1,4 +1,4 @@
-"""How many units are enough, who waits how long, and what sharing saves: from a table to the answer."""
+"""Capacity planning from a demand table: required capacity, waiting times and savings from pooling."""
 
 from camac_dra.planning.report import make_plan
 

@@ -1,4 +1,4 @@
-"""What a plan answers: how many units are enough, who waits, and what sharing saves."""
+"""The planning result for one resource: required capacity, waiting times and savings from pooling."""
 
 from __future__ import annotations
 
@@ -21,24 +21,24 @@ from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.errors import ConfigurationError
 
 _HOURS_A_YEAR = 8_760
-_MORE = 10.0  # per cent more work that is tried too, unless it is known how it grows
-_HARDLY = 0.99  # of the units that are enough
-_TRIED = 100  # numbers of units, to find the cheapest
-# Seconds that all work can wait, tried where nobody said how long it can.
+_MORE = 10.0  # default demand growth, in per cent
+_HARDLY = 0.99  # fraction of the required capacity
+_TRIED = 100  # capacities evaluated in the search for the cheapest
+# Patience values, in seconds, to simulate if the user gave none.
 _WAITS = {"if it cannot wait": 0.0, "if it can wait an hour": HOUR, "if it can wait a day": DAY}
 
 
 @dataclass(frozen=True)
 class Question:
-    """What is asked of a plan."""
+    """The service level, costs and growth rate that a plan is computed for."""
 
     in_time: float = 99.0  # per cent of the work
-    cost: float | None = None  # of a held unit for an hour, or of one unit that is used up
+    cost: float | None = None  # per unit-hour of a held resource, or per unit of a consumed one
     growth: float | None = None  # per cent a year
     late_cost: float | None = None  # of late work, in the same unit
 
     def __post_init__(self) -> None:
-        """Refuse what makes no sense."""
+        """Validate the ranges of the fields."""
         for fits, rule in (
             (
                 1.0 < self.in_time <= 100.0,
@@ -60,68 +60,68 @@ class Question:
 
 @dataclass(frozen=True)
 class Cheapest:
-    """The units in one pool that cost least, together with the work that they leave late."""
+    """The pool capacity that minimizes the combined cost of capacity and late work."""
 
     units: float
     late: float  # share of the work
-    saved: float  # money in a year, compared with today
+    saved: float  # annual savings compared with today
 
 
 @dataclass(frozen=True)
 class Answer:
-    """What is known of one resource."""
+    """The planning result for one resource."""
 
     resource: str
     work: Work  # in steps, even if the rows are jobs
-    simulator: Simulator  # of the headline and of the outcomes below
+    simulator: Simulator  # produces the headline and the outcomes below
     needs: Mapping[str, Need]  # by rule
-    enough: float  # units in one pool, rounded up
-    more: float  # per cent more work
-    with_more: float  # what is enough then
-    if_patient: Mapping[str, float]  # what is enough where work can wait so long; empty: it is known how long
-    short: float  # units that are wanted on average in the last third of the table
-    if_short: Mapping[str, float]  # share of that work's worth that is done on time with so many, by rule
-    now: Outcome  # of today's rule and units
-    then: Outcome  # of one pool with enough units
-    fewer: Outcome  # of one pool with `hardly_enough`: what is amiss there decides how many are enough
-    saved: float | None  # money in a year
-    cheapest: Cheapest | None  # None: it is not known what units and late work cost
+    enough: float  # recommended pool capacity, rounded up
+    more: float  # demand growth, in per cent
+    with_more: float  # recommended capacity after that growth
+    if_patient: Mapping[str, float]  # recommended capacity by patience; empty if the user set a patience
+    short: float  # mean demand in the last third of the table
+    if_short: Mapping[str, float]  # on-time share of that demand's value at capacity `short`, by rule
+    now: Outcome  # with the current quotas
+    then: Outcome  # with one pool of the recommended capacity
+    fewer: Outcome  # with one pool of `hardly_enough` units; shows the binding constraint
+    saved: float | None  # annual savings
+    cheapest: Cheapest | None  # None unless both unit cost and late cost are given
 
     @property
     def today(self) -> float:
-        """Units that all teams have together."""
+        """Current capacity: the sum of the teams' quotas."""
         return self.simulator.today
 
     @property
     def peak(self) -> float:
-        """Most units that are wanted at once."""
+        """Peak concurrent demand."""
         return self.simulator.peak
 
     @property
     def never_used(self) -> float:
-        """Units of today that would stand idle at all times, if teams helped each other out."""
+        """Current capacity in excess of peak demand, which would always be idle in a shared pool."""
         return max(self.today - self.peak, 0.0)
 
     @property
     def hardly_enough(self) -> float:
-        """Units in one pool, a little fewer than are enough."""
+        """A pool capacity slightly below the required one."""
         return _hardly(self.simulator, self.needs[self.simulator.pool])
 
     @property
     def compared_weeks(self) -> int:
-        """Whole weeks at each end of the table that show a trend: a quarter of all, or 0 if it is short."""
+        """Weeks compared at each end of the table for the trend: a quarter of it, or 0 if too short."""
         weeks = len(self._totals) // self.work.steps_in_week
         return max(weeks // 4, int(weeks >= 2))
 
     @property
     def grew(self) -> float:
-        """Share by which work grew from the first `compared_weeks` to the last."""
+        """Relative growth in demand from the first `compared_weeks` to the last."""
         steps = self.compared_weeks * self.work.steps_in_week
         return float(self._totals[-steps:].sum() / self._totals[:steps].sum() - 1.0) if steps else 0.0
 
     @cached_property
     def _totals(self) -> np.ndarray:
-        """Demand in each step, from the first that has any; jobs count at their submission."""
+        """Demand per step, starting at the first nonzero step; jobs count at their submission time."""
         if isinstance(self.simulator, WholeJobs):
             jobs = self.simulator.jobs
             return np.bincount((jobs.submit // jobs.step).astype(int), jobs.work)
@@ -129,12 +129,12 @@ class Answer:
 
 
 def stages(case: Case, patient: bool) -> int:
-    """Return the number of stages that the answers for all resources go through."""
+    """Return the total number of progress stages for all resources."""
     return len(case.work) * (len(WAYS) + 2 * bool(case.jobs) + len(_WAITS) * (not patient) + 1)
 
 
 def answer(case: Case, resource: str, question: Question, patient: bool, progress: Progress) -> Answer:
-    """Return the capacity that a resource needs; ``patient``: the user gave a patience.
+    """Compute the capacity that a resource needs; ``patient`` is true if the user set a patience.
 
     Raises:
         ConfigurationError: a cost is given that does not apply to the resource.
@@ -172,7 +172,7 @@ def answer(case: Case, resource: str, question: Question, patient: bool, progres
 
 
 def _priced_periods(case: Case, resource: str, question: Question) -> float:
-    """Return how often a year a unit is paid for: each hour if it is held, each step if it is used up."""
+    """Return the billing periods per year: hours for a held resource, steps for a consumed one."""
     unit = case.units[resource]
     if question.cost is None or unit.measure in (Measure.HELD, Measure.UNKNOWN):
         return _HOURS_A_YEAR
@@ -194,7 +194,7 @@ def _priced_periods(case: Case, resource: str, question: Question) -> float:
 def _pausable_needs(
     pausable: PausableWork, question: Question, progress: Progress
 ) -> tuple[dict[str, Need], dict[str, float]]:
-    """Return each rule's need, and the share of the recent work's value that it does with too few units."""
+    """Return each rule's required capacity, and its on-time share of recent value under a shortage."""
     recent = _recent(pausable.work)
     worth = max(float((recent.amounts @ recent.worth).sum()), TINY)
     by_identity = dict[Hashable, tuple[Need, float]]()
@@ -212,14 +212,14 @@ def _pausable_needs(
 
 
 def _recent(work: Work) -> Work:
-    """Return the part of the work that agents do not learn from."""
+    """Return the held-out part of the work, which is not used to learn bids."""
     return replace(work, amounts=work.amounts[round(PAST * len(work.amounts)) :])
 
 
 def _by_patience(
     simulator: Simulator, enough: float, question: Question, progress: Progress
 ) -> dict[str, float]:
-    """Return the units that are enough with each of a few patiences."""
+    """Return the recommended capacity for each of a few typical patience values."""
     found = {}
     for name, seconds in _WAITS.items():
         progress.begin(f"simulating the work {name}")
@@ -233,7 +233,7 @@ def _by_patience(
 
 
 def _with_growth(simulator: Simulator, need: Need, enough: float, percent: float) -> float:
-    """Return the units for more or less work: queues and units grow alike, but jobs do not shrink."""
+    """Return the capacity scaled by the growth in demand; it must still fit the same whole jobs."""
     units = (need.enough or math.inf) * (1.0 + percent / 100.0)
     if isinstance(simulator, WholeJobs):
         sizes = simulator.jobs.size
@@ -242,13 +242,13 @@ def _with_growth(simulator: Simulator, need: Need, enough: float, percent: float
 
 
 def _hardly(simulator: Simulator, need: Need) -> float:
-    """Return a little fewer units than are enough; jobs of whole sizes cannot use a fraction."""
+    """Return a capacity slightly below the required one, rounded down if job sizes are integers."""
     units = _HARDLY * (need.enough or math.inf)
     return float(math.floor(units)) if isinstance(simulator, WholeJobs) and simulator.whole else units
 
 
 def _cheapest(simulator: Simulator, wanted: float, question: Question, yearly: float) -> Cheapest | None:
-    """Return the units that cost least, if it is known what they and late work cost."""
+    """Return the cost-minimizing capacity, or None unless both unit cost and late cost are given."""
     if question.cost is None or question.late_cost is None:
         return None
     units = np.linspace(0.5 * wanted, max(simulator.peak, simulator.today), _TRIED)

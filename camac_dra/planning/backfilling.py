@@ -7,11 +7,11 @@ may start before it, oldest first, if they reach their limits by then or use onl
 Neither the waiting nor the running jobs are scanned at each event, since both may number 100,000:
 
 - Jobs of one size and limit, a *shape*, start in order of submission. The *queue* is a k-d tree of shapes,
-  in which each node knows the oldest job, the smallest size and the shortest limit that wait below it.
-- The *profile* lists the units that come back at each time if running jobs reach their limits. Its two
+  in which each node stores the oldest job, smallest size and shortest limit waiting in its subtree.
+- The *profile* lists the units released at each time if running jobs reach their limits. Its two
   heaps meet at the reservation, so a new reservation moves only the entries between it and the last one.
 
-Times count in whole microseconds and sizes in whole *grains*, so that rounding errors cannot accumulate.
+Times are integer microseconds and sizes are integer *grains*, so that rounding errors cannot accumulate.
 
 Axes: J jobs, S shapes.
 """
@@ -30,7 +30,7 @@ _MICROSECONDS = 1e6  # in a second
 _GRAIN_BITS = 52  # a pool has about 2 ** 52 grains
 _TOLERANCE = 1e-12  # share of a pool: ten jobs of 0.1 fit into 1.0, although 0.1 is rounded up in binary
 
-# The job and the size of a node below which no job waits. For a Python literal, Numba would compile twice.
+# Sentinel job and size of an empty subtree. A Python literal would make Numba compile twice.
 _NONE = cast(int, np.int64(2**62))
 
 _JOB = np.dtype(
@@ -48,14 +48,14 @@ _STATE = np.dtype(
     [
         ("free", np.int64),
         ("reservation", np.float64),
-        ("released", np.int64),  # grains that come back by the reservation
+        ("released", np.int64),  # grains released by the time of the reservation
         ("changes_left", np.int64),  # 0: the profile is out of date
     ]
 )
 _QUEUE_NODE = np.dtype([("oldest", np.int64), ("size", np.int64), ("limit", np.float64)])
 _HEAP_ENTRY = np.dtype([("key", np.float64), ("value", np.int64)])
 
-# The profile is built anew after this many changes: that clears out ended jobs, and saves all updates while
+# The profile is rebuilt after this many changes, which drops finished jobs and avoids all updates while
 # no job waits.
 _CHANGES_PER_JOB = 4
 _MIN_CHANGES = 32
@@ -75,7 +75,7 @@ class Scheduler:
 
     @cached_property
     def peak(self) -> float:
-        """Most units that are held at once if no job waits."""
+        """Peak concurrent usage if no job waits."""
         ends = self._submit + self._runtime
         order = np.argsort(np.concatenate([ends, self._submit]), kind="stable")  # at equal times, ends first
         held = np.cumsum(np.concatenate([-self._size, self._size])[order])
@@ -105,7 +105,7 @@ class Scheduler:
 
     @cached_property
     def _records(self) -> np.ndarray:
-        """The jobs before they are scheduled, without their sizes, whose grains depend on the pool."""
+        """The unscheduled job records; sizes are left unset, since the grain depends on the capacity."""
         order = np.lexsort((self._limit, self._size))
         size = self._size[order]
         limit = self._limit[order]
@@ -143,7 +143,7 @@ def _schedule(
     before: np.ndarray,
     after: np.ndarray,
 ) -> None:
-    """Fill in the jobs' starts. Each turn of the loop ends, admits or starts a job, or advances the clock.
+    """Compute the jobs' start times. Each iteration ends, admits or starts a job, or advances the clock.
 
     ``running`` is a heap of jobs by their true ends; ``before`` and ``after`` are the profile.
     """
@@ -229,9 +229,9 @@ def _backfill(jobs: np.ndarray, queue: np.ndarray, free: int, spare: int, window
 
 @compiled
 def _hold(state: np.void, before: np.ndarray, after: np.ndarray, until: float, grains: int) -> None:
-    """Take grains from the pool until a time at the latest; a negative number gives them back.
+    """Reserve ``grains`` until time ``until`` at the latest; a negative number releases them.
 
-    An entry cannot be removed from a heap, so a job that ends adds one that cancels its first.
+    An entry cannot be removed from a heap, so a finished job pushes a negative entry that cancels its own.
     """
     state["free"] -= grains
     if not state["changes_left"]:
@@ -248,7 +248,7 @@ def _hold(state: np.void, before: np.ndarray, after: np.ndarray, until: float, g
 def _reserve(
     jobs: np.ndarray, state: np.void, running: np.ndarray, before: np.ndarray, after: np.ndarray, size: int
 ) -> int:
-    """Move the reservation to the first time at which ``size`` grains are free; return those spare then.
+    """Move the reservation to the earliest time with ``size`` free grains; return the grains left over.
 
     The keys of ``before`` are negated times, so both heaps have the times nearest the reservation on top.
     """
@@ -271,7 +271,7 @@ def _reserve(
 
 @compiled
 def _move_top(source: np.ndarray, target: np.ndarray) -> int:
-    """Move the entries of one time to the profile's other heap, merged into one; return their grains."""
+    """Merge the entries with the top key and move them to the other heap; return their total grains."""
     key = source[1]["key"]
     grains = 0
     while source[0]["value"] and source[1]["key"] == key:

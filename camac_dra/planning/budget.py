@@ -1,4 +1,4 @@
-"""The sentences of a plan for money, which is spent rather than queued for."""
+"""Report text for plans whose resource is money, which is spent rather than queued for."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def is_money(case: Case, resource: str) -> bool:
 
 
 def budget_headline(case: Case, found: Answer) -> tuple[list[str], str]:
-    """Return the answer in one or two lines, and how their sentence goes on."""
+    """Return the budget headline (one or two lines) and the clause that completes its sentence."""
     alone = len(case.teams) == 1
     goes_on = "for this spending" if alone else "if all teams share it"
     if not case.guessed:
@@ -27,7 +27,7 @@ def budget_headline(case: Case, found: Answer) -> tuple[list[str], str]:
 
 
 def budget_cautions(case: Case, found: Answer, question: Question) -> list[str]:
-    """Return the meaning of a budget that is enough."""
+    """Return the sentence that defines a sufficient budget."""
     spending = "each week's spending" if case.step_seconds else "the spending"
     return [
         f"Enough means: it covers at least {question.in_time:g} % of {spending}, with nothing saved up from "

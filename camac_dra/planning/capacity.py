@@ -1,4 +1,4 @@
-"""How many units are needed, and how many are enough. W weeks, K teams, B capacities."""
+"""Search for the minimum capacity that meets a service level. Axes: W weeks, K teams, B capacities."""
 
 from __future__ import annotations
 
@@ -11,45 +11,45 @@ import numpy as np
 
 from camac_dra.planning.queues import TINY, Outcome, Rule, Work, play, share_in_time
 
-_TRIED, _FINER = 70, 16  # capacities in the first grid, and between two of them
-_FURTHER = 4.0  # times as many, where none of these is enough
-_MOST = 1e4  # times the highest demand: what that does not do, no number of units does
+_TRIED, _FINER = 70, 16  # points in the coarse grid, and in the refinement between two points
+_FURTHER = 4.0  # factor by which the grid is extended if no capacity in it is enough
+_MOST = 1e4  # multiple of peak demand at which the search gives up
 
 
 @dataclass(frozen=True)
 class Need:
-    """What a rule needs; None: no number of units does it."""
+    """The capacity that a rule requires; a field is None if no capacity meets its target."""
 
-    needed: float | None  # units with which the share of work on time is reached
-    enough: float | None  # and with which no team waits noticeably longer than today, in each single week
+    needed: float | None  # meets the on-time target overall
+    enough: float | None  # meets it in every week, with no team waiting noticeably longer than today
 
 
 @dataclass(frozen=True)
 class Standard:
-    """What has to be reached."""
+    """The service-level target: an on-time share and limits on the mean wait."""
 
     in_time: float  # share of the work
-    waits: np.ndarray  # (W, K) steps that a unit of each team's work may wait on average
+    waits: np.ndarray  # (W, K) maximum mean wait per unit of work, in steps
 
     def is_reached(self, in_time: np.ndarray) -> np.ndarray:
-        """Return whether shares of work on time are high enough; rounding errors do not decide a tie."""
+        """Return whether each on-time share meets the target, allowing for rounding errors."""
         return in_time >= self.in_time - TINY
 
     def is_needed(self, outcome: Outcome) -> np.ndarray:
-        """Return whether so much is done on time, all weeks taken together, (B,)."""
+        """Return whether the on-time share over all weeks meets the target, (B,)."""
         return self.is_reached(outcome.total_in_time)
 
     def is_enough(self, outcome: Outcome) -> np.ndarray:
-        """Return whether in each single week so much is on time and no team waits too long, (B,)."""
+        """Return whether every week meets both the on-time target and the wait limits, (B,)."""
         bearable = (outcome.mean_waits <= self.waits).all(axis=(1, 2))
         return np.asarray(self.is_reached(outcome.in_time).all(axis=1) & bearable)
 
 
 def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
-    """Return the numbers of units from which on a rule reaches the standard, to a few thousandths.
+    """Return the minimum capacities at which a rule meets the standard, to within a few thousandths.
 
-    Fewer than are wanted on average in the busiest week are never enough, however long work can wait: the
-    queue would grow for ever if all weeks were like that one.
+    A capacity below the busiest week's mean demand is never enough, whatever the patience: the queue would
+    grow without bound if every week were that busy.
     """
 
     @cache
@@ -64,11 +64,11 @@ def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
         return goals(units)[0]
 
     def is_enough(units: float) -> bool:
-        # A share that is missed overall is missed in some week, and that can be quicker to find out.
+        # Missing the target overall implies missing it in some week, and can be cheaper to check.
         return is_needed(units) and goals(units)[1]
 
     steps = len(work.amounts) + int(work.patience.max()) - 1  # in which work can be done on time
-    low = standard.in_time * work.amounts.sum() / steps  # no rule does it with fewer
+    low = standard.in_time * work.amounts.sum() / steps  # lower bound for any rule
     grid = np.union1d(
         np.geomspace(low, max(work.peak, 2.0 * low), _TRIED - 2), [work.busiest_week, work.peak]
     )
@@ -80,7 +80,7 @@ def need_of(work: Work, rule: Rule, standard: Standard) -> Need:
 
 
 def _least(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> float | None:
-    """Return the capacity from which on all are good, refined between grid points; None: there is none."""
+    """Return the start of the final run of passing capacities, refined between grid points, or None."""
     index = _first(grid, good, monotone)
     if index == len(grid):
         return None
@@ -89,7 +89,7 @@ def _least(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> f
 
 
 def _first(grid: np.ndarray, good: Callable[[float], bool], monotone: bool) -> int:
-    """Return the index from which on all capacities are good; behind the last one, if that is not."""
+    """Return the index after the last failing capacity, or 0 if all of them pass."""
     if monotone:
         return bisect_left(grid, True, key=good)
     return next((index + 1 for index in reversed(range(len(grid))) if not good(grid[index])), 0)

@@ -13,8 +13,8 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 def compiled(function: Function) -> Function:
     """Compile a function at its first call, and cache the machine code on disk if possible.
 
-    It runs without the interpreter's lock. Ctrl-C takes effect only when it returns, so keep calls short.
-    The cache notices changes to the function's own file only: compiled functions call none in other files.
+    The function releases the GIL. Ctrl-C takes effect only when it returns, so keep calls short.
+    The cache only tracks the function's own file, so compiled functions must not call into other files.
     """
     try:
         return cast(Function, numba.njit(function, cache=True, nogil=True))
@@ -25,7 +25,7 @@ def compiled(function: Function) -> Function:
 def inlined(function: Function) -> Function:
     """Compile a helper into the compiled functions that call it; Python cannot call it.
 
-    It must not allocate arrays: it counts no references, which would take longer than a step of a small loop.
+    The helper must not allocate arrays: reference counting is off, as it costs more than a small loop's step.
     """
     options: dict[str, Any] = {"no_cpython_wrapper": True, "no_cfunc_wrapper": True, "_nrt": False}
     return cast(Function, numba.njit(function, error_model="numpy", forceinline=True, **options))

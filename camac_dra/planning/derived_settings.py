@@ -1,4 +1,4 @@
-"""Settings that follow from patience and prices, so that a configuration needs no editing.
+"""Settings derived from the patience and prices, so that a generated configuration needs no editing.
 
 N agents, R resources with a price.
 """
@@ -16,15 +16,15 @@ from camac_dra.tables.prices.tariffs import WEEK
 from camac_dra.utils.errors import TraceError
 
 _MAX_EPISODE = 700  # steps, unless patience needs more
-_PATIENCES = 4  # in an episode, so that its end affects few deadlines
+_PATIENCES = 4  # minimum episode length, in patiences, so that truncation affects few deadlines
 _TRAINING_STEPS = 13_000
 _MIN_EPISODES = 40
-_LOSS_COST = 9  # with the value that is forgone, late work costs ten average units
-_LATE_PRICES = 2.0  # least cost of late work, in highest prices
+_LOSS_COST = 9  # including the forgone value, late work costs ten times the mean price
+_LATE_PRICES = 2.0  # minimum cost of late work, as a multiple of the highest price
 
 
 def schedule_for(demand: Demand, patience: int) -> Schedule:
-    """Return the training of agents that bid by slack; ``patience`` is the longest, in steps."""
+    """Return the training schedule for agents that bid by slack; ``patience`` is the maximum, in steps."""
     training = demand.first_held_out
     length = demand.episode_length
     if demand.step_seconds is not None and training * demand.step_seconds >= 2 * WEEK:
@@ -34,10 +34,10 @@ def schedule_for(demand: Demand, patience: int) -> Schedule:
 
 
 def costs_for(demand: Demand, prices: Prices, worth: np.ndarray) -> Costs:
-    """Return values (N,) and the cost of lateness on the scale of the prices in the training time.
+    """Return the agents' weights (N,) and the lateness cost, scaled to the training period's prices.
 
     Raises:
-        TraceError: no price in the training time is above 0.
+        TraceError: the training period has no positive price.
     """
     training = prices.values[: demand.first_held_out]  # (steps, R)
     mean = float(f"{training.mean():.4g}")

@@ -1,6 +1,6 @@
-"""From a table of demand, and what people say about it, to work that can be played.
+"""Convert a demand table and the user's options into workloads for the simulators.
 
-T steps, N agents, R resources, K teams. An agent is a team, or its work of one kind.
+T steps, N agents, R resources, K teams. An agent is a team, or one kind of work within a team.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ from camac_dra.utils.schema.base import SECONDS, in_seconds, in_steps
 _GPU_TEAMS = Path(__file__).parents[1] / "environment" / "data" / "gpu_teams"
 YEAR = 365 * SECONDS["d"]
 _DIGITS = 6  # decimals of a kW
-_OTHER_UNITS = 30.0  # times more, or fewer, than can be meant
+_OTHER_UNITS = 30.0  # ratio between quota and peak demand beyond which a unit mismatch is assumed
 
 
 @dataclass(frozen=True)
 class Source:
-    """A table of demand, and what people say about it."""
+    """A demand table and the user's options for it."""
 
     file: str
     columns: Columns = field(default_factory=Columns)
@@ -41,7 +41,7 @@ class Source:
     worth: str | None = None  # such as research=1,web=4
 
     def said(self) -> list[str]:
-        """Return the words of a command line that give quotas, patience and worth."""
+        """Return the command-line arguments for the quotas, patience and worth."""
         given = {"--quotas": self.quotas, "--patience": self.patience, "--worth": self.worth}
         return [word for option, text in given.items() if text is not None for word in (option, text)]
 
@@ -59,21 +59,21 @@ EXAMPLE_ZONES = {"gpu_teams": "America/Los_Angeles"}  # assumed: that of the car
 
 @dataclass(frozen=True)
 class Case:
-    """What teams want of each resource."""
+    """The teams' demand for each resource, ready for simulation."""
 
     work: Mapping[str, Work]  # by resource
     teams: Sequence[str]
-    step_seconds: float | None  # None: steps are no times
-    period: str  # from when to when
-    guessed: bool  # whether quotas are: each team's highest demand
-    notes: Sequence[str]  # the reading of the table and the quotas, in lines
-    units: Mapping[str, Unit]  # by resource: that of its work and quotas
-    jobs: Mapping[str, Jobs]  # by resource; empty: the rows are no jobs
+    step_seconds: float | None  # None if the step length is unknown or varies
+    period: str  # the date range
+    guessed: bool  # whether the quotas default to each team's peak demand
+    notes: Sequence[str]  # lines that describe how the table and the quotas were interpreted
+    units: Mapping[str, Unit]  # by resource; applies to both work and quotas
+    jobs: Mapping[str, Jobs]  # by resource; empty unless the table is a job log
     has_limits: bool  # whether the jobs' time limits are known
     sessions: bool  # whether the rows are energy sessions, planned as power
     monthly: bool  # whether steps are months, which have no fixed length
-    scale: Mapping[str, float]  # by resource: units of its work in an amount of the table's steps
-    stepped: bool  # whether the rows can fall into steps of any length, so that `init` needs to be told
+    scale: Mapping[str, float]  # by resource: factor from the table's amounts per step to units of work
+    stepped: bool  # whether the rows can be binned at any step length, so that `init` needs --step
 
     @property
     def steps_a_year(self) -> float | None:
@@ -84,7 +84,7 @@ class Case:
 
 
 def example_or_file(source: Source) -> Source:
-    """Return what is known of an example that is named in place of a file; what is told counts more."""
+    """Resolve an example's name to its source, or return ``source``; explicit options take precedence."""
     if source.file not in EXAMPLES or Path(source.file).exists():
         return source
     example = EXAMPLES[source.file]
@@ -95,35 +95,35 @@ def example_or_file(source: Source) -> Source:
 
 @dataclass(frozen=True)
 class Known:
-    """What is said of the agents in a table."""
+    """Per-agent teams, patience and worth, and per-team quotas, parsed from the user's options."""
 
     teams: Sequence[str]
-    team: np.ndarray  # (N,) number of each agent's
+    team: np.ndarray  # (N,) index of each agent's team
     patience: np.ndarray  # (N,) steps
-    deadline: np.ndarray  # (N,) steps that a job may wait, with their fraction
+    deadline: np.ndarray  # (N,) maximum wait of a job, in fractional steps
     worth: np.ndarray  # (N,)
-    quotas: Mapping[str, np.ndarray]  # (R,) units by team; empty: nobody said
-    notes: Sequence[str]  # the quotas and the patience as they were read
+    quotas: Mapping[str, np.ndarray]  # (R,) units by team; empty if no quotas were given
+    notes: Sequence[str]  # how the quotas and the patience were interpreted
 
 
 def columns_of(source: Source) -> Columns:
-    """Return the columns that are named, that of quotas included where these are in no file of their own."""
+    """Return the column selection, including the quota column unless the quotas are in a separate file."""
     in_column = source.quotas is not None and not Path(source.quotas).exists()
     return replace(source.columns, quota=source.quotas if in_column else None)
 
 
 def deadlines_of(source: Source) -> list[float]:
-    """Return the patiences that are given as times, in seconds."""
+    """Return the patience values that are given as durations, in seconds."""
     times = (in_seconds(part.rpartition("=")[2].strip()) for part in (source.patience or "").split(","))
     return [seconds for seconds in times if seconds]
 
 
 def known_of(demand: Demand, source: Source) -> Known:
-    """Return what is said of the agents in a table.
+    """Parse the quotas, patience and worth for the agents in a table.
 
     Raises:
         TraceError: the quotas cannot be read, or do not fit the demand.
-        ConfigurationError: what is said of patience or worth makes no sense.
+        ConfigurationError: the patience or worth is invalid.
     """
     parts = [demand.parts.get(name, (name, "")) for name in demand.agents]  # (N,) team and kind
     teams = list(dict.fromkeys(team for team, _ in parts))
@@ -141,7 +141,7 @@ def known_of(demand: Demand, source: Source) -> Known:
 
 
 def settings_of(demand: Demand, source: Source, known: Known) -> dict[str, Any]:
-    """Return the settings of ``environment`` that say what is known of the agents, see `known_of`."""
+    """Return the ``environment`` settings for the patience, worth and quotas from `known_of`."""
     found = dict[str, Any]()
     if source.patience is not None:
         alike = len(set(known.patience)) == 1
@@ -168,12 +168,12 @@ def settings_of(demand: Demand, source: Source, known: Known) -> dict[str, Any]:
 
 
 def read_case(source: Source) -> Case:
-    """Return the work in a table; see `demand_of` and `case_of`."""
+    """Read a demand table into a `Case`; see `demand_of` and `case_of`."""
     return case_of(demand_of(source), source)
 
 
 def demand_of(source: Source) -> Demand:
-    """Return the demand in a table, in steps that suit its sessions and the patience.
+    """Read a demand table, choosing a step length that suits its sessions and the patience.
 
     Raises:
         TraceError: the table cannot be read.
@@ -188,7 +188,7 @@ def case_of(demand: Demand, source: Source) -> Case:
 
     Raises:
         TraceError: the quotas cannot be read, or do not fit the demand.
-        ConfigurationError: what is said of patience or worth makes no sense.
+        ConfigurationError: the patience or worth is invalid.
     """
     known = known_of(demand, _with_step(source))
     teams = list(dict.fromkeys([*known.teams, *known.quotas]))
@@ -237,7 +237,7 @@ def _with_step(source: Source) -> Source:
 def _about_patience(
     demand: Demand, text: str | None, deadline: np.ndarray, steps: np.ndarray
 ) -> Iterator[str]:
-    """Yield a note where a patience depends on the step; agents' ``deadline`` (N,) became ``steps`` (N,)."""
+    """Yield notes on how the step length affects the patience; ``steps`` (N,) is ``deadline`` rounded."""
     if text is None or not demand.irregular or demand.step_seconds is None:
         return
     step = format_step(demand.step_seconds)
@@ -248,7 +248,7 @@ def _about_patience(
 
 
 def _reading_notes(demand: Demand) -> Iterator[str]:
-    """Yield the remarks on a reading that only concern a plan."""
+    """Yield the notes on the table's interpretation that apply only to planning."""
     if demand.jobs is not None:
         yield "Jobs are replayed at their own times; the steps only serve the figures for pausable work."
     if demand.sessions:
@@ -265,14 +265,14 @@ def _reading_notes(demand: Demand) -> Iterator[str]:
 
 
 def _scales(demand: Demand) -> np.ndarray:
-    """Return the kW in an amount per step of each resource (R,) if rows are sessions; otherwise 1."""
+    """Return the factors (R,) that convert energy per step to kW for sessions; otherwise ones."""
     if not demand.sessions or demand.step_seconds is None:
         return np.ones(len(demand.resources))
     return np.array([unit.level_seconds / demand.step_seconds for unit in demand.units])
 
 
 def _work_of(wanted: np.ndarray, known: Known, quotas: np.ndarray | None, week: int) -> Work:
-    """Return the work of the agents that want a resource (T, N); without quotas, each team has its peak."""
+    """Return the work of the agents with nonzero demand in ``wanted`` (T, N); quotas default to peaks."""
     if quotas is None:
         quotas = np.array(
             [wanted[:, known.team == team].sum(axis=1).max() for team in range(len(known.teams))]
@@ -283,7 +283,7 @@ def _work_of(wanted: np.ndarray, known: Known, quotas: np.ndarray | None, week: 
 
 
 def _jobs_of(log: JobLog, resource: int, known: Known, quotas: np.ndarray | None, *, timed: bool) -> Jobs:
-    """Return the jobs of a resource; without quotas, each team has its peak. ``timed``: times are seconds."""
+    """Return a resource's jobs; quotas default to team peaks. With ``timed``, times are in seconds."""
     own = np.flatnonzero(log.resource == resource)
     own = own[np.argsort(log.submit[own], kind="stable")]
     jobs = Jobs(
@@ -301,7 +301,7 @@ def _jobs_of(log: JobLog, resource: int, known: Known, quotas: np.ndarray | None
 
 
 def _week(demand: Demand) -> int:
-    """Return how many steps a week has; all, where steps are no times."""
+    """Return the number of steps per week, or the table's length if the step length is unknown."""
     seconds = demand.step_seconds
     return len(demand.times) if seconds is None else max(1, round(SECONDS["w"] / seconds))
 
@@ -309,15 +309,15 @@ def _week(demand: Demand) -> int:
 def _said(
     option: str, text: str | None, names: Sequence[set[str]], read: Callable[[str], float]
 ) -> np.ndarray:
-    """Return a number for each agent (N,): 1, or what is said of all, or of a name it has.
+    """Parse an option into one value per agent (N,); every value is 1 if the option is not given.
 
-    ``text`` is such as ``4h``, ``large=12h,small=1h`` or ``large=12h,1h``.
+    ``text`` holds a default, values by name, or both: ``4h``, ``large=12h,small=1h`` or ``large=12h,1h``.
     """
     found = np.ones(len(names))
     known = sorted(set.union(*names))
     missing = np.full(len(names), text is not None)
     pairs = [part.rpartition("=") for part in (text or "").split(",") if text is not None]
-    for name, _, value in sorted(pairs, key=lambda pair: pair[0] != ""):  # first what is said of all
+    for name, _, value in sorted(pairs, key=lambda pair: pair[0] != ""):  # apply the default first
         if name:
             check_one_of(f"{option}: {name!r}", name.strip(), known, ConfigurationError)
         own = np.array([not name or name.strip() in one for one in names])
@@ -345,7 +345,7 @@ def _positive(text: str) -> float:
 
 
 def _steps(demand: Demand, text: str, *, exact: bool) -> float:
-    """Return how many whole steps a time lasts; ``exact``: with their fraction, and however long it is."""
+    """Convert a duration to whole steps; with ``exact``, keep the fraction and allow any length."""
     seconds = in_seconds(text)
     if exact and demand.step_seconds is not None and seconds is not None:
         return seconds / demand.step_seconds
@@ -364,7 +364,7 @@ def _steps(demand: Demand, text: str, *, exact: bool) -> float:
 
 
 def _check_units(resource: str, quota: float, peak: float) -> None:
-    """Refuse a total quota that can hardly be in the units of the demand."""
+    """Raise if the total quota is so far from peak demand that it is probably in another unit."""
     if not peak / _OTHER_UNITS <= quota <= peak * _OTHER_UNITS:
         raise TraceError(
             f"--quotas: must be in the units of the demand, got {quota:g} {resource} for all teams "

@@ -1,11 +1,11 @@
-"""Bids that agents learn by looking back: what is it worth to wait, with so many steps to spare?
+"""Bids learned in hindsight, from the value of waiting at each slack.
 
-A unit of work bids what it is worth less what it gains if it waits. The highest bids go first, and all pay
-the lowest one that is served. So it is known afterwards what became of work that waited: it was done as soon
-as its bid reached the price, and gained its worth less that price, or it was overdue and gained nothing. The
-next bids go by the mean of that. Agents know their own queue, and one number that all hear: the load.
+A unit of work bids its value minus its expected gain from waiting. The highest bids are served first, and all
+pay the lowest served bid. The gain of a waiting unit is therefore known in hindsight: its value minus the
+price at the first step at which its bid reached the price, or zero if it became overdue. The next round of
+bids uses the mean of these gains. An agent observes only its own queue and one broadcast signal, the load.
 
-X loads, V different worths, P steps that work can have to spare, T steps, B capacities, C classes.
+Axes: X load levels, V distinct values, P slack values, T steps, B capacities, C classes.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from camac_dra.environment.allocation.deadlines import Order
 from camac_dra.planning.compilation import compiled
 from camac_dra.planning.queues import Rule, Work, play
 
-_LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # waiting / capacity, in longest patiences
-_CAPACITIES = np.geomspace(0.6, 1.7, 12)  # times what is wanted on average, all played at once
+_LOADS = np.array([0.09, 0.125, 0.21, 0.33, 0.5, 0.67, 0.83])  # backlog / capacity, per longest patience
+_CAPACITIES = np.geomspace(0.6, 1.7, 12)  # multiples of mean demand, simulated together
 _TURNS = 8
-_MAX_GAINS = 1e8  # T x V x P up to which every step is looked back on; the time grows with that product
-_COARSE_PATIENCE = 48  # steps, where there are more
-PAST = 2.0 / 3.0  # of the table, from which agents learn; nothing of the rest
+_MAX_GAINS = 1e8  # largest T x V x P learned at full resolution; run time grows with this product
+_COARSE_PATIENCE = 48  # longest patience after coarsening, in steps
+PAST = 2.0 / 3.0  # fraction of the table used for learning; the rest is held out
 
 
 def learned(work: Work) -> Rule:
-    """Return the rule of the bids that agents learn from the first two thirds of the table.
+    """Return the rule that orders work by bids learned from the first two thirds of the table.
 
-    With a long table and a long patience, they learn on coarser steps and keep each bid for such a step.
+    If both the table and the patience are long, bids are learned on coarser steps and held for one such step.
     """
     longest = int(work.patience.max())
     size = len(work.amounts) * len(np.unique(work.worth)) * longest
@@ -48,11 +48,11 @@ def _coarser(work: Work, steps: int) -> Work:
 
 
 def _learned_gains(past: Work) -> np.ndarray:
-    """Return the gain of a unit that waits for a step, (X, V, P)."""
+    """Return the expected gain of a unit from waiting one step, (X, V, P)."""
     worths = np.unique(past.worth)  # (V,)
     longest = int(past.patience.max())
     capacities = past.wanted * _CAPACITIES
-    # At first, as if nearly all were done later.
+    # Start from the optimistic estimate that nearly all waiting work is served later.
     gains = np.tile(worths[:, None] * 0.9 ** (1.0 / np.arange(1, longest + 1)), (len(_LOADS) + 1, 1, 1))
     gains[..., 0] = 0.0
     for turn in range(_TURNS):
@@ -67,7 +67,7 @@ def _learned_gains(past: Work) -> np.ndarray:
 
 
 def _order(work: Work, gains: np.ndarray) -> Order:
-    """Return the order in which the highest bid goes first."""
+    """Return the service order that puts the highest bid first."""
     worths, which = np.unique(work.classes.worth, return_inverse=True)  # (V,), (C,)
     bids = np.minimum.accumulate(worths[:, None] - gains, axis=2)
     return Order.of(work.classes.patience, list(-bids[:, which]), _LOADS * work.patience.max())
@@ -76,11 +76,11 @@ def _order(work: Work, gains: np.ndarray) -> Order:
 def _looked_back(
     worths: np.ndarray, gains: np.ndarray, load: np.ndarray, prices: np.ndarray
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return which loads occurred (X,), and what units gained on average that waited then (X, V, P).
+    """Return a mask of the loads that occurred (X,), and the mean hindsight gain of waiting (X, V, P).
 
     Args:
         worths: (V,).
-        gains: (X, V, P) by which all bid.
+        gains: (X, V, P) the estimates that the bids were based on.
         load: (T, B) in each step.
         prices: (T, B) in each step.
     """
@@ -105,7 +105,7 @@ def _add_gains(
     by_deadline: np.ndarray,
     sums: np.ndarray,
 ) -> None:
-    """Go back through the steps, and add the gains of waiting units of one worth to ``sums`` (X, P).
+    """Iterate backwards over the steps, adding the gains of waiting units of one value to ``sums`` (X, P).
 
     ``by_deadline`` (B, T + P) holds the gain of a unit that still waits after the present step.
     """

@@ -1,4 +1,4 @@
-"""What nobody can exceed: the most valuable work that can be done on time by who knows all that will come."""
+"""The clairvoyant optimum: an upper bound on the value of work that can be done on time."""
 
 from __future__ import annotations
 
@@ -9,14 +9,16 @@ from camac_dra.planning.queues import Work
 
 
 def best_worth(work: Work, capacity: float) -> float:
-    """Return the highest worth of work that is done on time, which no way of sharing can exceed.
+    """Return the maximum value of on-time work, an upper bound for every sharing rule.
 
     Raises:
-        OracleError: the solver gave up.
+        OracleError: the solver failed.
     """
     from camac_dra.environment.dynamics.queue_program import QueueData, QueueProgram  # SciPy is slow to load
 
-    amounts = np.pad(work.amounts, ((0, int(work.patience.max()) - 1), (0, 0)))  # (T, N) until all is overdue
+    amounts = np.pad(
+        work.amounts, ((0, int(work.patience.max()) - 1), (0, 0))
+    )  # (T, N) padded to the last deadline
     steps, agents = amounts.shape
     waits = most_waiting(list(amounts[:, None, :, None]), work.patience, [None] * steps)[:, 0, :, 0]
     nothing = np.zeros_like(amounts)

@@ -1,4 +1,4 @@
-"""What a plan's page says of a resource to whoever pays."""
+"""One resource's section of a plan's HTML report, written for the budget owner."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from camac_dra.planning.words import TITLES, cautions, headings_of, headline, ro
 from camac_dra.tables.inference.units import Measure
 from camac_dra.utils.reporting.page import BEFORE, OTHER, OURS, Curves, Finding, Line, Section, Table
 
-_HARDLY = 0.95  # of what fixed shares need
-_FAR = 4.0  # times the units that are enough
-_TRIED = 60  # capacities that a curve is drawn through
-_LARGE = 2_000_000  # steps times agents from which a third of them must do
+_HARDLY = 0.95  # fraction of the fixed-share capacity above which pooling saves little
+_FAR = 4.0  # multiple of the recommended capacity up to which the current one is plotted
+_TRIED = 60  # points per curve
+_LARGE = 2_000_000  # steps times agents above which only a third of the points are simulated
 
 
 def finding(case: Case, found: Answer, question: Question, number_of: int = 0) -> Finding:
-    """Return what the page says; ``number_of`` is the place of the resource among all."""
+    """Return the report content for one resource; ``number_of`` is the resource's index."""
     lines, lead = headline(case, found, question)
     return Finding(
         f"{len(case.teams)} team{'s' * (len(case.teams) > 1)}, {case.period}",
@@ -77,7 +77,7 @@ def _sections(case: Case, found: Answer, question: Question, picture: str) -> It
 
 
 def _curves(case: Case, found: Answer, picture: str) -> Curves:
-    """Return curves of the work on time over units."""
+    """Return curves of the on-time share against capacity."""
     simulator = found.simulator
     least = min(need.needed or np.inf for need in found.needs.values())
     marks = [(found.enough, f"{number(found.enough)} enough", OURS)]
@@ -108,7 +108,7 @@ def _curves(case: Case, found: Answer, picture: str) -> Curves:
 
 
 def _waits(case: Case, found: Answer) -> Section:
-    """Return each team's mean wait, today and in one pool, those that gain most first."""
+    """Return a section with each team's mean wait, today and in one pool, largest improvement first."""
     steps = np.stack([found.now.total_waits[0], found.then.total_waits[0]])  # (2, K)
     waits = steps * (1.0 if case.step_seconds is None else case.step_seconds / 3_600.0)
     order = np.argsort(waits[1] - waits[0], kind="stable")

@@ -1,4 +1,4 @@
-"""Numbers, amounts and waits as people write them."""
+"""Human-readable formatting of numbers, amounts and waiting times."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _PERIODS = {7 * DAY: "a week", DAY: "a day", HOUR: "an hour", 60.0: "a minute", 
 
 
 def number(value: float | None) -> str:
-    """Return a number of units."""
+    """Format a number of units; None becomes "never"."""
     if value is None:
         return "never"
     for size, name in _LARGE:
@@ -25,18 +25,18 @@ def number(value: float | None) -> str:
 
 
 def money(value: float) -> str:
-    """Return a sum of money; millions have one decimal at most."""
+    """Format a sum of money; millions have at most one decimal."""
     size = next((size for size, _ in _LARGE if abs(value) >= size), None)
     return number(value if size is None else size * round(value / size, 1))
 
 
 def at_least(units: float | None) -> str:
-    """Return needed units, never fewer than they are."""
+    """Format a required capacity, rounding values of 100 or more up."""
     return number(units if units is None or units < 100.0 else math.ceil(units - 1e-6))
 
 
 def period(case: Case) -> str:
-    """Return the length of a step as it follows an amount: "a day", "per 15 minutes"."""
+    """Format the step length as the suffix of a rate: "a day", "per 15 minutes"."""
     if case.monthly:
         return "a month"
     return _PERIODS.get(case.step_seconds or 0.0, f"per {format_step(case.step_seconds)}")
@@ -49,16 +49,16 @@ def unit_name(case: Case, resource: str) -> str:
 
 
 def amount(case: Case, resource: str, units: float) -> str:
-    """Return units with their name and period, and the level they stand for: "48 kWh a day (2 kW ...)"."""
+    """Format an amount with its unit, period and equivalent level: "48 kWh a day (2 kW ...)"."""
     unit = case.units[resource]
     name = unit_name(case, resource)
-    if units == 1.0 and unit.name in (UNITS, ROWS):  # other names are the user's own
+    if units == 1.0 and unit.name in (UNITS, ROWS):  # other names come from the user's table
         name = name.replace("s", "", 1)
     return f"{number(units)} {name}{level(case, resource, units)}"
 
 
 def level(case: Case, resource: str, units: float) -> str:
-    """Return the kW or GPUs that an amount per step comes to, in brackets; empty for other amounts."""
+    """Format the kW or GPUs equivalent to an amount per step, in parentheses; empty if there are none."""
     unit = case.units[resource]
     seconds = unit.period or case.step_seconds
     if not unit.level or seconds is None:
@@ -68,7 +68,7 @@ def level(case: Case, resource: str, units: float) -> str:
 
 
 def lasting(steps: float, case: Case) -> str:
-    """Return a wait of so many steps."""
+    """Format a waiting time given in steps."""
     if case.step_seconds is None:
         return f"{steps:.2f} {'months' if case.monthly else 'steps'}"
     hours = steps * case.step_seconds / HOUR

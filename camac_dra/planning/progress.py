@@ -1,4 +1,4 @@
-"""The screen while a plan is made: lines that must not wait, and a progress bar."""
+"""Console output during planning: immediate messages and a progress bar."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _BAR = 20  # characters
 
 
 class Progress:
-    """The stage that a task is in, of a known number."""
+    """The current stage of a task with a known number of stages."""
 
     def __init__(self, stages: int = 1) -> None:
         self.stages = stages
@@ -38,13 +38,13 @@ class Progress:
 
 @dataclass(frozen=True)
 class Screen:
-    """The streams for results and for progress; None: nothing is shown there."""
+    """The output streams for results and progress; None suppresses that output."""
 
     results: TextIO | None = None
     progress: TextIO | None = None
 
     def show(self, lines: Sequence[str]) -> None:
-        """Print lines at once."""
+        """Print lines and flush immediately."""
         if self.results is not None:
             print(*lines, sep="\n", file=self.results, flush=True)
 

@@ -1,11 +1,11 @@
 """The compiled step loop behind `queues.play`, for one rule at one capacity.
 
 Only agents with a backlog are visited, steps in which nothing waits and all arrivals fit are skipped, and a
-span of steps with constant service rates is played at once. Indices are unsigned where possible, which spares
-Numba its check for negative ones.
+span of steps with constant service rates is simulated at once. Indices are unsigned where possible, so that
+Numba omits its check for negative ones.
 
 Axes: N agents, K teams, W weeks, C classes of agents, E steps with arrivals, H steps until all work is
-done or overdue, P steps of the longest patience, X loads, L places in an order.
+done or overdue, P steps of the longest patience, X loads, L positions in the service order.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ import numpy as np
 
 from camac_dra.planning.compilation import compiled, inlined
 
-_ROUNDING = 1e-13  # share of the units by which work may exceed them and still fit
-_VISITS = 1_000_000  # of queues in one call, at most: Ctrl-C takes effect only between calls
+_ROUNDING = 1e-13  # relative tolerance by which work may exceed the capacity and still fit
+_VISITS = 1_000_000  # maximum queue visits per call, since Ctrl-C takes effect only between calls
 
 QUEUE = np.dtype(
     [
@@ -25,15 +25,15 @@ QUEUE = np.dtype(
         ("team", np.uint32),
         ("column", np.uint32),  # of the agent's class in the order
         ("slack", np.uint32),  # steps that new work can wait
-        ("place", np.int64),  # the last marginal place within the agent's team
+        ("place", np.int64),  # the previous marginal position within the agent's team
         ("quota", np.float64),  # units of the agent's team
         ("arrived", np.float64),  # all work so far
         ("missed", np.float64),  # all work that became overdue so far
         ("waiting", np.float64),  # work that can still be on time
         ("undone", np.float64),  # overdue work
-        ("served", np.float64),  # of the waiting work, in the present step
-        ("caught_up", np.float64),  # of the overdue work, in the present step
-        ("first", np.float64, (3,)),  # of the waiting work, in the first places; room for three trials
+        ("served", np.float64),  # waiting work served in the current step
+        ("caught_up", np.float64),  # overdue work served in the current step
+        ("first", np.float64, (3,)),  # waiting work ahead of each of three search positions
     ]
 )
 Queue = Any  # one record of a `QUEUE` array
@@ -42,17 +42,17 @@ Queue = Any  # one record of a `QUEUE` array
 class Arrivals(NamedTuple):
     """The work of all agents, with a row for each step in which any arrives."""
 
-    steps: np.ndarray  # (E + 1,) of the rows, and H
+    steps: np.ndarray  # (E + 1,) the step of each row, followed by H
     amounts: np.ndarray  # (E, N)
     totals: np.ndarray  # (E,)
-    cumulative: np.ndarray  # (E + 1, N) of the first 0, 1, ... rows
-    weeks: np.ndarray  # (E + 1,) of the last of these rows
+    cumulative: np.ndarray  # (E + 1, N) sums of the first 0, 1, ... rows
+    weeks: np.ndarray  # (E + 1,) the week of the last row in each sum
     rows_until: np.ndarray  # (H + P,) number of rows up to each step, backwards from step H - 1
     steps_in_week: int
 
 
 class Policy(NamedTuple):
-    """A rule, in the form that compiled code can read."""
+    """A sharing rule in a form that compiled code can read."""
 
     newest: np.ndarray  # (X, L + 1, C), see `Order`
     loads: np.ndarray  # (X - 1,)
@@ -62,12 +62,12 @@ class Policy(NamedTuple):
 
 
 class Cursor(NamedTuple):
-    """How far the loop has come."""
+    """The position at which the loop resumes."""
 
-    step: int  # the next one
+    step: int  # the next step to simulate
     row: int  # of the next arrivals
     busy: int  # queues with a backlog
-    place: int  # the last marginal one
+    place: int  # the previous marginal position
 
 
 @compiled
@@ -82,17 +82,17 @@ def play_steps(
     margins: np.ndarray,
     cursor: Cursor,
 ) -> Cursor:
-    """Play steps for a fraction of a second, add up their results, and return where to resume.
+    """Simulate a short batch of steps, accumulate the results, and return the cursor to resume from.
 
     Args:
         arrivals: the work.
         policy: the rule.
         units: the capacity.
         queues: (N,) empty at first, sorted by team.
-        active: (N,) room for the indices of the queues with a backlog.
+        active: (N,) buffer for the indices of the queues with a backlog.
         overdue: (W, K) by the week of arrival.
         waits: (W, K).
-        margins: (H, 2) gets the load and the marginal place of each played step; may have no rows.
+        margins: (H, 2) receives the load and marginal position of each simulated step; may have no rows.
         cursor: where to begin.
     """
     rows = len(arrivals.totals)
@@ -125,7 +125,7 @@ def play_steps(
         week = step // arrivals.steps_in_week
         span = min(arrivals.steps[row] - step, (week + 1) * arrivals.steps_in_week - step, policy.max_span)
         if span > 1:
-            drifts = policy.lent and borrowers > 1  # their shares change as their quotas do unequal parts
+            drifts = policy.lent and borrowers > 1  # their shares drift as their quotas serve unequal parts
             span = 1 if drifts else _steady_span(queues, busy, ago, arrivals.cumulative, span)
         step += span
         ago = arrivals.rows_until[horizon - step :]
@@ -154,7 +154,7 @@ def _admit(queues: np.ndarray, active: np.ndarray, amounts: np.ndarray, arrived:
 
 @inlined
 def _load(queues: np.ndarray, busy: np.ndarray, loads: np.ndarray, units: float) -> int:
-    """Return the index of the present load."""
+    """Return the index of the current load level."""
     load = 0
     if len(loads):
         waiting = 0.0
@@ -173,7 +173,7 @@ def _serve_teams(
     ago: np.ndarray,
     cumulative: np.ndarray,
 ) -> float:
-    """Serve each team from its own quota, and return the units that waiting work gets."""
+    """Serve each team from its own quota, and return the units spent on work that is not overdue."""
     used = 0.0
     start = 0
     while start < len(busy):
@@ -204,13 +204,13 @@ def _serve(
     units: float,
     guess: int,
 ) -> tuple[int, int]:
-    """Give units to unserved work in order, then to overdue work; return the marginal place and its queues.
+    """Serve waiting work in order, then overdue work; return the marginal position and its number of queues.
 
-    All work in the marginal place is cut by the same share. That place seldom moves far in a step, so it is
-    found by exponential search from ``guess``. ``ago[n]`` is the row of ``cumulative`` ``n`` steps ago.
+    All work at the marginal position is cut by the same fraction. That position seldom moves far in a step,
+    so exponential search starts from ``guess``. ``ago[n]`` is the row of ``cumulative`` ``n`` steps ago.
     """
-    low = 0  # so many places fit
-    high = len(newest) - 1  # so many do not
+    low = 0  # this many positions fit
+    high = len(newest) - 1  # this many do not
     at_low, at_high, at_trial = np.uint32(0), np.uint32(1), np.uint32(2)  # in `first`
     work_low = work_high = undone = 0.0
     for at in range(len(busy)):
@@ -263,9 +263,9 @@ def _serve(
 def _steady_span(
     queues: np.ndarray, busy: np.ndarray, ago: np.ndarray, cumulative: np.ndarray, limit: int
 ) -> int:
-    """Return for how many steps without arrivals, ``limit`` at most, the present allocation repeats itself.
+    """Return the number of steps without arrivals, up to ``limit``, for which the allocation is constant.
 
-    That ends when the oldest waiting work of any queue is done or due, or when its overdue work runs out.
+    The span ends when any queue's oldest waiting work is done or due, or when its overdue work runs out.
     """
     span = float(limit)
     for at in range(len(busy)):

@@ -1,9 +1,8 @@
-"""Queues of work that can wait so long and no longer, played at many capacities at once.
+"""Simulation of queues with deadlines, at many capacities at once.
 
-Each agent's work is done oldest first. So its queue always holds what came last, and how much of it is how
-old follows from how much waits and from what came in the last steps: nothing is kept by age. Overdue work
-leaves the queue. It is done with units that would stand idle, and takes none from work that can still be in
-time.
+Each agent's work is served oldest first, so its queue always holds the most recent arrivals. The age
+distribution follows from the backlog and the arrival history, and need not be stored. Overdue work leaves the
+queue. It is served only from idle capacity, and never displaces work that can still be on time.
 
 Axes: T steps, N agents, K teams, C classes of agents, W weeks, B capacities.
 """
@@ -26,14 +25,14 @@ from camac_dra.planning.queue_loop import QUEUE, Arrivals, Cursor, Policy, play_
 
 TINY = 1e-12
 _THREADS = min(os.cpu_count() or 1, 4)  # each one reserves address space, which may be limited
-_THREADED = 100_000  # steps times agents from which threads pay
+_THREADED = 100_000  # steps times agents above which threading pays off
 
 Result = TypeVar("Result")
 
 
 @dataclass(frozen=True)
 class Classes:
-    """Agents grouped by patience and worth, which is all that an order knows of them."""
+    """Agents grouped by patience and worth, the only attributes that a service order depends on."""
 
     patience: np.ndarray  # (C,)
     worth: np.ndarray  # (C,)
@@ -42,18 +41,18 @@ class Classes:
 
 @dataclass(frozen=True)
 class Work:
-    """What agents ask for of one resource, how long that can wait, and what their teams have today."""
+    """The agents' demand for one resource, with their patience and their teams' current quotas."""
 
     amounts: np.ndarray  # (T, N) units for one step
-    patience: np.ndarray  # (N,) steps within which work must be done, that in which it comes included
-    worth: np.ndarray  # (N,) of a unit that is done on time
-    team: np.ndarray  # (N,) number of each agent's team
+    patience: np.ndarray  # (N,) deadline in steps, including the step of arrival
+    worth: np.ndarray  # (N,) value of a unit that is done on time
+    team: np.ndarray  # (N,) index of each agent's team
     quotas: np.ndarray  # (K,) units
     steps_in_week: int = 168
 
     @cached_property
     def week(self) -> np.ndarray:
-        """Number of each step's week (T,); less than half a week at the end belongs to the one before."""
+        """Week index of each step (T,); a final part of under half a week joins the previous week."""
         steps = np.arange(len(self.amounts))
         last = max(0, round(len(steps) / self.steps_in_week) - 1)
         return np.minimum(steps // self.steps_in_week, last)
@@ -66,28 +65,28 @@ class Work:
 
     @cached_property
     def totals(self) -> np.ndarray:
-        """Units that all agents together ask for, (T,)."""
+        """Total demand in each step, (T,)."""
         return np.asarray(self.amounts.sum(axis=1))
 
     @property
     def today(self) -> float:
-        """Units that all teams have together."""
+        """Current capacity: the sum of the teams' quotas."""
         return float(self.quotas.sum())
 
     @property
     def wanted(self) -> float:
-        """Units that are wanted on average."""
+        """Mean demand per step."""
         return float(self.totals.mean())
 
     @property
     def busiest_week(self) -> float:
-        """Units that are wanted on average in the week in which most are."""
+        """Mean demand per step in the busiest week."""
         by_week = np.bincount(self.week, self.totals) / np.bincount(self.week)
         return float(by_week.max())
 
     @property
     def peak(self) -> float:
-        """Units that are wanted when most are."""
+        """Highest demand in any step."""
         return float(self.totals.max())
 
     @cached_property
@@ -113,7 +112,7 @@ class Work:
 
     @cached_property
     def _demanded(self) -> np.ndarray:
-        """Units that each team asks for in each week, (W, K)."""
+        """Total demand by week and team, (W, K)."""
         starts = np.searchsorted(self._arrivals.weeks[1:], np.arange(1, self.week[-1] + 1))
         weeks = np.split(self._arrivals.amounts, starts)
         return np.array([np.bincount(self.team, week.sum(axis=0), len(self.quotas)) for week in weeks])
@@ -135,7 +134,7 @@ class Work:
 
     @cached_property
     def _by_class(self) -> Work:
-        """The same work as that of one team, with one agent for each class."""
+        """The same work merged into a single team with one agent per class."""
         classes = self.classes
         return replace(
             self,
@@ -149,18 +148,18 @@ class Work:
 
 @dataclass(frozen=True)
 class Rule:
-    """A way of sharing: an order in which work is done, and whose units do it."""
+    """A sharing rule: the service order, and how the teams' quotas apply."""
 
     order: Order  # of the work's classes
-    fixed: bool = False  # each team has its own units, and nobody else uses them
-    lent: bool = False  # each team has its own units first; what it leaves idle is for all
-    hold: int = 1  # steps for which an order that is not static is kept while no work arrives, ends or is due
+    fixed: bool = False  # each team uses only its own quota
+    lent: bool = False  # each team uses its own quota first, and idle quota is shared
+    hold: int = 1  # steps for which a non-static order is kept while no work arrives, ends or is due
 
     @property
     def static(self) -> bool:
-        """Whether waiting work keeps its order, as time passes and at any load. Learned bids do not.
+        """Whether the service order is independent of time and load. Learned bids are not static.
 
-        More units then leave no work waiting longer.
+        Under a static rule, more capacity never makes any work wait longer.
         """
         return len(self.order.loads) == 0
 
@@ -171,7 +170,7 @@ class Rule:
 
     @property
     def identity(self) -> tuple[bool, bool, bytes]:
-        """What two rules have in common that always do the same."""
+        """A hashable key that is equal for rules that behave identically."""
         return self.fixed, self.lent, self.order.newest.tobytes()
 
     @cached_property
@@ -184,14 +183,14 @@ class Rule:
 
 @dataclass(frozen=True)
 class Outcome:
-    """What became of all work at each capacity, by the week in which it came."""
+    """Simulation results at each capacity, by week of arrival."""
 
     demanded: np.ndarray  # (W, K) units
     overdue: np.ndarray  # (B, W, K) units that were not done on time
-    waits: np.ndarray  # (B, W, K) steps that units waited within that week, all added up
-    undone: np.ndarray  # (B, K) of the overdue units, those that were still not done at the end
+    waits: np.ndarray  # (B, W, K) total waiting time within that week, in unit-steps
+    undone: np.ndarray  # (B, K) overdue units still unserved at the end
     hopeless: np.ndarray  # (B, K) whether a team had no units and could get none
-    worth: np.ndarray  # (B,) of all units that were done on time
+    worth: np.ndarray  # (B,) total value of the units done on time
 
     @property
     def in_time(self) -> np.ndarray:
@@ -205,19 +204,19 @@ class Outcome:
 
     @property
     def mean_waits(self) -> np.ndarray:
-        """Steps that a unit waited on average, by week and team, (B, W, K)."""
+        """Mean wait per unit in steps, by week and team, (B, W, K)."""
         return self.waits / np.maximum(self.demanded, TINY)
 
     @property
     def total_waits(self) -> np.ndarray:
-        """Steps that a unit waited on average, by team, (B, K)."""
+        """Mean wait per unit in steps, by team, (B, K)."""
         return self.waits.sum(axis=1) / np.maximum(self.demanded.sum(axis=0), TINY)
 
     def shares(self) -> dict[str, np.ndarray]:
-        """Return what became of all work as shares of it (B,), which add up to 1.
+        """Return the share of all work (B,) in each final state; the shares sum to 1.
 
-        ``served`` was done on time and ``late`` afterwards; ``waiting`` is overdue and was not done yet when
-        all was over; ``lost`` is the same of teams that had no units and could get none.
+        ``served`` was done on time and ``late`` after its deadline. ``waiting`` is overdue and still unserved
+        at the end; ``lost`` is unserved work of teams that had no units and could get none.
         """
         overdue = self.overdue.sum(axis=1)  # (B, K)
         parts = {
@@ -232,10 +231,10 @@ class Outcome:
 def play(
     work: Work, rule: Rule, capacities: np.ndarray, seen: list[tuple[np.ndarray, np.ndarray]] | None = None
 ) -> Outcome:
-    """Play all steps at each capacity (B,), and play on until all work is done or overdue.
+    """Simulate the work at each capacity (B,), continuing until all of it is done or overdue.
 
-    ``seen`` gets the number of each step's load (B,), and the first place in the order whose work was not all
-    done then (B,).
+    If ``seen`` is given, one pair per step is appended to it: the load index (B,), and the first position in
+    the service order that was not fully served (B,).
     """
     played = _map(partial(_play_at, work, rule, record=seen is not None), work, capacities)
     if seen is not None:
@@ -251,7 +250,7 @@ def play(
 def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
     """Return ``play(work, rule, capacities).total_in_time`` (B,), in less time and memory.
 
-    Where the rule ignores teams, all agents of a class are played as one.
+    If the rule ignores teams, the agents of each class are simulated as one.
     """
     if rule.ignores_teams:
         work = work._by_class
@@ -266,7 +265,7 @@ def share_in_time(work: Work, rule: Rule, capacities: np.ndarray) -> np.ndarray:
 def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.ndarray) -> list[Result]:
     """Return the function's result at each capacity, from several threads if the work is large.
 
-    The function's event is set after an error or Ctrl-C, so that the threads end soon.
+    The event passed to the function is set after an error or Ctrl-C, so that the threads end soon.
     """
     stop = Event()
     if len(capacities) <= 2 or work.amounts.size < _THREADED:
@@ -282,7 +281,7 @@ def _map(function: Callable[[float, Event], Result], work: Work, capacities: np.
 def _play_at(
     work: Work, rule: Rule, capacity: float, stop: Event, record: bool = False
 ) -> tuple[Outcome, np.ndarray]:
-    """Return the outcome at one capacity and, if recorded, each step's load and marginal place (steps, 2)."""
+    """Return the outcome at one capacity and, if recorded, the loads and marginal positions (steps, 2)."""
     quotas = work.quotas * (capacity / max(work.today, TINY))  # (K,)
     queues = work._queues.copy()
     queues["quota"] = quotas[queues["team"]]
@@ -309,7 +308,7 @@ def _play_at(
 
 
 def _margins_if_all_fits(work: Work, order: Order, capacity: float) -> np.ndarray:
-    """Return the load and marginal place (steps, 2) that hold for the steps which the loop skips."""
+    """Return the load and marginal position (steps, 2) for the steps that the loop skips."""
     margins = np.zeros((work._arrivals.steps[-1], 2), int)
     margins[: len(work.totals), 0] = np.searchsorted(order.loads, work.totals / max(capacity, TINY))
     margins[:, 1] = order.newest.shape[1] - 1

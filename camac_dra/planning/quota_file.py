@@ -1,4 +1,4 @@
-"""Read a quotas file with a column, or with rows, for each resource. J rows, R resources."""
+"""Read a quotas file in wide or long format. Axes: J rows, R resources."""
 
 from __future__ import annotations
 
@@ -20,12 +20,12 @@ from camac_dra.utils.errors import TraceError, did_you_mean
 _OTHER_RESOURCES = (
     ". If {resource!r} is a kind of work, name its column with --kind; --amount COLUMN plans only that column"
 )
-_NEXT_PREFIX = 30.0  # times more, or less, at which a quota is nearer to the demand in Mi than in Gi
+_NEXT_PREFIX = 30.0  # quota-to-demand ratio beyond which the next prefix (Mi or Gi) fits better
 
 
 @dataclass(frozen=True)
 class _Selection:
-    """The cells that have the quotas of one resource."""
+    """The cells that hold the quotas of one resource."""
 
     heading: str
     cells: list[str]  # (J,)
@@ -35,10 +35,10 @@ class _Selection:
 def read_rows(
     sheet: QuotaSheet, demand: Demand, teams: Sequence[str], remarks: list[str]
 ) -> tuple[list[QuotaRow], list[str]]:
-    """Return the rows of a file, totals included, and the heading of each resource; add to ``remarks``.
+    """Return the file's rows, including totals, and each resource's heading; append to ``remarks``.
 
     Raises:
-        TraceError: a team or a resource has no quota or several, or a cell is no number of units.
+        TraceError: a team or a resource has no quota or several, or a cell is not a valid amount.
     """
     selections = _select(sheet, demand, remarks)
     labels = _labels(sheet, [selection.heading for selection in selections])
@@ -69,7 +69,7 @@ def _check_teams(sheet: QuotaSheet, teams: Sequence[str], names: Sequence[str]) 
 
 
 def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Selection]:
-    """Return the cells of each resource: under its name, beside its name, or the only numbers."""
+    """Find each resource's cells: by column heading, by row label, or as the only numeric column."""
     every_row = range(len(sheet.names))
     numeric = [field for field in sheet.fields if has_numbers(field[1]) and not is_calendar(field[0])]
     numeric = numeric or [field for field in sheet.fields if has_numbers(field[1])]
@@ -93,7 +93,7 @@ def _select(sheet: QuotaSheet, demand: Demand, remarks: list[str]) -> list[_Sele
 
 
 def _check_no_rival(sheet: QuotaSheet, heading: str, numeric: Fields, demand: Demand) -> None:
-    """Refuse a column "quota" beside one named after the only resource, which may then be its usage."""
+    """Reject a "quota" column next to one named after the only resource, which may hold its usage."""
     rivals = [name for name, _ in numeric if re.fullmatch(r"(?i)(quota|limit)s?", name) and name != heading]
     if rivals and len(demand.resources) == 1:
         raise TraceError(
@@ -111,7 +111,7 @@ def _best_names(names: Sequence[str], resource: str, demand: Demand) -> set[str]
 
 
 def _named(sheet: QuotaSheet, resource: str, demand: Demand) -> Fields:
-    """Return the column that is named after a resource, or none."""
+    """Return a list with the column named after a resource, or an empty list."""
     best = _best_names([heading for heading, _ in sheet.fields], resource, demand)
     fields = [field for field in sheet.fields if field[0] in best]
     if len(fields) > 1:  # of "GPU" with models and "GPUs" with counts, only one has numbers
@@ -141,7 +141,7 @@ def _resource_cells(sheet: QuotaSheet, demand: Demand) -> list[str] | None:
 
 
 def _amounts(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[str, list[str]]:
-    """Return the column of quotas beside a column of resources."""
+    """Return the quota column of a long-format file."""
     matches = [match_resource(heading, demand.resources[0], demand.step_seconds) for heading, _ in numeric]
     best = max([Match.UNKNOWN, *matches])
     fields = [field for field, match in zip(numeric, matches, strict=True) if match is best]
@@ -154,7 +154,7 @@ def _amounts(sheet: QuotaSheet, numeric: Fields, demand: Demand) -> tuple[str, l
 def _select_rows(
     sheet: QuotaSheet, kinds: list[str], amounts: tuple[str, list[str]], demand: Demand, remarks: list[str]
 ) -> list[_Selection]:
-    """Return the rows of each resource, by the resource that each row (J,) names."""
+    """Group the rows by the resource named in ``kinds`` (J,)."""
     selections = []
     unused = dict.fromkeys(filter(None, kinds))
     for resource in demand.resources:
@@ -202,7 +202,7 @@ def _values(
 
 
 def _labels(sheet: QuotaSheet, used: Sequence[str]) -> list[tuple[str, ...]]:
-    """Return the other cells of each row (J,) in lower case, apart from dates."""
+    """Return each row's remaining cells (J,) in lower case, excluding dates."""
     columns = [
         cells
         for heading, cells in sheet.fields
@@ -226,7 +226,7 @@ def _without_repeats(
     teams: set[str],
     remarks: list[str],
 ) -> list[tuple[int, float]]:
-    """Return each row with its quota, without rows that have none or that only repeat an earlier one."""
+    """Return (row, quota) pairs, skipping empty quotas and exact duplicates."""
     found = list[tuple[int, float]]()
     first = dict[str, tuple[int, float]]()
     for row, value in zip(selection.rows, values, strict=True):

@@ -7,7 +7,7 @@ from enum import IntEnum
 
 from camac_dra.tables.cells.headings import has_topic
 
-# Words that say how much, but not of what.
+# Words that denote a quantity without naming a resource.
 _GENERIC = """quota limit unit amount value count number num no n nr qty quantity capacity cap max maximum
     total current today has have budget alloc allocated allocation allowance assigned reserved owned
     guaranteed nominal hard req request requested demand wanted tre gre grp of per in column"""
@@ -55,7 +55,7 @@ def _spelling(name: str) -> str:
 
 
 def _subject(name: str) -> set[str]:
-    """Return the words of a name that tell one resource from another, in the singular."""
+    """Return the words of a name that identify a resource, in the singular."""
     parted = re.sub(r"(?<=[a-z]{2})(?=[A-Z])|(?<=PU)(?=[A-Z][a-z])", " ", name)  # AllocCPUS, but kWh
     words = re.findall(r"[^\W_]+|[$€£%]", re.sub(r"^column \d+$", "", parted).casefold())
     singular = {word.removesuffix("s") for word in words if word not in _GENERIC.split()}
@@ -63,7 +63,7 @@ def _subject(name: str) -> set[str]:
 
 
 def _is_no_quota(heading: str, resource: str) -> bool:
-    """Whether a heading names a percentage, current usage or a circumstance such as a priority."""
+    """Whether a heading names a percentage, current usage or metadata such as a priority."""
     percent = r"(?i)%|percent|pct|fraction|share\b"
     if re.search(percent, heading) and not re.search(percent, resource):
         return True
@@ -71,7 +71,7 @@ def _is_no_quota(heading: str, resource: str) -> bool:
 
 
 def _conflict(one: set[str], other: set[str]) -> bool:
-    """Whether two subjects are known to differ in their thing, unit, period or GPU model."""
+    """Whether two word sets are known to differ in resource type, unit, period or GPU model."""
     things = [_things(words) for words in (one, other)]
     units, periods, models = (
         [set(filter(pattern.fullmatch, words)) for words in (one, other)]
@@ -80,7 +80,7 @@ def _conflict(one: set[str], other: set[str]) -> bool:
     if any(all(pair) and pair[0] != pair[1] for pair in (things, units, models)):
         return True
     if any(units) and any(things) and not all(things) and not all(units):
-        return _SIZED.isdisjoint(things[0] | things[1])  # GB may be memory, but no GPUs
+        return _SIZED.isdisjoint(things[0] | things[1])  # GB may be memory, but not GPUs
     return periods[0] != periods[1] and bool(things[1] or periods[1])
 
 

@@ -1,4 +1,4 @@
-"""The cells of a quotas file, arranged with the teams in rows, and the numbers in them. J rows."""
+"""The cells of a quotas file, arranged with one team per row, and their parsing. Axes: J rows."""
 
 from __future__ import annotations
 
@@ -26,15 +26,15 @@ class QuotaSheet:
     """A column of team names, and the columns beside it."""
 
     path: Path
-    names: list[str]  # (J,) spelt as in the demand, where it has them
+    names: list[str]  # (J,) spelt as in the demand table, if they occur there
     fields: Fields
-    place_of: Callable[[int], str]  # where in the file a row is
+    place_of: Callable[[int], str]  # describes a row's location in the file
     separator: str
-    decimal: str  # the sign before decimals in the whole file; empty: unclear
-    axis: str = "column"  # what a field is in the file
+    decimal: str  # the file's decimal separator; empty if ambiguous
+    axis: str = "column"  # whether a field is a "column" or a "row" of the file
 
     def parse(self, heading: str, texts: Sequence[str]) -> Column:
-        """Return some cells as the table reader understands them."""
+        """Parse cells with the table reader."""
         cells = pa.chunked_array([pa.array(texts, pa.string()).dictionary_encode()])
         return parse_columns(Cells([heading], [cells], self.separator), self.decimal or None)[0]
 
@@ -42,12 +42,12 @@ class QuotaSheet:
         """Return the numbers in the cells of some ``rows``, NaN for empty ones.
 
         Raises:
-            TraceError: a cell is no number, is negative, or may mean two things.
+            TraceError: a cell is non-numeric, negative or ambiguous.
         """
         column = self.parse(heading, texts)
         values = column.rows() if column.kind is Kind.NUMBER else np.full(len(texts), np.nan)
         wrong = [n for n, text in enumerate(texts) if text and not values[n] >= 0.0]
-        if wrong:  # one word among a few numbers makes all of them names
+        if wrong:  # one word among a few numbers makes the whole column parse as text
             n = next((n for n in wrong if not re.fullmatch(r"[\d.,]+", texts[n])), wrong[0])
             got = f"{values[n]:g}" if values[n] < 0.0 else repr(texts[n])
             raise self.error(rows[n], f"must have 0 units or more, got {got}")
@@ -91,7 +91,7 @@ def arrange(path: Path, cells: Cells, teams: Sequence[str]) -> QuotaSheet:
 
 
 def _transposed(sheet: QuotaSheet, names: list[str], teams: Sequence[str], *, skip: bool) -> QuotaSheet:
-    """Return a sheet with a row for each column; ``skip`` the first row if it has the names."""
+    """Return the transposed sheet; with ``skip``, drop the first row, which holds the team names."""
     columns = [texts[skip:] for _, texts in sheet.fields]
     labelled = names[0] not in teams and sheet.parse(names[0], columns[0]).kind is not Kind.NUMBER
     headings = columns[0] if labelled else ["units"] * len(columns[0])
@@ -117,7 +117,7 @@ def _texts(column: Column) -> list[str]:
 
 
 class _Spelling:
-    """The demand's spelling of team names: Web is web, and 7.0 or 007 is 7."""
+    """Maps team names to their spelling in the demand table: Web matches web, and 7.0 or 007 matches 7."""
 
     def __init__(self, teams: Sequence[str]) -> None:
         self._teams = set(teams)

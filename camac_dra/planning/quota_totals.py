@@ -1,4 +1,4 @@
-"""Tell totals and subtotals from teams that have a quota but no demand. Q rows of quotas, R resources."""
+"""Distinguish totals and subtotals from teams with a quota but no demand. Axes: Q rows, R resources."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ import numpy as np
 from camac_dra.tables.cells.headings import has_topic, is_total_label
 from camac_dra.utils.errors import TraceError
 
-# Beyond the table reader's vocabulary. A total under any other name is found by its value.
+# Extends the table reader's words for a total. A total under any other name is detected by its value.
 _TOTAL = re.compile(
     r"(?i)\b(\w*summ[ae]|suma|somm[ae]|soma|insgesamt|razem|celkem|yhteensä|összesen|toplam|i alt|всего"
     r"|σύνολο)\b|[总總小][计計]|합계|소계"
-    r"|^(used|in use|average|mean|median|capacity|[cg]pus)$"  # other figures below a table
+    r"|^(used|in use|average|mean|median|capacity|[cg]pus)$"  # other summary rows
 )
-_COVERED = 0.25  # of all units; subtotals that cover less are chance, as any long list has some
+_COVERED = 0.25  # fraction of all units; subtotals that cover less are coincidences, common in long lists
 _ROUNDING = 2e-3  # relative tolerance of a total
 
 
 @dataclass(frozen=True, eq=False)
 class QuotaRow:
-    """The units that stand beside one name."""
+    """The quotas listed for one name."""
 
     name: str
     units: np.ndarray  # (R,) NaN: not given
-    place: str = ""  # in the file, for messages
+    place: str = ""  # location in the file, for messages
     labels: Collection[str] = ()  # its other cells in lower case, such as a department
 
     def __str__(self) -> str:
@@ -43,7 +43,7 @@ def is_named_total(name: str) -> bool:
 def without_totals(
     source: str, rows: Sequence[QuotaRow], teams: Collection[str]
 ) -> tuple[list[QuotaRow], list[str]]:
-    """Return the rows of teams, with or without demand, and remarks about the other rows.
+    """Return the team rows, including teams without demand, and remarks about the other rows.
 
     Raises:
         TraceError: a total differs from the sum of its rows.
@@ -83,7 +83,7 @@ def _equals(total: QuotaRow, sums: np.ndarray) -> np.ndarray:
 
 
 def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], least: int = 1) -> bool:
-    """Whether a row is the sum of some parts, of which at ``least`` so many have units."""
+    """Whether a row equals the sum of ``parts``, of which ``least`` or more must be nonzero."""
     if not parts:
         return False
     units = _units(parts)
@@ -91,7 +91,7 @@ def _is_sum_of(total: QuotaRow, parts: Sequence[QuotaRow], least: int = 1) -> bo
 
 
 def _sums_neighbours(total: QuotaRow, place: int, units: np.ndarray, least: int) -> bool:
-    """Whether a row is the sum of at ``least`` so many rows (Q, R) right above or below its ``place``."""
+    """Whether a row is the sum of ``least`` or more rows (Q, R) directly above or below index ``place``."""
     return any(
         (_equals(total, side.cumsum(axis=0)) & (side.any(axis=1).cumsum() >= least)).any()
         for side in (units[:place][::-1], units[place + 1 :])
@@ -99,14 +99,14 @@ def _sums_neighbours(total: QuotaRow, place: int, units: np.ndarray, least: int)
 
 
 def _add_up_alike(totals: Sequence[QuotaRow], parts: Sequence[QuotaRow]) -> bool:
-    """Whether subtotals, wherever they stand, together cover all parts."""
+    """Whether the subtotals and the parts have the same sum, regardless of position."""
     return bool(totals) and _is_sum_of(QuotaRow("", _units(totals).sum(axis=0)), parts)
 
 
 def _unnamed_totals(
     rows: Sequence[QuotaRow], named: Sequence[QuotaRow], teams: Collection[str]
 ) -> list[QuotaRow]:
-    """Return the rows that only their value shows to be totals; a team may equal one other by chance."""
+    """Return the totals detectable only by value; matching a single other row counts as coincidence."""
     extras = [row for row in rows if row.name not in teams and np.nansum(row.units)]
     if not extras or any(_is_sum_of(total, rows) for total in named):
         return []
@@ -135,7 +135,7 @@ def _check_total(
     kept: Sequence[QuotaRow],
     named: Sequence[QuotaRow],
 ) -> None:
-    """Refuse a row that is named like a total, or like a group of other rows, but is not their sum."""
+    """Reject a row that is named like a total or a group but does not equal the sum of its rows."""
     members = [row for row in kept if total.name.casefold() in row.labels]
     if _is_sum_of(total, kept) or _is_sum_of(total, members) or not np.nansum(total.units):
         return
@@ -154,7 +154,7 @@ def _check_total(
 
 
 def _check_largest(source: str, rows: Sequence[QuotaRow], teams: Collection[str]) -> None:
-    """Refuse a total that passes for a team of the demand, and an idle row that outweighs all others."""
+    """Reject a total listed as a team in the demand, and an idle row larger than all others combined."""
     largest = max(rows, key=lambda row: np.nansum(row.units))
     others = _except(rows, [largest])
     if is_named_total(largest.name) and _is_sum_of(largest, others, least=2):

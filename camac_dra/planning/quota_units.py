@@ -40,19 +40,19 @@ class QuotaUnit:
     """The demand restated in the unit of the quotas, so that their headings match it."""
 
     demand: Demand
-    scales: np.ndarray  # (R,) quota per amount in a step of the original demand
+    scales: np.ndarray  # (R,) factor from the original demand per step to the unit of the quotas
     headings: list[str]  # of the quotas, without the period that was converted
     notes: list[str]
 
 
 def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUnit:
-    """Return the unit of quotas with these headings.
+    """Infer the unit of the quotas from their headings.
 
-    Amounts that are used up count per the period in their heading, or else per step of the table itself.
-    A heading may name a level instead, such as kW for kWh. The quotas of sessions and jobs are always one.
+    Quotas of consumed resources apply per the period in their heading, or else per step of the table. A
+    heading may name a level instead, such as kW for kWh. Quotas for sessions and jobs are always levels.
 
     Raises:
-        TraceError: a heading names a period that is unknown, or the length of a step is.
+        TraceError: a heading names an unknown period, or names a period while the step length is unknown.
     """
     step = _MONTH if demand.first_month is not None else demand.step_seconds
     if any(unit.is_consumed for unit in demand.units):
@@ -91,7 +91,7 @@ def quota_unit(source: str, demand: Demand, headings: Sequence[str]) -> QuotaUni
 
 
 def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
-    """Refuse quotas of amounts that are used up if a column gives them another period than theirs."""
+    """Reject quotas of consumed resources if a separate column gives a period other than the demand's."""
     if not any(unit.is_consumed for unit in demand.units):
         return
     step = _MONTH if demand.first_month is not None else demand.own_step or demand.step_seconds
@@ -107,7 +107,7 @@ def check_no_period_column(source: str, cells: Cells, demand: Demand) -> None:
 
 
 def _check_known_periods(source: str, headings: Sequence[str]) -> None:
-    """Refuse a heading such as "hours per term"; "hours per team" names no period."""
+    """Reject an unknown period, as in "hours per term"; "hours per team" names no period and passes."""
     for heading in headings:
         found = _OTHER_PERIOD.search(heading)
         if (
@@ -129,7 +129,7 @@ def _seconds(period: re.Match[str]) -> float:
 
 
 def _restated(demand: Demand, names: list[str], scales: np.ndarray) -> Demand:
-    """Return the demand with other names and scales (R,) for its resources."""
+    """Return the demand with its resources renamed and multiplied by ``scales`` (R,)."""
     renamed = dict(zip(demand.resources, names, strict=True))
     return replace(
         demand,

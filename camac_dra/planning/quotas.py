@@ -25,7 +25,7 @@ _EXPECTED = "Quotas need a number for each team, as in research,20, and no words
 
 @dataclass(frozen=True)
 class Quotas:
-    """The quotas, and how they were read."""
+    """The quotas, with notes on how they were interpreted."""
 
     units: Mapping[str, np.ndarray] = field(default_factory=dict)  # (R,) by team, in amounts per step
     notes: Sequence[str] = ()  # lines for the screen
@@ -37,7 +37,7 @@ def read_quotas(source: str, demand: Demand, teams: list[str]) -> Quotas:
     Totals and other resources are left out, and rows are never added up.
 
     Raises:
-        TraceError: they cannot be read, are ambiguous, or do not fit the demand.
+        TraceError: the quotas cannot be read, are ambiguous, or do not fit the demand.
     """
     cells = _cells_of(Path(source)) if Path(source).exists() else None
     headings = [source] if cells is None else cells.names
@@ -91,7 +91,7 @@ def _from_column(heading: str, demand: Demand, teams: list[str]) -> Quotas:
 def _described(
     rows: Sequence[QuotaRow], origins: Sequence[str], remarks: Sequence[str], demand: Demand, teams: list[str]
 ) -> Quotas:
-    """Return quotas with a line for each resource, and the remarks below."""
+    """Return the quotas with their notes: one summary line per resource, then the remarks."""
     units = {row.name: np.nan_to_num(row.units) for row in rows}
     active = set(teams)
     lines = []
@@ -115,7 +115,7 @@ def _described(
 
 
 def _listed(units: Mapping[str, float]) -> str:
-    """Return the largest quotas, and the sum of all."""
+    """Format the largest quotas and the total."""
     largest = sorted(units, key=lambda name: -units[name])
     listed = abridge((f"{name} {units[name]:,.10g}" for name in largest), most=_LISTED)
     return f"{listed}; {sum(units.values()):,.10g} in all"

@@ -1,4 +1,4 @@
-"""A plan in words and figures: on the screen, as JSON, and as a page that one forwards."""
+"""Capacity plans and their output as console text, JSON and a shareable HTML page."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.file_handler import atomic_write_bytes, json_bytes
 from camac_dra.utils.reporting.page import Page
 
-_WIDTH = 100  # letters of a line on the screen
+_WIDTH = 100  # console line width, in characters
 _NEXT = "Next, compare one pool with equal shares on the last part of the table. This only simulates:"
 
 
 @dataclass(frozen=True)
 class Plan:
-    """What is enough of each resource in a table of demand."""
+    """The capacity plan for every resource in a demand table."""
 
     name: str
     source: Source
@@ -44,9 +44,9 @@ class Plan:
 
     @classmethod
     def of(cls, source: Source, question: Question, screen: Screen | None = None) -> Plan:
-        """Return the plan for a table, or for an example that is named; see `make_plan`.
+        """Compute the plan for a table or a named example; see `make_plan`.
 
-        A ``screen`` gets the reading before anything is simulated, and then the progress.
+        If given, ``screen`` shows how the table was interpreted before simulation starts, then the progress.
         """
         screen = screen or Screen()
         known = example_or_file(source)
@@ -63,7 +63,7 @@ class Plan:
 
     @classmethod
     def of_options(cls, options: Mapping[str, Any], screen: Screen | None = None) -> Plan:
-        """Return the plan for what the command line says, by name."""
+        """Compute the plan from parsed command-line options, keyed by name."""
         columns, source, question = (
             {one.name: options[one.name] for one in fields(kind) if one.name in options}
             for kind in (Columns, Source, Question)
@@ -71,7 +71,7 @@ class Plan:
         return cls.of(Source(columns=Columns(**columns), **source), Question(**question), screen)
 
     def headline(self) -> str:
-        """Return the answer alone, for the screen."""
+        """Return only the headline and its caveats, wrapped for the console."""
         lines = [
             line for found in self.answers for line in (self._headline(found), *proviso(self.case, found))
         ]
@@ -82,10 +82,10 @@ class Plan:
         return " ".join([*title, goes_on])
 
     def text(self, *, reading: bool = True) -> str:
-        """Return the answer for the screen: sentences, a table, the assumptions and the next steps.
+        """Return the console report: the summary, a table, the assumptions and the next steps.
 
         Args:
-            reading: whether to include the reading of the table, which a screen has shown already.
+            reading: whether to include the notes on the table, which a `Screen` may have shown already.
         """
         lines = []
         for found in self.answers:
@@ -115,16 +115,16 @@ class Plan:
             yield "   ".join([f"  {first.ljust(widths[0])}", *cells]).rstrip()
 
     def assumptions(self) -> list[str]:
-        """Return what was understood and taken for granted."""
+        """Return the notes on how the input was interpreted, followed by the assumptions."""
         return [*self.case.notes, *assumptions(self.case, self.source, self.question)]
 
     def _next_steps(self) -> dict[str, list[str]]:
-        """Return commands by their purpose; a budget has no pool to try."""
+        """Return suggested commands keyed by purpose; empty for a budget, which has no pool to simulate."""
         budget = all(is_money(self.case, resource) for resource in self.case.work)
         return {} if budget else {_NEXT: self.next_commands()}
 
     def next_commands(self) -> list[str]:
-        """Return the commands that try one pool without changing anything."""
+        """Return the commands that simulate one pool in shadow mode."""
         source = self.source
         names = (f"{self.name}{n}.yaml" for n in chain([""], count(2)))
         path = next(name for name in names if not Path(name).exists())
@@ -134,7 +134,7 @@ class Plan:
         }
         units = {name: int(amount) if amount.is_integer() else amount for name, amount in per_step.items()}
         pool = ["--policy", POOL, "--shadow", "--environment.resource_limits", inline_yaml(units)]
-        if source.quotas is not None:  # which are no more in one pool
+        if source.quotas is not None:  # a single pool has no team quotas
             pool += ["--environment.constraints.groups", "[]"]
         columns = as_options(
             replace(source.columns, step=source.columns.step or (AUTO if self.case.stepped else None))
@@ -145,16 +145,16 @@ class Plan:
         ]
 
     def to_dict(self) -> dict[str, Any]:
-        """Return all figures; only ``enough`` is rounded."""
+        """Return all results as a dictionary; only ``enough`` is rounded."""
         return {"resources": {one.resource: _figures(self.case, one) for one in self.answers}}
 
     def write(self, folder: str | None, figures: str | None, command: str) -> Path:
-        """Write a page that says it to whoever pays, and return where it is.
+        """Write the HTML report and return its path.
 
         Args:
-            folder: where to; None: one in ``runs``.
-            figures: a JSON file for all figures; None: none.
-            command: what makes all this again.
+            folder: the output directory; None selects a directory under ``runs``.
+            figures: the path of a JSON file for all results; None writes no JSON.
+            command: the command that reproduces the report.
         """
         if figures is not None:
             atomic_write_bytes(figures, json_bytes(self.to_dict()))
@@ -177,41 +177,41 @@ def make_plan(
     columns: Mapping[str, str] | None = None,
     step: str | None = None,
 ) -> Plan:
-    """Read a table of demand, play it by each way of sharing, and say how many units are enough.
+    """Read a demand table, simulate each sharing rule, and compute the required capacity.
 
     Args:
-        file: the table, or the name of an example, such as ``gpu_teams``.
-        quotas: a table of what each team has today, or a column of the demand's; None: guessed.
-        patience: how long work can wait, such as ``4h`` or ``large=12h,small=1h``; None: not at all.
-        worth: what work is worth, such as ``research=1,web=4``.
-        in_time: per cent of the work that must be done on time.
-        cost: of a held unit for an hour, or of one unit that is used up, such as a kWh; used or not.
-        growth: of the work, in per cent a year.
-        late_cost: of late work, in the same unit; needs ``cost``.
-        columns: which one says ``time``, ``agent``, ``resource``, ``amount`` or ``kind``, if that is unclear.
-        step: the length of a step, such as ``15min``; None: short enough for sessions and the patience.
+        file: the path of the table, or the name of an example, such as ``gpu_teams``.
+        quotas: a file of current team quotas, or a column of the demand table; None uses each team's peak.
+        patience: how long work can wait, such as ``4h`` or ``large=12h,small=1h``; None allows no wait.
+        worth: the relative value of work, such as ``research=1,web=4``.
+        in_time: the percentage of the work that must be done on time.
+        cost: the cost per unit-hour if held, or per unit (such as a kWh) if consumed; idle units cost too.
+        growth: the growth in demand, in per cent a year.
+        late_cost: the cost of late work, in the same unit; requires ``cost``.
+        columns: column names for ``time``, ``agent``, ``resource``, ``amount`` or ``kind``, if ambiguous.
+        step: the step length, such as ``15min``; None picks one short enough for sessions and the patience.
 
     Raises:
-        TraceError: a table cannot be read, or the quotas do not fit it.
-        ConfigurationError: what is said about it makes no sense.
+        TraceError: a table cannot be read, or the quotas do not match it.
+        ConfigurationError: an option is invalid.
     """
     source = Source(file, Columns(**{"step": step, **(columns or {})}), quotas, patience, worth)
     return Plan.of(source, Question(in_time, cost, growth, late_cost))
 
 
 def _corrections(source: Source) -> list[str]:
-    """Return the options that correct a reading; an example needs none."""
+    """Return the hint on options that override the table's interpretation; examples need none."""
     return [] if source in EXAMPLES.values() else [CORRECTIONS]
 
 
 def _in_line(line: str) -> str:
-    """Return a line whose words stand in columns as one that reads on."""
+    """Convert a column-aligned line to running text."""
     first, *others = re.split(r" {2,}", line.strip())
     return f"{first}: {', '.join(others)}" if others else first
 
 
 def _figures(case: Case, found: Answer) -> dict[str, Any]:
-    """Return the figures of one resource."""
+    """Return the JSON results for one resource."""
     outcomes = {"today": found.now, "enough": found.then}
     return {
         "unit": unit_name(case, found.resource),
@@ -241,7 +241,7 @@ def _figures(case: Case, found: Answer) -> dict[str, Any]:
 
 
 def _job_counts(found: Answer) -> dict[str, int] | None:
-    """Return the number of jobs, and of those that are too large; None if the rows are no jobs."""
+    """Return the counts of all jobs and of oversized jobs, or None unless the table is a job log."""
     if not isinstance(simulator := found.simulator, WholeJobs):
         return None
     return {

@@ -1,4 +1,4 @@
-"""The ways of sharing that a plan compares."""
+"""The sharing rules that a plan compares."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from camac_dra.planning.queues import Rule, Work
 
 @dataclass(frozen=True)
 class Way:
-    """A rule that can be made for any work, and how people call it."""
+    """A sharing rule's display title, and a factory that builds the rule for a workload."""
 
     title: str
     rule: Callable[[Work], Rule]
 
 
 def _by(keys: Keys, work: Work) -> Order:
-    """Return the order that ``keys`` give for some work."""
+    """Return the service order that ``keys`` defines for the work."""
     classes = work.classes
     return Order.of(classes.patience, [keys(classes.patience, classes.worth)])
 
@@ -29,7 +29,7 @@ def _by(keys: Keys, work: Work) -> Order:
 def _bids(work: Work) -> Rule:
     """Return the rule of learned bids.
 
-    Where all work is worth the same, what has as many steps to spare bids as much: there is nothing to learn.
+    If all work has the same value, bids depend only on slack, so this is least slack first without learning.
     """
     return learned(work) if np.ptp(work.worth) > 0.0 else Rule(_by(least_slack, work))
 

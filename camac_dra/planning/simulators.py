@@ -14,7 +14,7 @@ from camac_dra.planning.rules import POOL, TODAY, WAYS
 from camac_dra.planning.whole_jobs import Jobs, replay, rounded_enough, whole_job_need
 from camac_dra.tables.cells.timestamps import HOUR
 
-LONGER = 0.1  # hours, or steps where these are longer, that a team may wait longer than today on average
+LONGER = 0.1  # allowed increase in a team's mean wait, in hours (in steps if a step exceeds an hour)
 JOBS_POOL = "whole_jobs"
 JOBS_FIXED = "whole_jobs_fixed_quotas"
 
@@ -42,7 +42,7 @@ class PausableWork:
 
     @property
     def extra_wait(self) -> float:
-        """Steps that a team may wait longer than today, on average."""
+        """Allowed increase in a team's mean wait over today's, in steps."""
         return LONGER * max(1.0, HOUR / (self.step_seconds or HOUR))
 
     @cached_property
@@ -51,7 +51,7 @@ class PausableWork:
         return self.outcome(self.fixed, np.array([self.today]))
 
     def rule(self, name: str) -> Rule:
-        """Return a rule; one that learns does so once."""
+        """Return the named rule, cached so that bids are learned only once."""
         if name not in self._rules:
             self._rules[name] = WAYS[name].rule(self.work)
         return self._rules[name]
@@ -69,7 +69,7 @@ class PausableWork:
         return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: Standard) -> Need:
-        """Return the units that a rule needs."""
+        """Return the capacity that a rule requires."""
         return need_of(self.work, self.rule(rule), standard)
 
     def rounded(self, units: float | None) -> float:
@@ -77,11 +77,11 @@ class PausableWork:
         return rounded_up(units, whole=_are_whole(self.work.quotas))
 
     def recommended(self, need: Need, standard: Standard) -> float:
-        """Return the round figure that is enough for a need of one pool."""
+        """Return the recommended pool capacity: ``need.enough``, rounded up."""
         return self.rounded(need.enough)
 
     def with_patience(self, seconds: float) -> PausableWork | None:
-        """Return the same work with one patience; None if the table is too coarse or too short to tell."""
+        """Return the work with a uniform patience, or None if the table is too coarse or short for it."""
         if self.step_seconds is None:
             return None
         steps = max(1, int(seconds / self.step_seconds))
@@ -97,7 +97,7 @@ class WholeJobs:
     """Jobs that keep their units from start to end: first come, first served, with EASY backfilling."""
 
     jobs: Jobs
-    guessed: bool  # whether the quotas are; there are then no waits of today to compare with
+    guessed: bool  # whether the quotas are guessed, which leaves no current waits to compare with
 
     pool = JOBS_POOL
     fixed = JOBS_FIXED
@@ -109,17 +109,17 @@ class WholeJobs:
 
     @property
     def peak(self) -> float:
-        """Most units that are held at once if no job waits."""
+        """Peak concurrent usage if no job waits."""
         return self.jobs.peak
 
     @cached_property
     def whole(self) -> bool:
-        """Whether all jobs hold whole units."""
+        """Whether all job sizes are integers."""
         return _are_whole(self.jobs.size)
 
     @property
     def extra_wait(self) -> float:
-        """Steps that a team may wait longer than today, on average."""
+        """Allowed increase in a team's mean wait over today's, in steps."""
         if self.guessed:
             return math.inf
         return LONGER * HOUR / self.jobs.step if math.isfinite(self.jobs.week) else LONGER
@@ -142,7 +142,7 @@ class WholeJobs:
         return Standard(in_time / 100.0, self.now.mean_waits[0] + self.extra_wait)
 
     def need(self, rule: str, standard: Standard) -> Need:
-        """Return the units that a rule needs."""
+        """Return the capacity that a rule requires."""
         return whole_job_need(self.jobs, standard, fixed=rule == self.fixed)
 
     def rounded(self, units: float | None) -> float:
@@ -150,11 +150,11 @@ class WholeJobs:
         return rounded_up(units, self.whole)
 
     def recommended(self, need: Need, standard: Standard) -> float:
-        """Return the round figure that is enough for a need of one pool; it is replayed to make sure."""
+        """Return the recommended pool capacity, rounded up and verified by a replay."""
         return rounded_enough(self.jobs, standard, need.enough or self.peak, self.rounded)
 
     def with_patience(self, seconds: float) -> WholeJobs | None:
-        """Return the same jobs with one patience; None if the log is too short, or its times have no unit."""
+        """Return the jobs with a uniform patience, or None if the log is too short or has no time unit."""
         if math.isinf(self.jobs.week) or seconds > self.jobs.length:
             return None
         if (self.jobs.deadline == seconds).all():
@@ -175,7 +175,7 @@ Simulator = PausableWork | WholeJobs
 
 
 def rounded_up(units: float | None, whole: bool) -> float:
-    """Return units with as many digits as such a figure deserves, never less than they are."""
+    """Round a capacity up to two or three significant digits, and to an integer if ``whole``."""
     if not units or math.isinf(units):
         return math.inf if units is None else units
     step = max(10.0 ** math.floor(math.log10(units / 50.0)), float(whole))

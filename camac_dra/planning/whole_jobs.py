@@ -1,4 +1,4 @@
-"""Replays of jobs that can be neither split nor paused, and the units that such jobs need.
+"""Replay of jobs that cannot be split or paused, and the search for the capacity they need.
 
 Axes: J jobs, K teams, W weeks, B capacities.
 """
@@ -16,14 +16,14 @@ from camac_dra.planning.backfilling import Scheduler
 from camac_dra.planning.capacity import Need, Standard
 from camac_dra.planning.queues import TINY, Outcome
 
-# More units can make a backfilled schedule worse, so a figure counts only if these multiples of it pass too.
+# More units can make a backfilled schedule worse, so these multiples of a capacity must pass too.
 _NEIGHBOURS = np.linspace(1.005, 1.05, 10)
 _ROUNDING = 5e-7  # seconds: the scheduler counts whole microseconds
 
 
 @dataclass(frozen=True)
 class Jobs:
-    """At least one job on one resource, in order of submission. Sizes and runtimes are positive.
+    """A non-empty log of jobs on one resource, in order of submission. Sizes and runtimes are positive.
 
     Times are in seconds since the first submission. Weeks count from there too, so shifting a log changes
     nothing. Less than half a week at the end belongs to the week before.
@@ -41,17 +41,17 @@ class Jobs:
 
     @property
     def peak(self) -> float:
-        """Most units that are held at once if no job waits."""
+        """Peak concurrent usage if no job waits."""
         return self._pool.peak
 
     @cached_property
     def team_peaks(self) -> np.ndarray:
-        """Most units that each team holds at once if no job waits, (K,)."""
+        """Each team's peak concurrent usage if no job waits, (K,)."""
         return np.array([scheduler.peak for scheduler in self._team_pools])
 
     @cached_property
     def busiest_week(self) -> float:
-        """Units that are held on average in the busiest week if no job waits."""
+        """Mean usage in the busiest week if no job waits."""
         edges = np.concatenate([[0.0], self._week_changes(self.length), [self.length]])
         held = [self.size @ np.clip(edge - self.submit, 0.0, self.runtime) for edge in edges]
         return min(float((np.diff(held) / np.diff(edges)).max()), self.peak)
@@ -138,10 +138,10 @@ def replay(jobs: Jobs, capacities: np.ndarray, *, fixed: bool = False) -> Outcom
 
 
 def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Need:
-    """Return the units with which whole jobs reach the standard, to three digits; whole if all sizes are.
+    """Return the capacities at which the jobs meet the standard, to three digits; integers if all sizes are.
 
-    Each figure passed in a replay, and so did ten neighbours up to 5 % above it. Fewer units than are held on
-    average in the busiest week are never enough: the queue would grow for ever if all weeks were like it.
+    Each result is verified by a replay, as are ten capacities up to 5 % above it. A capacity below the
+    busiest week's mean usage is never enough: the queue would grow without bound if every week were as busy.
     """
 
     @cache
@@ -160,7 +160,7 @@ def whole_job_need(jobs: Jobs, standard: Standard, *, fixed: bool = False) -> Ne
 
 
 def rounded_enough(jobs: Jobs, standard: Standard, units: float, round_up: Callable[[float], float]) -> float:
-    """Return the first rounded figure from ``units`` upwards that is enough in a replay in one pool."""
+    """Return the smallest rounded capacity, ``units`` or more, that meets the standard in a pool replay."""
     figure = round_up(units)
     while figure < jobs.peak and not standard.is_enough(replay(jobs, np.array([figure])))[0]:
         figure = round_up(max(1.001 * figure, float(jobs.size.min())))
@@ -168,7 +168,7 @@ def rounded_enough(jobs: Jobs, standard: Standard, units: float, round_up: Calla
 
 
 def _candidates(jobs: Jobs, in_time: float, fixed: bool) -> np.ndarray:
-    """Return ascending capacities of three significant digits, until more units change nothing."""
+    """Return ascending capacities with three significant digits, up to the point where no job waits."""
     high = jobs.peak
     if fixed:
         has_quota = jobs.quotas > 0.0

@@ -1,4 +1,4 @@
-"""The sentences of a plan, and when each one applies. T steps, K teams."""
+"""The sentences of a plan's report, and the conditions for including each. Axes: T steps, K teams."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from camac_dra.planning.simulators import JOBS_FIXED, JOBS_POOL, WholeJobs
 from camac_dra.tables.cells.timestamps import HOUR
 from camac_dra.tables.inference.units import POWER, Measure
 
-_GREW = 0.05  # from the first weeks to the last, from which on it is said
-_METERED = 0.02  # of the steps in which a team wants just what it has, if none ever wants more
-_MATTERS = 0.001  # of what work is worth, from which on it is said that it matters who goes first
+_GREW = 0.05  # relative change from the first weeks to the last above which a trend is reported
+_METERED = 0.02  # share of steps exactly at quota above which demand looks capped, if no team exceeds it
+_MATTERS = 0.001  # difference in on-time value above which the effect of the service order is reported
 _NONE = 1e-12  # share of the work that is a rounding error
-_ORDERS = (POOL, "worth_first", "learned")  # of one pool; the same where all work is worth the same
+_ORDERS = (POOL, "worth_first", "learned")  # pooled rules; identical if all work has the same value
 _PAUSABLE = (
     "Jobs that cannot be paused need more than this; a job log, with a row for each job, gives "
     "the exact figure."
@@ -33,7 +33,7 @@ TITLES = {
 
 
 def headline(case: Case, found: Answer, question: Question) -> tuple[list[str], str]:
-    """Return the answer in one or two lines, and how their sentence goes on."""
+    """Return the headline (one or two lines) and the clause that completes its sentence."""
     spending = is_money(case, found.resource)
     lines, goes_on = budget_headline(case, found) if spending else _capacity_headline(case, found)
     when = "With" if question.growth is None else "In a year, with"
@@ -69,7 +69,7 @@ def _capacity_headline(case: Case, found: Answer) -> tuple[list[str], str]:
 
 
 def _condition(case: Case, found: Answer) -> str:
-    """Return the way of sharing with which the units are enough."""
+    """Return the clause that names the sharing rule behind the recommended capacity."""
     alone = len(case.teams) == 1
     if case.jobs:
         return (
@@ -82,7 +82,7 @@ def _condition(case: Case, found: Answer) -> str:
 
 
 def proviso(case: Case, found: Answer) -> list[str]:
-    """Return the sentences that must stand next to the headline."""
+    """Return the caveats that must accompany the headline."""
     unit = case.units[found.resource]
     if isinstance(found.simulator, WholeJobs):
         return _about_large_jobs(found.simulator, found.enough)
@@ -97,7 +97,7 @@ def proviso(case: Case, found: Answer) -> list[str]:
 
 
 def _about_unknown_unit(case: Case, found: Answer) -> list[str]:
-    """Return a warning if the costs depend on whether units are held, which the table does not say."""
+    """Return a warning if the costs assume held units but the table does not confirm that."""
     unknown = case.units[found.resource].measure is Measure.UNKNOWN
     if not unknown or found.saved is None or case.step_seconds == HOUR:
         return []
@@ -108,7 +108,7 @@ def _about_unknown_unit(case: Case, found: Answer) -> list[str]:
 
 
 def _about_large_jobs(simulator: WholeJobs, enough: float) -> list[str]:
-    """Return the number of jobs that are too large for the pool, and for their team's quota."""
+    """Return sentences that count the jobs too large for the pool or for their team's quota."""
     jobs = f"{len(simulator.jobs.size):,} jobs"
     largest = number(float(simulator.jobs.size.max()))
     said = [f"None of the {jobs} is larger than this pool; the largest holds {largest}."]
@@ -127,7 +127,7 @@ def _about_large_jobs(simulator: WholeJobs, enough: float) -> list[str]:
 
 
 def cautions(case: Case, found: Answer, question: Question) -> list[str]:
-    """Return what one should know of the answer, and what speaks against it."""
+    """Return the explanations and warnings that follow the headline."""
     if is_money(case, found.resource):
         return [*budget_cautions(case, found, question), *_about_period(case, found, "Spending", "less")]
     said = [
@@ -170,7 +170,7 @@ def _about_period(case: Case, found: Answer, subject: str, fewer: str) -> list[s
 
 
 def _about_worth(case: Case, found: Answer) -> list[str]:
-    """Return the effect of the order of pausable work, if it has one when units are short."""
+    """Return a note if the service order of pausable work affects on-time value under a shortage."""
     ways = {WAYS[name].title.rpartition(", ")[2]: found.if_short[name] for name in _ORDERS}
     if found.short <= 0.0 or max(ways.values()) - min(ways.values()) <= _MATTERS:
         return []
@@ -203,7 +203,7 @@ def _about_metering(case: Case, found: Answer) -> list[str]:
 
 
 def _enough_means(case: Case, found: Answer, question: Question) -> str:
-    """Return what is reached with enough units, and what with fewer than are wanted at a time."""
+    """Return the definition of "enough", and the effect of a capacity below peak demand."""
     work = "the work" if case.step_seconds is None else "each week's work"
     means = f"Enough means: {question.in_time:g} % of {work} {'starts' if case.jobs else 'is'} on time"
     if len(case.teams) > 1 and math.isfinite(found.simulator.extra_wait):
@@ -217,7 +217,7 @@ def _enough_means(case: Case, found: Answer, question: Question) -> str:
 
 
 def _why_not_fewer(case: Case, found: Answer, question: Question) -> list[str]:
-    """Return what would be amiss with hardly fewer units."""
+    """Return a sentence on the target that a slightly smaller capacity would miss."""
     if not found.hardly_enough:
         return []
     fewer = f"With {number(found.hardly_enough)}"
@@ -229,7 +229,7 @@ def _why_not_fewer(case: Case, found: Answer, question: Question) -> list[str]:
     today = found.now.mean_waits[0]
     week, team = map(int, np.unravel_index((waits - today).argmax(), today.shape))
     if waits[week, team] - today[week, team] <= found.simulator.extra_wait:
-        return []  # there would be fewer than are wanted on average in the busiest week
+        return []  # the binding constraint is the busiest week's mean demand
     then, now = (lasting(float(one[week, team]), case) for one in (waits, today))
     return [
         f"{fewer}, {case.teams[team]} would wait {then} on average{_in_week(case, week)} (before: {now})."
@@ -241,7 +241,7 @@ def _in_week(case: Case, week: int) -> str:
 
 
 def headings_of(case: Case, found: Answer, question: Question) -> list[str]:
-    """Return the headings of the two figures in `rows_of`."""
+    """Return the headings of the two capacity columns in `rows_of`."""
     stricter = "on time" if case.step_seconds is None else "in each week"
     if math.isfinite(found.simulator.extra_wait):
         stricter += ", and no team waits longer"
@@ -249,16 +249,16 @@ def headings_of(case: Case, found: Answer, question: Question) -> list[str]:
 
 
 def rows_of(found: Answer) -> list[list[str]]:
-    """Return a row for each way of sharing, the one that needs least at the end; whole jobs come first.
+    """Return a table row per sharing rule: whole-job rules first, then by descending required capacity.
 
-    Where all work is worth the same, two of them are only another way to put the most urgent first.
+    If all work has the same value, the two value-based rules equal least slack first and are omitted.
     """
     left_out = () if _differs(found) else _ORDERS[1:]
     needs = [(name, need) for name, need in found.needs.items() if name not in left_out]
     needs.sort(key=lambda need: (need[0] in WAYS, -(need[1].needed or np.inf)))
     if not isinstance(found.simulator, WholeJobs):
         return [[TITLES[name], at_least(need.needed), at_least(need.enough)] for name, need in needs]
-    # The second figure of pausable work has another standard, and would invite a wrong comparison.
+    # Omit the second column for pausable work: it uses a different standard and is not comparable.
     return [
         [f"if pausable: {TITLES[name]}", at_least(need.needed), ""]
         if name in WAYS
@@ -268,5 +268,5 @@ def rows_of(found: Answer) -> list[list[str]]:
 
 
 def _differs(found: Answer) -> bool:
-    """Return whether some work is worth more than other work."""
+    """Return whether the agents' work differs in value."""
     return bool(np.ptp(found.work.worth) > 0.0)
