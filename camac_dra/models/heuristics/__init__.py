@@ -1,4 +1,4 @@
-"""Policies made by hand, which every learned one is compared with."""
+"""Heuristic baselines that learned policies are compared against."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ _CLASSES: tuple[type[Heuristic], ...] = (
 )
 
 HEURISTICS: Mapping[str, Callable[[], Heuristic]] = MappingProxyType({kind.name: kind for kind in _CLASSES})
-"""The general heuristics by name, from the simplest to the most informed; call one to make it."""
+"""The general heuristics by name, from the simplest to the most informed; call a value to create one."""
 
 PRICE_HEURISTICS: Mapping[str, type[Heuristic]] = MappingProxyType(
     {kind.name: kind for kind in (CheapHours, PriceRank, TracePlanner)}
@@ -46,9 +46,9 @@ PRICE_HEURISTICS: Mapping[str, type[Heuristic]] = MappingProxyType(
 
 
 def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
-    """Return all heuristics that can decide on ``problem`` by name: general ones, then its field's own.
+    """Return the heuristics that support ``problem``, by name: general ones, then scenario-specific ones.
 
-    The general ones ask for amounts: they have no part where agents bid, or choose what to ask for.
+    The general heuristics request amounts, so they do not apply if agents bid or make discrete choices.
     """
     field = dynamics_class(problem)
     amounts = field.num_choices is None and problem.mechanism != "highest_bid"
@@ -57,13 +57,13 @@ def heuristics_of(problem: EnvironmentConfig) -> dict[str, type[Heuristic]]:
 
 
 def make_heuristic(name: str, config: Config) -> Heuristic:
-    """Return a heuristic that is ready to play held-out time, tuned on the training time if it needs that.
+    """Return a heuristic ready for the held-out period, tuned on the training period if necessary.
 
-    ``config`` is the whole configuration, not its `Config.held_out`.
+    ``config`` is the full configuration, not the result of `Config.held_out`.
 
     Raises:
-        ConfigurationError: no heuristic of this name can decide on the problem.
-        OutOfTimeError: tuning takes longer than the time limit in force.
+        ConfigurationError: no heuristic of this name supports the problem.
+        OutOfTimeError: tuning exceeds the active time limit.
     """
     known = heuristics_of(config.environment.held_out())
     heuristic = known[check_one_of("--policy:", name, known, ConfigurationError)]()

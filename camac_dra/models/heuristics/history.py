@@ -1,4 +1,4 @@
-"""The training time of a problem with a price trace, for baselines that are tuned or forecast.
+"""Training-period data of a problem with a price trace, used to tune baselines and seed forecasts.
 
 Axes: T steps, N agents, R resources, K capacity groups.
 """
@@ -15,33 +15,33 @@ from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-USUAL_DAY = 24  # steps, if neither a clock nor the prices show a cycle
-MAX_STEPS = 20_000  # of the training time that are used, the latest ones
-_MIN_CORRELATION = 0.2  # of prices one cycle apart
+USUAL_DAY = 24  # default steps per day, used if there is no clock and the prices have no cycle
+MAX_STEPS = 20_000  # only this many of the most recent training steps are used
+_MIN_CORRELATION = 0.2  # minimum autocorrelation for a lag to count as the price cycle
 
 
 @dataclass(frozen=True)
 class History:
-    """Recorded demand, prices and capacities, in their order."""
+    """Recorded demand, prices and capacities, in chronological order."""
 
     dynamics: Queues
     weights: np.ndarray  # (1, N)
     arrivals: np.ndarray  # (T, N, R)
     price: np.ndarray  # (T, R)
     capacity: np.ndarray  # (T, K, R)
-    day: int  # steps in the cycle of the prices
+    day: int  # length of the price cycle in steps
     slots: np.ndarray  # (T,) step of the day
 
     @classmethod
     def of(cls, training: EnvironmentConfig) -> History:
-        """Record the whole trace that training episodes are cut from.
+        """Record the full trace from which training episodes are sampled.
 
         Raises:
             TraceError: a trace file is missing or malformed.
         """
         constraints = Constraints.from_config(training)
         dynamics = make_dynamics(training, constraints, 1)
-        assert isinstance(dynamics, Queues)  # as all with a price trace
+        assert isinstance(dynamics, Queues)  # all dynamics with a price trace are queues
         length = dynamics.trace_length or training.max_episode_length
         if length != training.max_episode_length:
             dynamics = type(dynamics)(training.with_value("max_episode_length", length), constraints, 1)
@@ -52,7 +52,7 @@ class History:
         price = np.concatenate([draw.price for draw in draws])
         capacity = [constraints.capacity if draw.capacity is None else draw.capacity[0] for draw in draws]
         day = steps_per_day(dynamics) or price_cycle(price)
-        # Without a clock, held-out time is taken to follow the training time.
+        # Without a clock, assume that the held-out period directly follows the training period.
         times = range(length - len(draws), length) if steps_per_day(dynamics) else range(-len(draws), 0)
         slots = np.concatenate([slot_of_day(dynamics, time, day) for time in times])
         arrivals = np.concatenate([draw.arrivals for draw in draws])
@@ -60,13 +60,13 @@ class History:
 
 
 def steps_per_day(dynamics: Dynamics) -> int | None:
-    """Return the whole steps in a day; None if there is no clock, or a day has fewer than two."""
+    """Return the rounded number of steps per day, or None if there is no clock or it is below two."""
     steps = getattr(dynamics, "steps_per_day", None)
     return None if steps is None or steps < 2.0 else round(steps)
 
 
 def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
-    """Return the step of the day (B or 1,) at ``time``: by the clock, or else counted from the start."""
+    """Return the time-of-day slot (B or 1,) at ``time``; without a clock, count from the episode start."""
     if steps_per_day(dynamics) is None:
         return np.array([time % day])
     angle = np.ravel(np.arctan2(*dynamics.clock(time)))
@@ -74,7 +74,7 @@ def slot_of_day(dynamics: Dynamics, time: int, day: int) -> np.ndarray:
 
 
 def price_cycle(price: np.ndarray) -> int:
-    """Return the lag at which prices (T, R) repeat best, beyond their first negative autocorrelation."""
+    """Return the cycle length of prices (T, R): the autocorrelation peak after its first negative value."""
     centred = price.mean(axis=1) - price.mean()
     correlation = np.correlate(centred, centred, "full")[len(centred) - 1 :][: len(centred) // 2 + 1]
     negative = np.flatnonzero(correlation < 0.0)

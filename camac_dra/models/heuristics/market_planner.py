@@ -1,7 +1,7 @@
-"""Agents that plan for themselves by the prices of coming capacity, and bid: a market without any training.
+"""A market baseline without training: each agent plans against forecast capacity prices and bids.
 
-Amounts are in fair shares. Axes, always in this order: H steps ahead, T periods, B parallel copies, N agents,
-R resources, L lengths of a queue (0, 1, ..., and above).
+Amounts are in fair shares. Axes, always in this order: H steps ahead, T periods, B parallel environments,
+N agents, R resources, L queue lengths (0, 1, ..., and overflow).
 """
 
 from __future__ import annotations
@@ -16,15 +16,17 @@ from camac_dra.models.heuristics.planners import DailyCurve, tariff_or_persisten
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _PERIODS = np.array([1, 2, 4, 4, 8, 8, 8, 8, 8, 8])  # steps
-_SOFT = 0.05  # difference of values over which a decision changes: prices are uncertain
-_RATE = 0.3  # by which the price of a period rises for each capacity that is planned above it
-_LONGEST = 8  # fair shares that are thought of where queues have no limit
+_SOFT = 0.05  # temperature of the serve-or-wait decision, since prices are uncertain
+_RATE = 0.3  # price increase of a period per unit of excess demand, relative to capacity
+_LONGEST = 8  # longest modelled queue in fair shares, if the backlog is unlimited
 
 
 class MarketPlanner(Heuristic):
-    """Each agent expects its own demand and its value by the time of day, and asks what waiting saves at the
-    prices of the coming periods. It bids by that, and tells what it plans to take in each period; where all
-    plan for more than there is, the period's price rises before the next decision.
+    """Decentralized planner in which agents coordinate through the prices of future capacity.
+
+    Each agent forecasts its own demand and its value by time of day, and computes the savings from waiting
+    at the prices of future periods. It bids accordingly and announces its planned use in each period. If
+    total planned use exceeds capacity, that period's price rises before the next decision.
     """
 
     name = "market_planner"
@@ -33,7 +35,7 @@ class MarketPlanner(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Prices are those of queues with a daily cycle."""
+        """Return why the problem is unsupported, or None; pricing assumes queues with a daily cycle."""
         if problem.dynamics.kind != "synthetic":
             return "needs the daily cycle of dynamics.kind 'synthetic'"
         if problem.patience is not None:
@@ -43,15 +45,15 @@ class MarketPlanner(Heuristic):
         return None
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Forget earlier episodes; coming capacity is free."""
+        """Reset the demand forecast and set all future capacity prices to zero."""
         self._demand = DailyCurve()
         limit = env.config.backlog_limit
         self._lengths = round(_LONGEST if limit is None else max(limit, 1.0))
-        # Of coming steps, for each group's capacity (H, B, K, R)
+        # Price of each group's capacity in future steps (H, B, K, R)
         self._price = np.zeros((_PERIODS.sum() + 1, env.num_envs, env.num_groups, env.num_resources))
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return what each agent would take at each price (B, N, P, R)."""
+        """Return each agent's demand at each price (B, N, P, R)."""
         state = env.state
         share = env.constraints.fair_share
         length = np.minimum(_PERIODS, env.episode_length - state.time - np.cumsum(_PERIODS) + _PERIODS)
@@ -62,7 +64,7 @@ class MarketPlanner(Heuristic):
         arrivals = np.add.reduceat(self._demand.expect(env, steps) / share, starts)  # (T, B, N, R)
         each = capacity_per_served_unit(
             state.offer.most, state.pending
-        )  # (B, N, R), what is lost on the way included
+        )  # (B, N, R), including delivery losses
         tariff = each * np.add.reduceat(tariff_or_persistence(env, steps), starts)[:, :, None] / over
         price = each * self._of_agents(env, np.add.reduceat(self._price[:steps], starts) / over)
         queue, weight = state.pending / share, state.weights[:, :, None, None]  # (B, N, R), (B, N, 1, 1)
@@ -73,7 +75,7 @@ class MarketPlanner(Heuristic):
             planned[t] = self._served(left, gain[t], price[t])
             left = np.minimum(left - planned[t], self._lengths) + arrivals[min(t + 1, len(length) - 1)]
         wanted = np.stack([env.constraints.groups.load(amounts * each * share) for amounts in planned])
-        rise = wanted / over / np.maximum(state.capacity, 1e-9) - 1.0  # (T, B, K, R) over the capacity
+        rise = wanted / over / np.maximum(state.capacity, 1e-9) - 1.0  # (T, B, K, R) relative excess
         self._price[:steps] += _RATE * np.repeat(rise, length, axis=0)
         np.maximum(self._price, 0.0, out=self._price)
         self._price = np.concatenate([self._price[1:], self._price[-1:]])  # for the next decision
@@ -82,7 +84,7 @@ class MarketPlanner(Heuristic):
 
     @staticmethod
     def _of_agents(env: VectorEnvironment, price: np.ndarray) -> np.ndarray:
-        """Return the highest price (T, B, N or 1, R) among each agent's groups', of prices (T, B, K, R)."""
+        """Map group prices (T, B, K, R) to the highest price among each agent's groups (T, B, N or 1, R)."""
         return np.stack([env.constraints.groups.highest(now) for now in price])
 
     def _waiting(
@@ -93,14 +95,14 @@ class MarketPlanner(Heuristic):
         arrivals: np.ndarray,
         length: np.ndarray,
     ) -> np.ndarray:
-        """Return what one more unit that waits after each period is worth (T, B, N, R, L)."""
+        """Return the marginal value of a unit left waiting after each period (T, B, N, R, L)."""
         holding = env.config.holding_cost
         loss = env.config.loss_cost
         worth = np.empty((*arrivals.shape, self._lengths + 2))
         worth[-1] = -holding * weight
         worth[..., -1] = -loss * weight[..., 0]
         for t in range(len(worth) - 1, 0, -1):
-            better = (weight - price[t][..., None] - worth[t]) / _SOFT  # to be served then, than to wait on
+            better = (weight - price[t][..., None] - worth[t]) / _SOFT  # advantage of serving over waiting
             best = worth[t] + _SOFT * np.logaddexp(0.0, better)
             length_then = np.arange(self._lengths + 1) + arrivals[t][..., None]
             worth[t - 1, ..., :-1] = (
@@ -109,9 +111,9 @@ class MarketPlanner(Heuristic):
         return worth
 
     def _served(self, queue: np.ndarray, gain: np.ndarray, price: np.ndarray) -> np.ndarray:
-        """Return what is served of queues (B, N, R) at a price (..., B, N, R).
+        """Return the amount served from queues (B, N, R) at a price (..., B, N, R).
 
-        To be served gains (B, N, R, L) at each length of the queue.
+        ``gain`` (B, N, R, L) is the gain from serving a unit at each queue length.
         """
         each = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _SOFT, -50.0, 50.0)))
         between = np.concatenate([(each[..., :-2] + each[..., 1:-1]) / 2.0, each[..., -1:]], axis=-1)

@@ -1,8 +1,7 @@
-"""Central planners of queues: one that does what is best in this step alone, and one that looks ahead with a
-forecast and plans anew as it goes.
+"""Central planners for queues: a myopic planner and a forecast-based receding-horizon planner.
 
-Axes, always in this order: H steps ahead or T periods, B parallel copies, N agents, R resources, K capacity
-groups.
+Axes, always in this order: H steps ahead or T periods, B parallel environments, N agents, R resources,
+K capacity groups.
 """
 
 from __future__ import annotations
@@ -20,28 +19,28 @@ from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-# Ridge penalty on sine and cosine, in steps: at first the mean is trusted more than the swing.
+# Ridge penalty on the sine and cosine terms, in steps: early on, the mean is trusted more than the amplitude.
 _DOUBT = np.diag([0.0, 2.0, 2.0])
-_KEPT = 1.0 - 1.0 / 200.0  # from one step to the next: about 200 steps are remembered
+_KEPT = 1.0 - 1.0 / 200.0  # decay per step, for an effective window of about 200 steps
 
 
-# What a planner without clairvoyance expects
+# Forecasts for planners without perfect foresight
 
 
 class DailyCurve:
-    """Expects each agent's demand to follow the time of day, as it did so far in this episode.
+    """Forecasts each agent's demand by time of day from the episode so far.
 
-    A constant, a sine and a cosine are fitted by ridge regression, in which older steps count less. Where
-    dynamics have no cycle, what is left is the exponentially smoothed demand.
+    A constant, a sine and a cosine are fitted by ridge regression, with older steps down-weighted. If the
+    dynamics have no cycle, this reduces to exponential smoothing.
     """
 
     def __init__(self) -> None:
-        """Begin an episode."""
+        """Start with no observations."""
         self._products: np.ndarray | float = 0.0  # (B, 3, 3) sums over the steps so far
         self._demands: np.ndarray | float = 0.0  # (B, 3, N * R)
 
     def expect(self, env: VectorEnvironment, steps: int) -> np.ndarray:
-        """Take in this step's demand; return what this one and those after it may bring (H, B, N, R)."""
+        """Update the fit with this step's demand and return the forecast (H, B, N, R) from this step on."""
         arrivals = env.state.draw.arrivals
         now = env.state.time
         ahead = np.stack([_time_of_day(env, now + step) for step in range(steps)])  # (H, B, 3)
@@ -53,16 +52,16 @@ class DailyCurve:
 
 
 def _time_of_day(env: VectorEnvironment, time: int) -> np.ndarray:
-    """Return what demand may depend on (B, 3): a constant, and sine and cosine of the time of day."""
+    """Return the regression features (B, 3): a constant, and the sine and cosine of the time of day."""
     row = np.ones((env.num_envs, 3))
     row[:, 1:2], row[:, 2:] = env.dynamics.clock(time)
     return row
 
 
 def tariff_or_persistence(env: VectorEnvironment, steps: int) -> np.ndarray:
-    """Return the prices (H, B or 1, R) of a published tariff where there is one, else the price as it is now.
+    """Return a price forecast (H, B or 1, R): the published tariff if any, else the current price.
 
-    Synthetic dynamics have a tariff: their price follows the clock alone.
+    Synthetic dynamics have a tariff, because their price depends only on the clock.
     """
     if not isinstance(env.dynamics, SyntheticDynamics):
         return np.repeat(env.state.draw.price[None], steps, axis=0)
@@ -71,33 +70,33 @@ def tariff_or_persistence(env: VectorEnvironment, steps: int) -> np.ndarray:
 
 
 class RecedingHorizon(Heuristic):
-    """Solves the linear programme of the coming steps as it expects them, and does what it says for this one.
+    """Solves a linear programme over the forecast horizon and applies the first step of the plan.
 
-    It expects the coming steps to bring the demand of their time of day, as it was so far in this episode,
-    this step's capacity and yield, and the tariff's price, expects agents to leave when they announced to,
-    and plans up to the end of the episode at most. Steps far ahead are planned in longer periods: 40 steps
-    are 9 of them, which is several times as fast and changes the result by less than a hundredth.
+    The forecast uses the daily demand curve observed in this episode, the current capacity and yield, the
+    tariff, and the agents' announced departures. The horizon never extends past the end of the episode.
+    Distant steps are merged into longer periods (40 steps become 9 periods), which is several times faster
+    and changes the result by less than 1 %.
     """
 
     name = "receding_horizon"
     description = "central: replans 40 steps ahead at every step, from the daily curve seen so far"
     central = True
-    periods = np.array([1, 1, 2, 4, 4, 4, 8, 8, 8])  # steps of each; the first must be 1
+    periods = np.array([1, 1, 2, 4, 4, 4, 8, 8, 8])  # period lengths in steps; the first must be 1
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Say that what is asked for does not wait in queues."""
+        """Return the reason the problem is unsupported if its dynamics have no queues, else None."""
         if issubclass(dynamics_class(problem), Queues):
             return None
         return f"plans queues, which environment.dynamics.kind {problem.dynamics.kind!r} does not have"
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Forget earlier episodes, and prepare the programmes."""
+        """Reset the demand forecast and the planning periods."""
         self._demand = DailyCurve()
         self._lengths = np.zeros(0, int)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R), which fit."""
+        """Return feasible requests (B, N, R)."""
         state = env.state
         self._look_ahead(env)
         expected = self._demand.expect(env, int(self._lengths.sum()))  # (H, B, N, R)
@@ -116,7 +115,7 @@ class RecedingHorizon(Heuristic):
         return requests
 
     def _look_ahead(self, env: VectorEnvironment) -> None:
-        """Set the lengths (T,) of the periods, none beyond the episode's end, and prepare the programmes."""
+        """Set the period lengths (T,), truncated at the episode's end, and build the planners if needed."""
         starts = np.cumsum(self.periods) - self.periods
         lengths = np.minimum(self.periods, env.episode_length - env.state.time - starts)
         lengths = lengths[lengths > 0]
@@ -125,7 +124,7 @@ class RecedingHorizon(Heuristic):
         self._lengths, self._starts = lengths, starts[: len(lengths)]
 
     def _make_planners(self, env: VectorEnvironment, num_periods: int) -> Iterator[tuple[int, Planner]]:
-        """Yield planners that together cover all copies, agents and resources, and their first copies."""
+        """Yield (first environment index, planner) pairs covering all environments, agents and resources."""
         config = env.config
         constraints = env.constraints
         binds = np.isfinite(constraints.capacity)  # (K, R)
@@ -148,7 +147,7 @@ class RecedingHorizon(Heuristic):
         leaving: np.ndarray | None,
         waits: np.ndarray | None,
     ) -> Outlook:
-        """Return what is expected for a planner's part of the problem."""
+        """Return the forecast for one planner's subproblem."""
         draw = env.state.draw
         periods = len(self._lengths)
         resources = len(planner.resources)
@@ -174,7 +173,7 @@ class RecedingHorizon(Heuristic):
         )
 
     def _most_waiting(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
-        """Return what will be young enough to wait on after each period (T, B, N, R); None: all will."""
+        """Return the maximum unexpired backlog after each period (T, B, N, R), or None without deadlines."""
         recent, patience = env.state.offer.recent, env.dynamics.patience  # type: ignore[attr-defined]  # queues
         if recent is None:
             return None
@@ -191,19 +190,19 @@ class RecedingHorizon(Heuristic):
         return np.broadcast_to(mean, (len(mean), env.num_envs, env.num_resources))
 
     def _leaving(self, env: VectorEnvironment) -> np.ndarray | None:
-        """Return who announced to leave with the end of each period (T, B, N); None: nobody ever does."""
+        """Return the announced departures at the end of each period (T, B, N), or None without churn."""
         announced = env.state.draw.announced
         if announced is None:
             return None
         ends = np.cumsum(self._lengths)[:, None, None]  # (T, 1, 1)
-        left = np.maximum(announced, 1.0)  # whoever is overdue may leave at any time
+        left = np.maximum(announced, 1.0)  # an overdue agent may leave at any time
         return (left <= ends) & (left > ends - self._lengths[:, None, None])
 
 
 class CentralMyopic(RecedingHorizon):
-    """Does what is best in this step alone: value served less price, waiting and losses.
+    """Maximizes the current step's objective: value served minus price, holding and loss costs.
 
-    It is told who leaves with this step, and whose queue is then lost, which agents do not see.
+    Unlike the agents, it knows which agents leave in this step and therefore lose their queues.
     """
 
     name = "myopic"
@@ -216,6 +215,6 @@ class CentralMyopic(RecedingHorizon):
         return np.broadcast_to(env.state.draw.price, (1, env.num_envs, env.num_resources))
 
     def _leaving(self, env: VectorEnvironment) -> np.ndarray | None:
-        """Return who leaves with this step (1, B, N); None: nobody ever does."""
+        """Return the mask (1, B, N) of agents that leave in this step, or None without churn."""
         leaving = env.state.draw.leaving
         return None if leaving is None else leaving[None]

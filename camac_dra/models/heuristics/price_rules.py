@@ -1,7 +1,7 @@
-"""Rules that defer work to cheap steps of a price trace, tuned by grid search on the training time.
+"""Baselines that defer work to cheap steps of a price trace, tuned by grid search on the training period.
 
-Axes: T steps, B parallel environments, G settings of a grid, N agents, C classes of agents, R resources,
-P steps of patience, W steps in a window of prices.
+Axes: T steps, B parallel environments, G grid points, N agents, C agent classes, R resources,
+P steps until the deadline, W steps in the price window.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from camac_dra.utils.time_limit import check_time_left
 
 NEEDS_PRICE = "needs a price trace: environment.dynamics.replay.price"
 _WINDOW_DAYS = 2
-_QUANTILES = np.linspace(0.05, 1.0, 20)  # of the training's prices, tried as thresholds
+_QUANTILES = np.linspace(0.05, 1.0, 20)  # quantiles of the training prices, tried as thresholds
 _PATIENT_RANKS = (0.0, 0.15, 0.3, 0.45, 0.6, 1.0)
 _URGENT_RANKS = (0.45, 0.6, 0.75, 0.9, 1.0)
-_TIE = 1e-9  # relative difference of two scores that is rounding
+_TIE = 1e-9  # relative tolerance within which two scores are tied
 
 
 class PriceRule(Heuristic):
-    """Runs the work whose slack the price allows, most urgent first. Call `tune` before it plays.
+    """Serves work up to a price-dependent slack, most urgent first. Call `tune` before use.
 
     Attributes:
         settings: the chosen row of the grid; None before tuning.
@@ -43,22 +43,22 @@ class PriceRule(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Report a problem without a price trace."""
+        """Return the reason the problem is unsupported if it has no price trace, else None."""
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     @abstractmethod
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the settings (G, ...) to try for training prices (T, R); of equals, the last one wins."""
+        """Return the candidate settings (G, ...) for training prices (T, R); ties go to the last one."""
 
     @abstractmethod
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the most slack (G or B, R) with which work runs now.
+        """Return the maximum slack (G or B, R) of work that is served in this step.
 
-        ``settings`` are (G or 1, ...); the ``window`` (W, B or 1, R) ends with the present price.
+        ``settings`` are (G or 1, ...); the ``window`` (W, B or 1, R) ends with the current price.
         """
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Choose the settings that earn most in the training time, and keep its last prices."""
+        """Select the best-scoring settings on the training period, and store its most recent prices."""
         history = History.of(training)
         price = _signal(history.price, training)
         self._window_length = _WINDOW_DAYS * history.day
@@ -69,7 +69,7 @@ class PriceRule(Heuristic):
         self.settings = grid[np.flatnonzero(scores >= scores.max() - _TIE * np.abs(scores).max())[-1]]
 
     def scores(self, grid: np.ndarray, history: History) -> np.ndarray:
-        """Return the objective (G,) of all settings in one pass; work left over counts at the mean price."""
+        """Return the objective (G,) of all settings in one pass; leftover work is charged the mean price."""
         dynamics = history.dynamics
         problem = history.dynamics.problem
         classes = AgentClasses.of(problem, dynamics.constraints, dynamics.patience, history.weights)
@@ -99,7 +99,7 @@ class PriceRule(Heuristic):
         return (earned - objective.waiting * waited - objective.lost * lost).sum(axis=(1, 2))
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Start from the training's last prices.
+        """Initialize the price window with the most recent training prices.
 
         Raises:
             ConfigurationError: the rule has not been tuned.
@@ -110,7 +110,7 @@ class PriceRule(Heuristic):
         self._window = np.repeat(self._last_prices[:, None], env.num_envs, axis=1)  # (W, B, R)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R), which fit."""
+        """Return feasible requests (B, N, R)."""
         assert self.settings is not None  # see `begin`
         state = env.state
         price = np.broadcast_to(_signal(state.price[:, 0], env.config), self._window.shape[1:])
@@ -121,38 +121,43 @@ class PriceRule(Heuristic):
 
 
 class CheapHours(PriceRule):
-    """Settings: the slack up to which work always runs, and the price threshold of each resource."""
+    """Defers work while the price is above a threshold.
+
+    Its settings are the slack up to which work is always served, and a price threshold per resource.
+    """
 
     name = "cheap_hours"
     description = "waits for a price below a tuned threshold, unless a deadline is near"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return slacks as parts of the patience with quantiles of the prices (G, 1 + R)."""
+        """Return a grid (G, 1 + R) of slacks, taken as fractions of the deadline, and price quantiles."""
         thresholds = np.quantile(price, _QUANTILES, axis=0)
         slacks = _slacks(num_slacks, (0.0, 1 / 12, 1 / 6, 1 / 3, 2 / 3))
         at_once = [num_slacks - 1, *thresholds[-1]]
         return np.array([*([slack, *row] for slack, row in product(slacks, thresholds)), at_once])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return any slack at or below the threshold, and the short one above it."""
+        """Return the full slack if the price is at most the threshold, else the always-served slack."""
         return np.where(window[-1] <= settings[:, 1:], num_slacks - 1, settings[:, :1]).astype(int)
 
 
 class PriceRank(PriceRule):
-    """Settings: the slack up to which work always runs, and the highest ranks at which the most patient and
-    the most urgent work runs. A price's rank is the share of the last two days that was cheaper.
+    """Defers work until the price ranks low among recent prices.
+
+    Its settings are the slack up to which work is always served, and the rank limits for the least and the
+    most urgent work. A price's rank is the fraction of the last two days that was cheaper.
     """
 
     name = "price_rank"
     description = "waits for a price that ranks low in the last two days, less so as a deadline nears"
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return slacks as parts of the patience with pairs of ranks (G, 3)."""
+        """Return a grid (G, 3) of slacks, taken as fractions of the deadline, and pairs of rank limits."""
         rows = product(_slacks(num_slacks, (0.0, 1 / 6, 1 / 3)), _PATIENT_RANKS, _URGENT_RANKS)
         return np.array([(slack, patient, urgent) for slack, patient, urgent in rows if patient <= urgent])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
-        """Return the most slack whose rank limit, linear from urgent to patient, admits the present price."""
+        """Return the largest slack whose rank limit admits the current price; limits are linear in slack."""
         rank = (window < window[-1]).mean(axis=0)  # (B or 1, R)
         short, patient, urgent = settings.T[..., None]  # (G or 1, 1) each
         limits = urgent + (patient - urgent) * np.linspace(0.0, 1.0, num_slacks)  # (G or 1, P)
@@ -161,12 +166,12 @@ class PriceRank(PriceRule):
 
 
 def _slacks(num_slacks: int, parts: tuple[float, ...]) -> list[int]:
-    """Return the distinct whole slacks that are these parts of the patience."""
+    """Return the distinct integer slacks at the given fractions of the deadline."""
     return sorted({min(round(part * num_slacks), num_slacks - 1) for part in parts})
 
 
 def _signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
-    """Return the prices (..., R) that a rule reads: their mean if resources are only used together."""
+    """Return the price signal (..., R): the prices, or their mean if resources are coupled."""
     if problem.coupling != "leontief":
         return price
     return np.broadcast_to(price.mean(axis=-1, keepdims=True), price.shape)

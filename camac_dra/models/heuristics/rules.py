@@ -1,4 +1,4 @@
-"""Rules that need no forecast: random, greedy, fair share, windows, prices."""
+"""Baselines that need no forecast: random, greedy, fair share, AIMD and congestion pricing."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 
 
 class RandomRequests(Heuristic):
-    """Each agent asks for a uniform share of what it may ask for, of each resource anew at every step."""
+    """Each agent requests a uniformly random fraction of its maximum, drawn per resource and step."""
 
     name = "random"
     description = "a random share of what is pending"
@@ -22,7 +22,7 @@ class RandomRequests(Heuristic):
 
 
 class Greedy(Heuristic):
-    """Everybody asks for everything."""
+    """Every agent requests its maximum."""
 
     name = "greedy"
     description = "everything that is pending"
@@ -33,7 +33,7 @@ class Greedy(Heuristic):
 
 
 class FairShare(Heuristic):
-    """Nobody asks for more than its equal part of the tightest group, so that requests always fit."""
+    """Each agent requests at most an equal share of its tightest group, so requests are always feasible."""
 
     name = "fair_share"
     description = "at most an equal part of the capacity"
@@ -44,9 +44,9 @@ class FairShare(Heuristic):
 
 
 class GreedyAgreed(Greedy):
-    """Everybody wants everything, and all scale down together until it fits.
+    """Every agent requests its maximum, and requests are scaled down proportionally to fit the capacity.
 
-    The agreement is perfect: what greed is worth once contention is out of the way.
+    Agreement is perfect, so this measures the greedy policy without contention losses.
     """
 
     name = "greedy_agreed"
@@ -55,12 +55,11 @@ class GreedyAgreed(Greedy):
 
 
 class AIMD(Heuristic):
-    """Each agent keeps a window per resource, which grows steadily and shrinks when a group was over
-    capacity: additive increase, multiplicative decrease, as the internet shares its links.
+    """Additive increase, multiplicative decrease (AIMD) of a per-resource window, as in TCP.
 
-    All it hears is whether one of its groups was over its capacity in the step before. The window is the
-    share of what is pending that it asks for; it starts at 1, grows by ``increase`` up to ``most``, and
-    shrinks to the share ``decrease``. Source: Chiu and Jain, "Analysis of the increase and decrease
+    An agent's only feedback is whether one of its groups was overloaded in the previous step. The window is
+    the fraction of pending work that it requests. It starts at 1, grows by ``increase`` up to ``most``, and
+    is multiplied by ``decrease`` on overload. Source: Chiu and Jain, "Analysis of the increase and decrease
     algorithms for congestion avoidance in computer networks", Computer Networks and ISDN Systems 17, 1989.
     """
 
@@ -71,7 +70,7 @@ class AIMD(Heuristic):
     most = 1.0
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Open all windows to 1."""
+        """Reset all windows to 1."""
         self._window = np.ones(env.state.pending.shape)  # (B, N, R)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
@@ -83,14 +82,14 @@ class AIMD(Heuristic):
         return self._within_window(env)
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
-        """Return what the windows let through (B, N, R)."""
+        """Return the requests (B, N, R) that the windows allow."""
         return env.state.offer.most * self._window
 
 
 class TunedAIMD(AIMD):
-    """AIMD whose windows are counted in fair shares, with the constants that did best on the default problem.
+    """AIMD with windows measured in fair shares and constants tuned on the default problem.
 
-    Windows in units of the capacity do not swell with the queues, so that fewer steps are over capacity.
+    Windows measured in capacity units do not grow with the queues, so fewer steps are overloaded.
     """
 
     name = "aimd_tuned"
@@ -100,29 +99,28 @@ class TunedAIMD(AIMD):
     most = 3.0
 
     def _within_window(self, env: VectorEnvironment) -> np.ndarray:
-        """Return what the windows let through (B, N, R)."""
+        """Return the requests (B, N, R) that the windows allow."""
         return np.minimum(env.state.offer.most, self._window * env.state.fair_share)
 
 
 class CongestionPrice(Heuristic):
-    """Every group's price rises while it is asked for more than it has and falls while it is asked for less:
-    dual ascent on its load.
+    """Dual ascent: a group's price rises while demand exceeds its capacity and falls while demand is lower.
 
-    Agents ask for more the more a served unit is worth to them beyond what they pay: the capacity's price
-    and the groups'. Nobody need know anybody's demand; a group's members hear only its last load. Source:
+    An agent's request grows with its surplus: the value of a served unit minus the tariff and its groups'
+    prices. Agents need not know each other's demand; they observe only their groups' last load. Source:
     Kelly, Maulloo and Tan, "Rate control for communication networks: shadow prices, proportional fairness
     and stability", Journal of the Operational Research Society 49, 1998.
     """
 
     name = "price"
     description = "dual ascent: a price follows the load, and agents respond according to their value"
-    # In mean weights: what the price changes per share by which the load misses the capacity, and the surplus
-    # per unit for which an agent asks one fair share.
+    # Both are in units of the mean weight. `step` is the price change per unit of relative excess load;
+    # `slope` is the per-unit surplus at which an agent requests one fair share.
     step = 0.4
     slope = 0.16
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Let all capacity be free of charge."""
+        """Reset all congestion prices to zero."""
         self._prices = np.zeros_like(env.state.last_load)  # (B, K, R)
         self._unit = env.config.mean_weight
 
@@ -133,7 +131,7 @@ class CongestionPrice(Heuristic):
             change = self.step * self._unit * (state.last_load - 1.0)
             self._prices = np.maximum(self._prices + change, 0.0)
         worth = state.weights[..., None] * (1.0 + env.config.holding_cost)  # (B, N, 1)
-        useful = env.dynamics.useful(state.draw, np.ones_like(state.pending))  # (B, N, R) of a granted unit
+        useful = env.dynamics.useful(state.draw, np.ones_like(state.pending))  # (B, N, R) per granted unit
         if useful is not None:
             worth = worth * useful
         charged = env.constraints.groups.sum_over_groups(self._prices)  # (B, N, R)

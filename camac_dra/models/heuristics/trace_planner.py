@@ -23,8 +23,8 @@ from camac_dra.utils.errors import OracleError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import check_time_left, seconds_left
 
-_DAYS = 7  # in the profile
-_LOOK_AHEAD = 3  # times the longest patience
+_DAYS = 7  # days averaged in the profile
+_LOOK_AHEAD = 3  # horizon as a multiple of the longest deadline
 _MAX_PERIODS = 36
 _HASTE = 1e-5  # cost of waiting a period, relative to the largest gain: ties go to the earlier step
 
@@ -53,11 +53,11 @@ class DailyProfile:
 
 
 class TracePlanner(Heuristic):
-    """Solves a linear programme at every step, expecting the mean price and demand of the last week at each
-    time of day, and this step's capacity. It is ``receding_horizon`` on problems with a price trace.
+    """The ``receding_horizon`` baseline for problems with a price trace.
 
-    It looks three times the longest patience ahead (a day counts as the patience if there is none), in at
-    most 36 periods. The variables are the work that each class of agents serves and leaves waiting.
+    It solves a linear programme at every step, using the current capacity and last week's mean price and
+    demand at each time of day. The horizon is three times the longest deadline (three days without
+    deadlines), split into at most 36 periods. The variables are each agent class's served and waiting work.
     """
 
     name = "receding_horizon"
@@ -67,16 +67,16 @@ class TracePlanner(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Report a problem without a price trace."""
+        """Return the reason the problem is unsupported if it has no price trace, else None."""
         return None if problem.dynamics.has_price_trace else NEEDS_PRICE
 
     def tune(self, training: EnvironmentConfig) -> None:
-        """Keep the training time, whose last week is the first forecast."""
+        """Record the training period, whose last week provides the initial forecast."""
         self._history = History.of(training)
 
     def begin(self, env: VectorEnvironment) -> None:
-        """Start from the training's last week, and build the programme's matrix."""
-        import scipy.optimize  # noqa: F401  # slow to load: not within the time of a decision
+        """Seed the profiles with the last training week, and build the constraint matrix."""
+        import scipy.optimize  # noqa: F401  # slow import; keep it out of the decision latency
 
         history = self._history
         problem = env.config
@@ -99,7 +99,7 @@ class TracePlanner(Heuristic):
         self._matrix = self._constraint_matrix(env)
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R), which fit."""
+        """Return feasible requests (B, N, R)."""
         state = env.state
         classes = self._classes
         slots = slot_of_day(env.dynamics, state.time, self._day)
@@ -111,7 +111,7 @@ class TracePlanner(Heuristic):
         due = self._service.due(state.pending, state.offer.recent)
         served = self._solve(price, arrivals, self._max_waiting(arrivals, due), state.capacity)
         wanted = split_by_slack(due, served, classes.members)
-        if env.config.coupling == "leontief":  # a bundle follows the resource that can wait least
+        if env.config.coupling == "leontief":  # a bundle follows its most urgent resource
             wanted = state.pending * (wanted / np.maximum(state.pending, SMALLEST)).max(axis=2, keepdims=True)
         return self._service.grants(due, wanted, state.capacity)
 
@@ -126,7 +126,7 @@ class TracePlanner(Heuristic):
         return sparse.csc_array(sparse.block_array([[same, same - before], [loads, None]]))
 
     def _max_waiting(self, arrivals: np.ndarray, due: np.ndarray) -> np.ndarray:
-        """Return the most work (T, B, C, R) that can wait on after each period."""
+        """Return the maximum backlog (T, B, C, R) allowed after each period."""
         classes = self._classes
         limit = self._service.backlog_limit[classes.members.argmax(axis=1)]  # (C, R) finite only if unpooled
         ends = self._starts + self._lengths.ravel() - 1  # (T,)
@@ -141,17 +141,17 @@ class TracePlanner(Heuristic):
     def _solve(
         self, price: np.ndarray, arrivals: np.ndarray, max_waiting: np.ndarray, capacity: np.ndarray
     ) -> np.ndarray:
-        """Return the first step (B, C, R) of the best plan; work left over counts at the mean price.
+        """Return the first step (B, C, R) of the optimal plan; leftover work is charged the mean price.
 
         Raises:
-            OutOfTimeError: the time limit in force is over.
+            OutOfTimeError: the active time limit has expired.
             OracleError: the solver found no plan.
         """
         from scipy.optimize import Bounds, LinearConstraint, milp  # half the overhead of `linprog`
 
         objective = self._objective
         lengths = self._lengths
-        saved = objective.served + objective.lost  # by a unit that is not lost
+        saved = objective.served + objective.lost  # value of serving a unit instead of losing it
         serving = saved - objective.price * np.add.reduceat(price, self._starts) / lengths  # (T, B, C, R)
         scale = max(float(np.abs(serving).max()), 1e-12)
         waiting = -objective.waiting * lengths - _HASTE * scale

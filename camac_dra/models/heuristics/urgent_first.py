@@ -1,6 +1,6 @@
-"""Service of queues in the order of their slack, for baselines that defer work to cheaper steps.
+"""Least-slack-first service of queues, for baselines that defer work to cheaper steps.
 
-Axes: B parallel environments, N agents, R resources, K capacity groups, P steps of patience.
+Axes: B parallel environments, N agents, R resources, K capacity groups, P steps until the deadline.
 """
 
 from __future__ import annotations
@@ -15,24 +15,24 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 
 
 class UrgentFirst:
-    """Grants the work with the least slack first, as far as the groups' capacities go.
+    """Grants the work with the least slack first, up to the groups' capacities.
 
     Attributes:
-        num_slacks: P; 2 without patience, where work has no slack if it would overflow its queue.
-        backlog_limit: (N, R) in the resources' units, infinite if there is none.
+        num_slacks: P; 2 without deadlines, in which case work that would overflow its queue has no slack.
+        backlog_limit: (N, R) in the resources' units, infinite if the backlog is unlimited.
     """
 
     def __init__(
         self, problem: EnvironmentConfig, constraints: Constraints, patience: np.ndarray | None
     ) -> None:
-        """Prepare for agents with ``patience`` (N,) in steps."""
+        """Initialize with the agents' deadlines, ``patience`` (N,), in steps."""
         self._constraints = constraints
         self._pools = Pools(constraints.groups)
         self._coupled = problem.coupling == "leontief"
         shares = np.inf if problem.backlog_limit is None else problem.backlog_limit
         self.backlog_limit = shares * constraints.fair_share
         self.num_slacks = 2 if patience is None else int(patience.max())
-        self._newest = None  # (N, P) the latest steps whose arrivals have more slack than 0, 1, ...
+        self._newest = None  # (N, P) number of recent steps whose arrivals have slack above 0, 1, ...
         if patience is not None:
             self._newest = np.maximum(patience[:, None] - 1 - np.arange(self.num_slacks), 0)
 
@@ -41,7 +41,7 @@ class UrgentFirst:
 
         Args:
             pending: (B, N, R).
-            recent: (B or 1, N, R, P + 1) as in `Offer`; None without patience.
+            recent: (B or 1, N, R, P + 1) as in `Offer`; None without deadlines.
         """
         overflow = np.maximum(pending - self.backlog_limit, 0.0)
         if recent is None or self._newest is None:
@@ -64,16 +64,16 @@ class UrgentFirst:
         return proportional(grants, capacity, groups)
 
     def _fitted(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
-        """Return the service (B, N) of one resource's work (B, N, P) with the groups' units (B, K)."""
+        """Return the amounts served (B, N) of one resource's work (B, N, P) within capacities (B, K)."""
         first = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
         copies, agents = np.ogrid[: due.shape[0], : due.shape[1]]
         return self._pools.served(lambda place: first[copies, agents, place], due.shape[2], units)[0]
 
 
 def split_by_slack(due: np.ndarray, amounts: np.ndarray, members: np.ndarray) -> np.ndarray:
-    """Return the agents' parts (B, N, R) of their classes' ``amounts`` (B, C, R), least slack first.
+    """Split per-class ``amounts`` (B, C, R) into per-agent amounts (B, N, R), least slack first.
 
-    ``due`` (B, N, R, P) is as from `UrgentFirst.due`, and ``members`` (C, N) is 0/1.
+    ``due`` (B, N, R, P) comes from `UrgentFirst.due`, and ``members`` (C, N) is a 0/1 membership matrix.
     """
     work = np.diff(due, axis=3, prepend=0.0)
     pooled = np.einsum("cn,bnrp->bcrp", members, work)

@@ -1,1 +1,1 @@
-"""Networks besides fully connected ones; each file is one kind."""
+"""Network architectures other than MLPs, one per module."""

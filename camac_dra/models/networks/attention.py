@@ -16,12 +16,12 @@ from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 class AttentionNetwork(EntityModel):
     """Multi-head attention mechanism for agent interactions (Vaswani et al. 2017).
 
-    Alone it is scaled dot-product attention with learned projections: queries (..., Q, F) attend to entities
-    (..., E, F) and become (..., Q, F). With ``hidden_sizes``, fully connected layers over each query beside
-    what it attended to follow, and with ``output_size`` a linear output: scores of so many actions. The
-    result does not depend on the order of the entities, nor on their number beyond what they say.
+    By default this is scaled dot-product attention with learned projections: queries (..., Q, F) attend to
+    entities (..., E, F), giving (..., Q, F). ``hidden_sizes`` adds an MLP over each query concatenated with
+    its attention output, and ``output_size`` adds a linear layer with that many action scores. The result is
+    invariant to the order of the entities, and depends on their number only through their content.
 
-    ``width`` is that of all heads together, ``input_dim`` unless given; ``num_heads`` must divide it.
+    ``width`` is the total width of all heads and defaults to ``input_dim``; ``num_heads`` must divide it.
     """
 
     def __init__(
@@ -35,7 +35,7 @@ class AttentionNetwork(EntityModel):
         width: int | None = None,
         seed: Seed = None,
     ) -> None:
-        """``seed`` decides the initial weights."""
+        """Build the layers; ``seed`` determines the initial weights."""
         sizes = [input_dim, *hidden_sizes, *([] if output_size is None else [output_size])]
         super().__init__(
             input_dim,
@@ -59,10 +59,10 @@ class AttentionNetwork(EntityModel):
         self.output = None
         if output_size is not None and self.mixer is not None:
             self.output = linear(self.mixer.output_size, output_size, 1.0, generator)
-        self._weights: torch.Tensor | None = None  # of the last call; no buffer, since it is no state
+        self._weights: torch.Tensor | None = None  # from the last call; not model state, so not a buffer
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> AttentionNetwork:
-        """Take the last attention weights along whenever torch moves or casts the network."""
+        """Move or cast the cached attention weights together with the network."""
         if self._weights is not None:
             self._weights = fn(self._weights)
         return super()._apply(fn, recurse)
@@ -76,8 +76,8 @@ class AttentionNetwork(EntityModel):
     ) -> torch.Tensor:
         """Map queries (..., Q, F) to (..., Q, output_size), attending to entities (..., E, F).
 
-        ``keys`` are the queries and ``values`` the keys unless given; where ``mask`` (..., E) is false, an
-        entity has no influence, and whoever sees none attends to nothing.
+        ``keys`` defaults to the queries and ``values`` to the keys. Entities for which ``mask`` (..., E) is
+        false are ignored; if all are masked, the attention weights are zero.
         """
         keys = queries if keys is None else keys
         values = keys if values is None else values
@@ -89,21 +89,21 @@ class AttentionNetwork(EntityModel):
         return result if self.output is None else self.output(result)
 
     def get_attention_weights(self) -> torch.Tensor:
-        """Return who attended to whom in the last call: (..., num_heads, Q, E), without gradient.
+        """Return the detached attention weights (..., num_heads, Q, E) of the last forward pass.
 
-        Each query's weights sum to 1, or to 0 where it saw nobody.
+        Each query's weights sum to 1, or to 0 if all entities were masked.
 
         Raises:
-            ModelError: nothing was attended to yet.
+            ModelError: there has been no forward pass yet.
         """
         if self._weights is None:
             raise ModelError("get_attention_weights needs a forward pass before it, got none")
         return self._weights
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations to (rows, output_size): what the own row finds in all that is seen.
+        """Map observations to (rows, output_size), with the agent's own row attending to all visible rows.
 
-        ``observations`` are (rows, F) or, as ``graph`` observations are, (rows, E, F + 1).
+        ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """
         entities, mask = split_entities(observations, self.input_size)
         return self(entities[:, :1], entities, entities, mask)[:, 0]
@@ -112,8 +112,10 @@ class AttentionNetwork(EntityModel):
 def attend(
     queries: torch.Tensor, keys: torch.Tensor, values: torch.Tensor, heads: int, mask: torch.Tensor | None
 ) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return what queries (..., Q, W) find in entities with these keys and values (..., E, W), and who
-    attended to whom (..., heads, Q, E), where ``mask`` (..., E) is true.
+    """Return the attention output (..., Q, W) and the attention weights (..., heads, Q, E).
+
+    Queries are (..., Q, W); keys and values are (..., E, W). Entities with a false ``mask`` (..., E) are
+    ignored.
     """
     query, key, value = (x.unflatten(-1, (heads, -1)).transpose(-3, -2) for x in (queries, keys, values))
     logits = query @ key.mT / math.sqrt(query.shape[-1])  # (..., heads, Q, E)

@@ -1,12 +1,12 @@
-"""Agents that know what waiting is worth, and bid by it.
+"""A network that estimates the value of waiting and derives bids from it.
 
-For each resource a network says what one more unit that waits is worth at each length of the queue. To be
-served now is worth the agent's weight less the tariff; what that is above the value of waiting is what a unit
-may cost at most. From that follows how much the agent would take now at each price.
+For each resource, the network estimates the marginal value of a waiting unit at each queue length. Serving a
+unit now yields the agent's weight minus the tariff; the excess of this over the value of waiting is the most
+the agent will pay for the unit. This determines the agent's demand at each price.
 
-All that is seen comes from the agent's own `partial` observation, and from what it remembers of earlier ones.
+All inputs come from the agent's own `partial` observation and from moving averages of earlier ones.
 
-Axes: n rows (agents of copies), R resources, P prices, L lengths of the queue, C columns of a resource.
+Axes: n rows (agents across environments), R resources, P prices, L queue lengths, C columns per resource.
 """
 
 from __future__ import annotations
@@ -34,23 +34,23 @@ from camac_dra.environment.observations.observer import (
 from camac_dra.models.layers import linear
 from camac_dra.models.scaling import ObservationScaler
 
-LENGTHS = 9  # of a queue at which waiting is valued: 0 to 8 units, and above
-# What is seen of a resource; the last request is the price paid.
+LENGTHS = 9  # queue lengths at which waiting is valued: 0 to 8 units, and above
+# Observed columns per resource; LAST_REQUEST holds the price paid.
 _SEEN = (NEW, WAITING, LAST_REQUEST, PRICE, CAPACITY, HIGHER_WEIGHT, EQUAL_WEIGHT, LOWER_WEIGHT)
-_REMEMBERED = (0, 2, 3, 4, 5, 6, 7)  # of these: all but the queue
-_MEMORIES = (3.0, 12.0, 50.0)  # steps over which is averaged
-_ENDS = (20.0, 66.0)  # how many times shorter than an episode its end is felt
-_SOFT = 0.025  # mean weights over which a decision changes: nobody knows values better
-_START = 3.0  # by which values hardly fall with the length of the queue at first
+_REMEMBERED = (0, 2, 3, 4, 5, 6, 7)  # indices into _SEEN that are averaged: all but the queue
+_MEMORIES = (3.0, 12.0, 50.0)  # moving-average time scales in steps
+_ENDS = (20.0, 66.0)  # decay rates of the end-of-episode features, per episode length
+_SOFT = 0.025  # decision temperature in mean weights; value estimates are no more precise than this
+_START = 3.0  # softplus offset that makes the initial values nearly flat in the queue length
 
 
 class BiddingNetwork(nn.Module):
-    """Turns observations into bids, in shares of what is pending: (n, P * R).
+    """Maps observations to bids (n, P * R), expressed as fractions of the pending work.
 
     Attributes:
-        queue_unit: the length of a queue is given in so many fair shares.
-        mean_weight: of all agents, in which prices and values are given.
-        scaler: of what the layers see.
+        queue_unit: the unit of queue length, in fair shares.
+        mean_weight: the mean weight over all agents, which is the unit of prices and values.
+        scaler: normalizes the input features.
     """
 
     queue_unit: torch.Tensor
@@ -64,7 +64,9 @@ class BiddingNetwork(nn.Module):
         make_body: Callable[[int], Any],
         generator: torch.Generator | None = None,
     ) -> None:
-        """``make_body`` returns what maps that many features of each resource (..., R, S) to others
+        """Build the layers.
+
+        ``make_body(S)`` returns a module that maps per-resource features (..., R, S) to
         (..., R, ``output_size``).
         """
         super().__init__()
@@ -83,20 +85,20 @@ class BiddingNetwork(nn.Module):
 
     @property
     def has_learned(self) -> bool:
-        """Whether it knows how to scale what it sees."""
+        """Whether the input scaler has been fitted."""
         return bool(self.scaler.mean.any())
 
     def remember(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return bids (n, P * R) for observations (n, F), and memories (n, M) with them."""
+        """Return bids (n, P * R) for observations (n, F), and the updated hidden state (n, M)."""
         seen, memory = self.look(x, memory)
         return self.bids(x, self.gain(x, self.waiting(seen))), memory
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
-        """Return bids (n, P * R) of those who see something for the first time."""
+        """Return bids (n, P * R) computed from an empty hidden state."""
         return self.remember(x, x.new_zeros(len(x), self.memory_size))[0]
 
     def look(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return what the layers see of each resource (n, R, S), and memories (n, M) with it."""
+        """Return the per-resource input features (n, R, S) and the updated hidden state (n, M)."""
         resources = self._by_resource(x)[:, :, _SEEN]  # (n, R, C)
         count = memory[:, -1:] + 1.0
         rate = 1.0 / torch.minimum(count[:, :, None, None], x.new_tensor(_MEMORIES))  # (n, 1, 1, memories)
@@ -117,55 +119,57 @@ class BiddingNetwork(nn.Module):
         return torch.cat(parts, 2), torch.cat([past.flatten(1), count], 1)
 
     def waiting(self, seen: torch.Tensor) -> torch.Tensor:
-        """Return what one more unit that waits is worth at each length of the queue (..., R, L + 1), over the
-        agent's weight; it falls with the length, and the last one is for all above.
+        """Return the marginal value of a waiting unit at each queue length (..., R, L + 1).
+
+        Values are relative to the agent's weight and decrease with the length. The last entry covers all
+        longer queues.
         """
         first, falls = self.output(self.body(self.scaler(seen))).split([1, LENGTHS], -1)
         drops = nn.functional.softplus(falls - _START).cumsum(-1)
         return torch.cat([first, first - drops], -1)
 
     def gain(self, x: torch.Tensor, waiting: torch.Tensor) -> torch.Tensor:
-        """Return what it gains to be served now instead of waiting (n, R, L + 1), in mean weights."""
+        """Return the gain (n, R, L + 1) from serving a unit now instead of waiting, in mean weights."""
         weight = x[:, PARTIAL_PER_RESOURCE * self.num_resources + WEIGHT, None, None]
         tariff = self._by_resource(x)[:, :, PRICE, None] / self.mean_weight
         return weight * (1.0 - waiting) - tariff
 
     def bids(self, x: torch.Tensor, gain: torch.Tensor) -> torch.Tensor:
-        """Return the share of what is pending that is taken at each price (n, P * R)."""
+        """Return the fraction of pending work requested at each price (n, P * R)."""
         pending = self._by_resource(x)[:, :, [NEW, WAITING]].sum(2) / self.queue_unit  # (n, R)
         taken = served(gain[:, None], self.prices[:, None], pending[:, None])  # (n, P, R)
         return (taken / pending.clamp(min=1e-6)[:, None]).clamp(0.0, 1.0).flatten(1)
 
     def _by_resource(self, x: torch.Tensor) -> torch.Tensor:
-        """Return what observations (n, F) say of each resource (n, R, C)."""
+        """Extract the per-resource columns (n, R, C) from observations (n, F)."""
         resources = x[:, : PARTIAL_PER_RESOURCE * self.num_resources]
         return resources.unflatten(1, (PARTIAL_PER_RESOURCE, self.num_resources)).transpose(1, 2)
 
 
 class BesideOthers(nn.Module):
-    """Lets a network that reads rows of entities see each resource beside the agent's others."""
+    """Adapts an entity network so that each resource is encoded in the context of the agent's others."""
 
     def __init__(self, torso: Any) -> None:
-        """``torso`` maps rows of entities (n, R, S + 1), the own one first, to features (n, H)."""
+        """Wrap ``torso``, which maps entity rows (n, R, S + 1), query row first, to features (n, H)."""
         super().__init__()
         self.torso = torso
         self.output_size = torso.output_size
 
     def forward(self, seen: torch.Tensor) -> torch.Tensor:
-        """Map what is seen of R resources (..., R, S) to features of each (..., R, H)."""
+        """Map per-resource inputs (..., R, S) to per-resource features (..., R, H)."""
         resources = torch.arange(seen.shape[-2], device=seen.device)
-        order = (resources[:, None] + resources) % len(resources)  # each begins with itself
+        order = (resources[:, None] + resources) % len(resources)  # row r starts with resource r
         entities = nn.functional.pad(seen[..., order, :], (0, 1), value=1.0)  # (..., R, R, S + 1)
         return self.torso(entities.flatten(0, -3)).unflatten(0, seen.shape[:-1])
 
 
 def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> torch.Tensor:
-    """Return what is served (...) of queues with so much ``pending`` (...), in units of the queue.
+    """Return the amount served (...) from each queue, in queue units.
 
     Args:
-        gain: (..., L + 1) of a unit that is served instead of waiting, at each length of the queue.
-        price: (...) of a unit.
-        pending: (...).
+        gain: (..., L + 1) gain from serving a unit instead of waiting, at each queue length.
+        price: (...) unit price.
+        pending: (...) queue length.
     """
     share = torch.sigmoid((gain - price[..., None]) / _SOFT)  # (..., L + 1) at each length
     between = torch.cat([(share[..., :-2] + share[..., 1:-1]) / 2.0, share[..., -1:]], -1)  # (..., L)

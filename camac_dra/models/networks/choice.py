@@ -1,7 +1,7 @@
-"""A network that compares actions: each is seen by a row of its own, and scored by the same weights.
+"""A network that scores each action from its own feature row, with weights shared across actions.
 
-So it takes any number of actions, in any order: what is learned with 8 servers in reach works with 100
-(Zaheer et al. 2017, "Deep sets").
+It therefore accepts any number of actions in any order: a policy trained with 8 reachable servers also
+works with 100 (Zaheer et al. 2017, "Deep sets").
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, generator_of, linear
 
 
 class ChoiceNetwork(BaseModel):
-    """Scores L actions by their features, and by the mean over all that are possible.
+    """Scores L actions from their features and the mean features of all valid actions.
 
-    With one output it is a critic: the value of having all these to choose from.
+    With a single output it acts as a critic and estimates the value of the whole action set.
     """
 
     def __init__(
@@ -29,7 +29,7 @@ class ChoiceNetwork(BaseModel):
         activation: str = "tanh",
         seed: Seed = None,
     ) -> None:
-        """``input_size`` is the number of features of an action, ``output_size`` L, or 1."""
+        """Build the layers; ``input_size`` is the feature count per action, and ``output_size`` is L or 1."""
         super().__init__(input_size, output_size, hidden_sizes=list(hidden_sizes), activation=activation)
         generator = generator_of(seed)
         self.mlp = MLP(2 * input_size, hidden_sizes, activation, generator)
@@ -37,8 +37,9 @@ class ChoiceNetwork(BaseModel):
         self.score = linear(self.mlp.output_size, 1, gain, generator)
 
     def forward(self, state: torch.Tensor) -> torch.Tensor:
-        """Map rows of actions (..., L, input_size + 1), whose last column says which are possible, to scores
-        (..., L), or to a value (..., 1).
+        """Map action rows (..., L, input_size + 1) to scores (..., L) or to a value (..., 1).
+
+        The last input column is the action mask.
         """
         rows = state[..., :-1]
         possible = state[..., -1:] > 0.5

@@ -1,4 +1,4 @@
-"""Agents that tell each other what they see: learned messages, and attention over those received."""
+"""Learned communication between agents, with attention over the received messages."""
 
 from __future__ import annotations
 
@@ -27,18 +27,18 @@ _ENCODER_SIZE = 64  # units of the encoder's hidden layer
 
 
 class CommunicationNetwork(EntityModel):
-    """Each agent makes a message of its own row; whoever receives messages attends to them and decides.
+    """Encodes each agent's observation row as a message; receivers attend to the messages to act.
 
-    As in CommNet (Sukhbaatar et al. 2016) messages are numbers that gradients pass through, from the
-    receiver's loss to the sender's encoder; as in TarMAC (Das et al. 2019) the receiver's attention, asked by
-    its own row, decides whom it listens to. Messages do not depend on who receives them, and the result does
+    As in CommNet (Sukhbaatar et al. 2016), messages are differentiable, so gradients flow from the
+    receiver's loss to the sender's encoder. As in TarMAC (Das et al. 2019), the receiver weights the senders
+    by attention, with its own row as the query. Messages do not depend on the receiver, and the result does
     not depend on their order.
 
-    In training, where ``graph`` observations show the neighbours' rows as they were when they were sent, the
-    messages are made from those: so they are as late as the rows, and lost where those are.
+    In training, messages are computed from the neighbours' rows in ``graph`` observations, which hold the
+    values at sending time. Messages therefore have the same delays and losses as those rows.
 
-    ``message_size`` numbers between -1 and 1 are a message. ``width`` is that of all ``num_heads`` heads
-    together.
+    A message consists of ``message_size`` values between -1 and 1. ``width`` is the total width of all
+    ``num_heads`` heads.
     """
 
     def __init__(
@@ -53,9 +53,9 @@ class CommunicationNetwork(EntityModel):
         activation: str = "relu",
         seed: Seed = None,
     ) -> None:
-        """With ``output_size`` a linear output follows: scores of so many actions.
+        """Build the layers; ``output_size`` adds a linear layer with that many action scores.
 
-        ``seed`` decides the initial weights.
+        ``seed`` determines the initial weights.
         """
         super().__init__(
             input_dim,
@@ -85,47 +85,47 @@ class CommunicationNetwork(EntityModel):
             None if output_size is None else linear(self.mixer.output_size, output_size, 1.0, generator)
         )
 
-    # Speaking
+    # Sending
 
     def encode(self, rows: torch.Tensor) -> torch.Tensor:
         """Map agents' own rows (..., F) to their messages (..., C), between -1 and 1."""
         hidden, last = self.encoder
         return functional.softsign(last(functional.relu(hidden(rows))))
 
-    # Listening
+    # Receiving
 
     def forward(  # type: ignore[override]
         self, rows: torch.Tensor, messages: torch.Tensor, mask: torch.Tensor
     ) -> torch.Tensor:
         """Map own rows (B, F) and messages received (B, M, C) to (B, output_size).
 
-        Where ``mask`` (B, M) is false no message was received, whatever stands there; whoever received none
-        attends to nothing.
+        Slots for which ``mask`` (B, M) is false hold no message, and their content is ignored. An agent
+        without any messages gets a zero attention output.
         """
-        messages = messages.masked_fill(~mask[..., None], 0.0)  # what was not received may hold NaN
+        messages = messages.masked_fill(~mask[..., None], 0.0)  # empty slots may hold NaN
         query = self.query(rows)[:, None]
         found, _ = attend(query, self.key(messages), self.value(messages), self.num_heads, mask)
         result = self.mixer(torch.cat([rows, found[:, 0]], dim=-1))
         return result if self.output is None else self.output(result)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations to (rows, output_size): what the observer decides on all that its neighbours say.
+        """Map observations to (rows, output_size), using the messages of all visible neighbours.
 
-        ``observations`` are (rows, F) or, as ``graph`` observations are, (rows, E, F + 1).
+        ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """
         entities, mask = split_entities(observations, self.input_size)
         return self(entities[:, 0], self.encode(entities[:, 1:]), mask[:, 1:])
 
 
 class Listener:
-    """Agents of a policy that tell each other what they see, from different processes.
+    """Runs a communicating policy for agents that exchange messages across processes.
 
     Attributes:
-        message_size: C, numbers of a message, float32.
+        message_size: C, the number of float32 values in a message.
     """
 
     def __init__(self, policy: JointPolicy) -> None:
-        """Speak and act as the policy does; see `of`."""
+        """Wrap a policy that uses a `CommunicationNetwork`; see `of`."""
         self._policy = policy
         self._actor = policy.actors[0]
         self._network = self._actor.torso.model
@@ -133,15 +133,15 @@ class Listener:
 
     @classmethod
     def of(cls, policy: Any) -> Listener | None:
-        """Return what makes and takes in the messages of a policy's agents; None: they send none."""
+        """Return a `Listener` for the policy, or None if its agents send no messages."""
         if not isinstance(policy, JointPolicy):
             return None
-        actor = policy.actors[0]  # one policy decides for all who communicate
+        actor = policy.actors[0]  # communicating agents share one policy
         communicates = isinstance(getattr(actor.torso, "model", None), CommunicationNetwork)
         return cls(policy) if communicates else None
 
     def per_decision(self, env: Any) -> tuple[int, int]:
-        """Return how many messages the agents of an environment send per decision, and their bytes."""
+        """Return the number of messages and the total bytes that the agents send per decision."""
         neighbors, _ = env.topology.neighbor_arrays(env.config.max_neighbors)  # (N, M), -1 for none
         messages = int((neighbors >= 0).sum())
         return messages, messages * self.message_size * np.float32().itemsize
@@ -153,20 +153,20 @@ class Listener:
 
     @torch.no_grad()
     def speak(self, rows: np.ndarray) -> np.ndarray:
-        """Return the messages (n, C) of agents with these own rows (n, F + 1), to be sent."""
+        """Encode the agents' own rows (n, F + 1) as outgoing messages (n, C)."""
         return self._network.encode(self._own(rows)).cpu().numpy()
 
     @torch.no_grad()
     def act(
         self, rows: np.ndarray, messages: np.ndarray, mask: np.ndarray, agents: np.ndarray | None = None
     ) -> np.ndarray:
-        """Return the environment's actions (n, *action_shape) of agents that see only themselves.
+        """Return environment actions (n, *action_shape) from the agents' own rows and received messages.
 
         Args:
             rows: (n, F + 1) float32, the first rows of their observations.
-            messages: (n, M, C) that they received, as `speak` made them.
-            mask: (n, M) false where none was received.
-            agents: (n,) their numbers; None: all N in order.
+            messages: (n, M, C) received messages, as produced by `speak`.
+            mask: (n, M) false for slots without a message.
+            agents: (n,) agent indices, or None for all N agents in order.
         """
         received = (torch.from_numpy(array).to(self._actor.device) for array in (messages, mask))
         features = self._network(self._own(rows), *received)

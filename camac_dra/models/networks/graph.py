@@ -14,11 +14,11 @@ from camac_dra.models.distributions import IMPOSSIBLE
 from camac_dra.models.layers import HIDDEN_GAIN, Seed, activation_of, generator_of, linear, split_entities
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 
-SLOPE = 0.2  # of the leaky rectifier in attention scores, as in the paper
+SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in the GATv2 paper
 
 
 class MeanLayer(nn.Module):
-    """Own row and the mean of those heard, each through a linear layer (GraphSAGE, Hamilton et al. 2017)."""
+    """GraphSAGE layer: sums linear maps of a node and of its neighbours' mean (Hamilton et al. 2017)."""
 
     def __init__(self, input_size: int, output_size: int, generator: torch.Generator | None) -> None:
         super().__init__()
@@ -26,14 +26,14 @@ class MeanLayer(nn.Module):
         self.heard = linear(input_size, output_size, HIDDEN_GAIN, generator)
 
     def forward(self, own: torch.Tensor, others: torch.Tensor, heard: torch.Tensor) -> torch.Tensor:
-        """Map nodes (..., F) that hear those ``others`` (..., M, F) with ``heard`` (..., M) to (..., H)."""
+        """Map nodes (..., F) to (..., H), given neighbours (..., M, F) and the mask ``heard`` (..., M)."""
         count = heard.to(others.dtype)
         mean = (others * count[..., None]).sum(-2) / count.sum(-1, keepdim=True).clamp_min(1.0)
         return self.own(own) + self.heard(mean)
 
 
 class AttentionLayer(nn.Module):
-    """Own row and an attended sum of those heard (GATv2, Brody et al. 2022)."""
+    """GATv2 layer: a node's projection plus an attention-weighted sum of neighbours (Brody et al. 2022)."""
 
     def __init__(
         self, input_size: int, output_size: int, generator: torch.Generator | None, num_heads: int
@@ -46,7 +46,7 @@ class AttentionLayer(nn.Module):
         nn.init.xavier_uniform_(self.score, generator=generator)
 
     def forward(self, own: torch.Tensor, others: torch.Tensor, heard: torch.Tensor) -> torch.Tensor:
-        """Map nodes (..., F) that hear those ``others`` (..., M, F) with ``heard`` (..., M) to (..., H)."""
+        """Map nodes (..., F) to (..., H), given neighbours (..., M, F) and the mask ``heard`` (..., M)."""
         messages = self.source(others).unflatten(-1, self.score.shape)  # (..., M, heads, D)
         asked = self.target(own).unflatten(-1, self.score.shape)[..., None, :, :]
         scores = (functional.leaky_relu(messages + asked, SLOPE) * self.score).sum(-1)  # (..., M, heads)
@@ -59,9 +59,9 @@ class AttentionLayer(nn.Module):
 class GraphNeuralNetwork(EntityModel):
     """GNN for topology-aware learning: a layer of message passing per hidden size, for any number of agents.
 
-    ``aggregation`` is ``attention`` (GATv2, ``num_heads`` heads) or ``mean`` (GraphSAGE). With
-    ``output_size`` a linear output follows: scores of so many actions. Numbering the agents otherwise numbers
-    the outputs otherwise, and changes nothing else.
+    ``aggregation`` is ``attention`` (GATv2, ``num_heads`` heads) or ``mean`` (GraphSAGE). Setting
+    ``output_size`` adds a linear layer with that many action scores. The network is permutation-equivariant
+    over agents.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class GraphNeuralNetwork(EntityModel):
         activation: str = "relu",
         seed: Seed = None,
     ) -> None:
-        """``seed`` decides the initial weights."""
+        """Build the layers; ``seed`` determines the initial weights."""
         super().__init__(
             input_dim,
             hidden_sizes[-1],
@@ -105,9 +105,9 @@ class GraphNeuralNetwork(EntityModel):
         """Map nodes (..., N, F) to (..., N, output_size).
 
         Args:
-            nodes: what each agent knows.
-            edges: (2, E) integers, from whom and to whom messages go, the same in all graphs; None: none.
-            mask: (..., N), false for agents that are absent: nobody hears them.
+            nodes: the features of each agent.
+            edges: (2, E) source and target indices, shared by all graphs in the batch; None for no edges.
+            mask: (..., N), false for absent agents, which send no messages.
         """
         heard = torch.zeros(nodes.shape[-2], nodes.shape[-2], dtype=torch.bool, device=nodes.device)
         if edges is not None:
@@ -118,16 +118,16 @@ class GraphNeuralNetwork(EntityModel):
         return nodes if self.output is None else self.output(nodes)
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations to (rows, output_size): the own node's, hearing all entities that are seen.
+        """Map observations to the observer's output (rows, output_size), with visible entities as neighbours.
 
-        ``observations`` are (rows, F) or, as ``graph`` observations are, (rows, E, F + 1).
+        ``observations`` have shape (rows, F), or (rows, E, F + 1) for ``graph`` observations.
         """
         entities, mask = split_entities(observations, self.input_size)
         own = entities[:, 0]
         others = entities[:, 1:]
         seen = mask[:, 1:]
         *first, last = cast(Sequence[Any], self.layers)
-        for layer in first:  # nobody but the observer hears anybody
+        for layer in first:  # only the observer receives messages
             nobody = others[:, :, None][:, :, :0], seen[:, :, None][:, :, :0]
             own = self._activated(layer(own, others, seen))
             others = self._activated(layer(others, *nobody))

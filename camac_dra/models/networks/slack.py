@@ -1,10 +1,10 @@
-"""Bids by slack: a network estimates what work will cost if it waits, and the agent offers that much now.
+"""Slack-based bidding: a network estimates the cost of deferring work, and the agent bids that much now.
 
-The estimate, the *waiting cost*, depends on the slack: the more steps are left, the likelier a cheap one is.
-Work without slack offers the cost of being late. Observations are those of `SlackObserver`, and all prices
-are in mean weights.
+This *waiting cost* depends on the slack: the more steps remain, the more likely one of them is cheap. Work
+without slack bids its lateness cost. Observations come from `SlackObserver`, and all prices are in units of
+the mean weight.
 
-Axes: n networks side by side, R resources, C columns, S slacks, K knots, P prices.
+Axes: n stacked networks, R resources, C columns, S slacks, K knots, P prices.
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
 from camac_dra.models.layers import activation_of
 
-SOFTNESS = 0.01  # price scales over which a bid changes from everything to nothing
+SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
 _MAX_KNOTS = 16
-_INITIAL_COST = 1.5  # price scales: untrained agents hardly wait
+_INITIAL_COST = 1.5  # relative to the price scale; high enough that untrained agents rarely wait
 _MIN_COST = 6 * SOFTNESS  # so that free capacity is always taken
-_MAX_PREMIUM = 0.7  # of the premium offered for due work: one step down the market's price grid
+_MAX_PREMIUM = 0.7  # fraction of the premium for due work: one step down the market's price grid
 _MAX_FEATURE = 5.0
 _NUM_FEATURES = NUM_COLUMNS - Column.PREMIUM
 
 
 def knots_of(num_slacks: int) -> np.ndarray:
-    """Return the slacks (K,) from 1 up that the network estimates; those between are interpolated."""
+    """Return the slacks (K,), starting at 1, at which costs are estimated; the rest are interpolated."""
     longest = max(num_slacks - 1, 1)
     if longest <= _MAX_KNOTS:
         return np.arange(1, longest + 1)
@@ -39,13 +39,13 @@ def knots_of(num_slacks: int) -> np.ndarray:
 
 
 class SlackNetwork(nn.Module):
-    """Turns observations into bids, in shares of the pending work.
+    """Maps observations to bids, expressed as fractions of the pending work.
 
-    Every weight has a leading axis of n, so that `stack` can run many agents' networks in one product.
-    Nothing passes between them. A policy's network has n = 1.
+    Every weight has a leading axis of size n, so that `stack` can run many agents' networks in one batched
+    matrix product. The stacked networks are independent. A single policy's network has n = 1.
 
     Attributes:
-        price_scale: (n,) the typical tariff in training, in which the layers see and estimate prices.
+        price_scale: (n,) the typical training tariff, the unit of the layers' input and output prices.
         knots: (K,) see `knots_of`.
     """
 
@@ -83,7 +83,7 @@ class SlackNetwork(nn.Module):
 
     @classmethod
     def stack(cls, networks: Sequence[SlackNetwork]) -> SlackNetwork:
-        """Return copies of networks of one shape, side by side."""
+        """Return one batched network holding copies of the given networks, which must have equal shapes."""
         stacked = copy.deepcopy(networks[0])
         states = [network.state_dict() for network in networks]
         for name, tensor in stacked.state_dict(keep_vars=True).items():
@@ -91,11 +91,11 @@ class SlackNetwork(nn.Module):
         return stacked
 
     def tables(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return observations (..., F) as a row for each resource (..., R, C + S)."""
+        """Reshape observations (..., F) to one row per resource (..., R, C + S)."""
         return observations.unflatten(-1, (-1, self.num_resources)).transpose(-1, -2)
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return bids (rows, P * R) for observations (rows, F), each network's rows in turn."""
+        """Return bids (rows, P * R) for observations (rows, F), whose rows are grouped by network."""
         tables = self.tables(observations).reshape(len(self.price_scale), -1, NUM_COLUMNS + self.num_slacks)
         columns, queue = tables.split([NUM_COLUMNS, self.num_slacks], -1)
         waiting = self.waiting_costs(columns) @ self.interpolation  # (n, rows, S - 1)
@@ -103,21 +103,21 @@ class SlackNetwork(nn.Module):
         tariff = columns[..., Column.TARIFF, None] * columns[..., Column.PRICE_KNOWN, None]
         due = columns[..., Column.LATE_COST, None] - tariff
         patient = torch.minimum(waiting - tariff, _MAX_PREMIUM * due)
-        premiums = torch.cat([due, patient], -1)  # (n, rows, S) the most that is offered above the tariff
+        premiums = torch.cat([due, patient], -1)  # (n, rows, S) maximum bid above the tariff
         softness = SOFTNESS * self.price_scale[:, None, None, None]
         taken = torch.sigmoid((premiums[:, :, None] - self.prices[:, None]) / softness)  # (n, rows, P, S)
         bids = (taken * queue[:, :, None]).sum(-1).clamp(0.0, 1.0)
         return bids.reshape(len(observations), self.num_resources, -1).transpose(1, 2).flatten(1)
 
     def estimate(self, columns: torch.Tensor) -> torch.Tensor:
-        """Return the raw waiting costs (n, rows, K) for columns (n, rows, C), in price scales."""
+        """Return the raw waiting costs (n, rows, K) for columns (n, rows, C), relative to `price_scale`."""
         features = hidden = self._features(columns)
         for weight, bias in zip(self.weights, self.biases, strict=True):
             hidden = self.activation(torch.baddbmm(bias, hidden, weight))
         return torch.baddbmm(self.output_bias, torch.cat([hidden, features], -1), self.output_weight)
 
     def waiting_costs(self, columns: torch.Tensor) -> torch.Tensor:
-        """Return the waiting costs (n, rows, K) that agents bid by: positive, and falling with the slack."""
+        """Return the waiting costs (n, rows, K) used for bids: positive and non-increasing in the slack."""
         costs = self.estimate(columns).clamp(min=_MIN_COST) * self.price_scale[:, None, None]
         return torch.minimum(costs, columns[..., Column.LATE_COST, None]).cummin(-1).values
 
