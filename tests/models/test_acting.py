@@ -1,4 +1,4 @@
-"""Actions from any model, with masks and memory, for one agent and for many."""
+"""Action selection from any model, with masks and hidden state, for one agent and for many."""
 
 from __future__ import annotations
 
@@ -39,15 +39,15 @@ MODELS: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("name", MODELS)
-def test_the_action_is_that_of_the_highest_score(name: str) -> None:
+def test_policy_picks_the_highest_scoring_action(name: str) -> None:
     model = MODELS[name]()
     action = as_policy(model, 10).act(STATE)
     assert type(action) is int
     assert action == model.outputs(torch.from_numpy(STATE)[None]).argmax()
 
 
-def test_a_network_without_scores_gets_some() -> None:
-    """The model of the specification's example with fifty nodes."""
+def test_network_without_an_output_layer_gets_one() -> None:
+    """The added output layer is determined by the seed."""
     body = AttentionNetwork(input_dim=64, num_heads=8, seed=1)
     agents = [as_policy(body, 10, seed=seed) for seed in (0, 0, 1, 2, 3)]
     actions = [[agent.act(state) for state in RNG.normal(size=(20, 64))] for agent in agents[:1]]
@@ -58,7 +58,7 @@ def test_a_network_without_scores_gets_some() -> None:
     assert any(first != other for other in others)
 
 
-def test_what_does_not_act_is_refused() -> None:
+def test_incompatible_models_are_rejected() -> None:
     with pytest.raises(ModelError, match=r"must decide on Discrete\(10\), got a QNetwork for other actions"):
         as_policy(QNetwork(6, 4), 10)
     with pytest.raises(ModelError, match=r"must decide on Discrete\(4\), got a ValueNetwork for other"):
@@ -69,12 +69,12 @@ def test_what_does_not_act_is_refused() -> None:
         as_policy(nn.Linear(6, 3), 4).act(np.zeros(6))
 
 
-def test_plain_modules_and_ready_policies_act() -> None:
+def test_as_policy_accepts_plain_modules_and_existing_policies() -> None:
     layer = nn.Sequential(nn.Linear(6, 50), nn.Dropout(0.5), nn.Linear(50, 4))
     x = RNG.normal(size=6)
     policy = as_policy(layer, 4)
     layer.train()
-    actions = {policy.act(x) for _ in range(50)}  # dropout is for learning
+    actions = {policy.act(x) for _ in range(50)}  # dropout is disabled when acting
     assert actions == {int(layer(torch.tensor(x, dtype=torch.float32)).argmax())}
 
     class Ready:
@@ -85,7 +85,7 @@ def test_plain_modules_and_ready_policies_act() -> None:
     assert as_policy(ready, 4) is ready
 
 
-def test_masked_actions_are_not_taken_and_something_must_be_possible() -> None:
+def test_mask_is_respected_and_must_allow_an_action() -> None:
     policy = as_policy(QNetwork(6, 4), 4)
     for action, mask in enumerate(np.eye(4, dtype=bool)):
         assert policy.act(np.zeros(6), action_mask=mask) == action
@@ -93,19 +93,19 @@ def test_masked_actions_are_not_taken_and_something_must_be_possible() -> None:
         policy.act(np.zeros(6), action_mask=np.zeros(4))
 
 
-def test_what_is_no_number_is_refused() -> None:
+def test_non_finite_observations_and_outputs_are_rejected() -> None:
     model = QNetwork(6, 4)
     state = np.zeros(6)
     state[5] = np.inf
     with pytest.raises(ModelError, match=r"^observation must be finite, got inf at \[5\]$"):
         as_policy(model, 4).act(state)
     with torch.no_grad():
-        model.advantage.bias[1] = torch.nan  # weights that change show at once
+        model.advantage.bias[1] = torch.nan  # weight changes take effect immediately
     with pytest.raises(ModelError, match="policy must give numbers, got nan"):
         as_policy(model, 4).act(np.zeros(6))
 
 
-# Agents with policies of their own
+# Per-agent policies
 
 ACTION_SPACES = {
     "discrete": spaces.Discrete(4),
@@ -116,7 +116,7 @@ ACTION_SPACES = {
 
 @pytest.mark.parametrize("action", list(ACTION_SPACES))
 @pytest.mark.parametrize("assignment", [(0, 0, 0, 0), (0, 1, 2, 3), (1, 0, 0, 1)])
-def test_everybody_acts_as_the_network_that_decides_for_it(action: str, assignment: tuple[int, ...]) -> None:
+def test_each_agent_uses_its_assigned_network(action: str, assignment: tuple[int, ...]) -> None:
     space = ACTION_SPACES[action]
     count = max(assignment) + 1
     team = Team(("a", "b", "c", "d"), tuple("pqrs"[:count]), assignment, (6,), space)
@@ -140,7 +140,7 @@ def test_everybody_acts_as_the_network_that_decides_for_it(action: str, assignme
         np.testing.assert_allclose(one, mode[0], rtol=1e-5)
 
 
-def test_policies_remember_until_they_are_reset() -> None:
+def test_policies_keep_their_hidden_state_until_reset() -> None:
     team = Team(("a", "b"), ("shared",), (0, 0), (6,), spaces.Discrete(400))
     actor = make_actor(
         Config().with_value("model.recurrent_size", 50), team, torch.Generator().manual_seed(0)
@@ -152,8 +152,8 @@ def test_policies_remember_until_they_are_reset() -> None:
     states = RNG.normal(size=(3, 6))
     first = policy.act(states[0], "a")
     second = policy.act(states[1], "a")
-    assert other.act(states[1], "a") != second  # memories are the policies', not the model's
-    assert policy.act(states[0], "b") == first  # each agent has its own
+    assert other.act(states[1], "a") != second  # hidden state is per policy, not per model
+    assert policy.act(states[0], "b") == first  # each agent has its own hidden state
     policy.reset()
     assert [policy.act(states[0], "a"), policy.act(states[1], "a")] == [first, second]
     with pytest.raises(ModelError, match=r"must be of \(1, 2\) copies and agents as before, got \(3, 2\)"):

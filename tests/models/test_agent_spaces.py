@@ -37,9 +37,9 @@ OBSERVATIONS = [
     spaces.Text(3, charset="zxy"),
     spaces.Text(2),
     spaces.Tuple([spaces.Discrete(3), UNIT]),
-    spaces.Tuple([spaces.Discrete(2), spaces.Discrete(2)]),  # its flat vector begins like a value of its own
+    spaces.Tuple([spaces.Discrete(2), spaces.Discrete(2)]),  # flattened, it starts like an unflattened value
     spaces.OneOf([spaces.Discrete(2), UNIT]),
-    spaces.Dict([("load", UNIT), ("age", spaces.Discrete(3))]),  # not in the order of the alphabet
+    spaces.Dict([("load", UNIT), ("age", spaces.Discrete(3))]),  # not in alphabetical order
     spaces.Dict({7: spaces.Dict({"b": UNIT, "a": spaces.MultiBinary(2)}), 3: UNIT}),
 ]
 ACTIONS = [
@@ -51,7 +51,7 @@ ACTIONS = [
 
 
 class Sampler(ParallelEnv):
-    """Shows samples of its agents' spaces, and keeps them and the actions that it gets."""
+    """Emits random observations, and records them and the actions it receives."""
 
     metadata: ClassVar = {"name": "sampler_v0"}
 
@@ -83,7 +83,7 @@ class Sampler(ParallelEnv):
 
 
 def policy_and_environment(observations, actions, **manifest):
-    """Return a policy with random weights whose team went through a manifest, and its environment."""
+    """Return a random policy whose team was round-tripped through a manifest, and its environment."""
     env = ForeignVectorEnvironment(lambda: Sampler(observations, actions))
     team = Team.from_description(json.loads(json_bytes({**Team.of(env).described(), **manifest})))
     actor = make_actor(
@@ -97,7 +97,7 @@ def policy_and_environment(observations, actions, **manifest):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
-def test_act_gives_an_agent_the_action_that_evaluation_gives_it(seed):
+def test_act_returns_the_same_action_as_evaluation(seed):
     rng = np.random.default_rng(seed)
     kind = ACTIONS[seed % len(ACTIONS)]
     observations = [OBSERVATIONS[index] for index in rng.integers(len(OBSERVATIONS), size=3)]
@@ -119,19 +119,19 @@ def test_act_gives_an_agent_the_action_that_evaluation_gives_it(seed):
 
 
 @pytest.mark.parametrize("space", [space for kind in ACTIONS for space in kind], ids=str)
-def test_an_action_space_survives_its_description(space):
+def test_action_space_round_trips_through_json(space):
     assert space_of(json.loads(json_bytes(describe_space(space)))) == space
 
 
 @pytest.mark.parametrize(
     ("space", "expected"), [(spaces.Text(3), [10, 1, 62]), (spaces.Text(3, charset="A01"), [0, 2, 3])]
 )
-def test_characters_have_the_same_numbers_in_every_process(space, expected):
+def test_character_indices_are_the_same_in_every_process(space, expected):
     assert flattened("agent", space, "A1").tolist() == expected
 
 
 class Visiting(Sampler):
-    """Agent 1 is there in the steps ``VISITS``."""
+    """Agent 1 is present only in the steps listed in ``VISITS``."""
 
     VISITS = (2, 3, 6, 7, 8)
 
@@ -179,7 +179,7 @@ def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
 
 
 @pytest.mark.slow
-def test_it_learns_from_the_hidden_state_with_which_it_sampled():
+def test_learner_uses_the_same_hidden_state_as_the_sampler():
     algorithm = build_algorithm(build_config(RECURRENT), visiting)
     fragment = algorithm.env_runner.sample()
     assert fragment.hidden_resets[:6, 0, 1].tolist() == [True, True, False, False, True, True]
@@ -191,7 +191,7 @@ def test_the_description_of_an_image_has_no_bounds():
 
 
 @pytest.mark.parametrize("mode", ["most_likely", "sampled"])
-def test_masks_in_the_observation_and_beside_it_both_count(mode):
+def test_observation_mask_and_explicit_mask_are_combined(mode):
     masked = spaces.Dict({"observation": UNIT, "action_mask": spaces.MultiBinary(3)})
     policy, _ = policy_and_environment([masked], [spaces.Discrete(3, start=10)])
     policy.action_mode = mode
@@ -203,7 +203,7 @@ def test_masks_in_the_observation_and_beside_it_both_count(mode):
         policy.act(observation, action_mask=[0, 0, 1])
 
 
-def test_a_mask_is_of_the_agents_own_space():
+def test_mask_refers_to_the_agents_own_action_space():
     policy, _ = policy_and_environment([UNIT] * 2, [spaces.MultiDiscrete([2]), spaces.MultiDiscrete([3, 3])])
     for allowed in range(2):
         assert policy.act([0.5, 0.5], 0, action_mask=(np.eye(2)[allowed],)).tolist() == [allowed]
@@ -223,13 +223,13 @@ def test_a_mask_is_of_the_agents_own_space():
         ({"load": [0.5, 0.5], "age": 1}, None, "give its agent_id"),
     ],
 )
-def test_an_observation_of_no_space_is_refused(observation, agent, message):
+def test_observation_outside_the_space_is_rejected(observation, agent, message):
     policy, _ = policy_and_environment([OBSERVATIONS[-2], UNIT], [spaces.Discrete(2)] * 2)
     with pytest.raises(ModelError, match=message):
         policy.act(observation, agent)
 
 
-def test_without_a_name_or_stored_spaces_the_action_is_the_networks(caplog):
+def test_raw_action_is_returned_without_agent_id_or_stored_spaces(caplog):
     own_actions = [spaces.Discrete(2, start=10), spaces.Discrete(5)]
     policy, _ = policy_and_environment([UNIT] * 2, own_actions)
     old, _ = policy_and_environment([UNIT] * 2, own_actions, own_spaces=None)
@@ -241,7 +241,7 @@ def test_without_a_name_or_stored_spaces_the_action_is_the_networks(caplog):
     assert "without agent_id" in caplog.text
 
 
-def test_another_space_is_noticed_where_padding_hides_it():
+def test_space_mismatch_is_detected_despite_padding():
     teams = [
         Team.of(ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)])))
         for own in (spaces.Discrete(2), spaces.Discrete(3))

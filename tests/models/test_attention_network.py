@@ -1,4 +1,4 @@
-"""Attention: torch's own as reference, masks that truly mask, and no dependence on the order of entities."""
+"""Attention network: agreement with torch, masking, and invariance to entity order."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def shaken() -> AttentionNetwork:
     return network
 
 
-def test_it_is_multi_head_attention() -> None:
+def test_output_matches_torch_multi_head_attention() -> None:
     network = shaken()
     queries = entities(4, 2, seed=1)
     keys = entities(4, 5, seed=2)
@@ -121,7 +121,7 @@ def test_weights_sum_to_one_and_carry_no_gradient() -> None:
     torch.testing.assert_close(weights.sum(-1), torch.ones(2, 3, 4))
 
 
-def test_graph_observations_of_the_environment() -> None:
+def test_network_accepts_graph_observations_from_the_environment() -> None:
     env = VectorEnvironment(
         {"num_agents": 6, "observation_type": "graph", "topology": "star"}, num_envs=2, seed=0
     )
@@ -134,7 +134,7 @@ def test_graph_observations_of_the_environment() -> None:
     weights = network.get_attention_weights()
     assert weights.shape == (12, 4, 1, neighbours)
     real = rows[..., -1] > 0.5
-    assert real[0].all()  # the hub hears all
+    assert real[0].all()  # the hub sees every agent
     assert real[1].sum() == 2
     assert not weights.masked_select(~real[:, None, None]).any()
     changed = rows.clone()
@@ -144,7 +144,7 @@ def test_graph_observations_of_the_environment() -> None:
     assert not torch.allclose(network.outputs(changed)[1], outputs[1])
 
 
-def test_settings_and_shapes_that_do_not_fit_are_refused() -> None:
+def test_invalid_settings_and_shapes_are_rejected() -> None:
     with pytest.raises(
         ModelError, match=r"observations must have shape \(rows, 6\), or \(rows, entities, 7\)"
     ):

@@ -1,4 +1,4 @@
-"""What a model saves comes back as it was, or is refused with the reason; nothing in a file is ever run."""
+"""Saving and loading models: exact round trips, clear errors, and no code execution from files."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ STATES = torch.randn(7, 6, generator=torch.Generator().manual_seed(0))
 
 
 def shaken(model: BaseModel) -> BaseModel:
-    """Change every weight and buffer, so that none is as a new model has it."""
+    """Perturb every weight and buffer so that it differs from its initial value."""
     with torch.no_grad():
         for tensor in model.state_dict().values():
             tensor.add_(torch.rand(tensor.shape) * 0.3 + 0.1)
@@ -71,7 +71,7 @@ def shaken(model: BaseModel) -> BaseModel:
 
 
 @pytest.mark.parametrize("kind", MODELS)
-def test_what_was_saved_acts_exactly_alike(kind: str, tmp_path: Path) -> None:
+def test_loaded_model_gives_identical_outputs(kind: str, tmp_path: Path) -> None:
     model = shaken(MODELS[kind]())
     path = tmp_path / "new" / "model.pt"
     model.save(path)
@@ -88,7 +88,7 @@ def test_what_was_saved_acts_exactly_alike(kind: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("kind", MODELS)
 @pytest.mark.parametrize("scale", [1.0, 1e4])
-def test_gradients_are_finite_and_reach_all_that_acts(kind: str, scale: float) -> None:
+def test_gradients_are_finite_and_reach_all_acting_parameters(kind: str, scale: float) -> None:
     model = MODELS[kind]()
     model.outputs(STATES * scale).square().mean().backward()
     gradients = {name: p.grad for name, p in model.named_parameters() if p.grad is not None}
@@ -112,7 +112,7 @@ def test_initial_weights_come_from_the_seed_alone() -> None:
         assert any(not torch.equal(one[key], other[key]) for key in one)
 
 
-# Damage
+# Corrupt files
 
 
 @pytest.fixture
@@ -122,7 +122,7 @@ def saved(tmp_path: Path) -> Path:
 
 
 def refused(path: Path, match: str) -> None:
-    """Neither way of loading takes the file, and the model stays as it was."""
+    """Assert that loading the file fails and leaves the model unchanged."""
     model = QNetwork(6, 4, hidden_sizes=(8,), seed=1)
     before = {key: value.clone() for key, value in model.state_dict().items()}
     with pytest.raises(CheckpointError, match=match):
@@ -153,7 +153,9 @@ def test_code_is_refused_and_never_run(how: str, saved: Path, monkeypatch: pytes
     assert not (saved.parent / "pwned").exists()
 
 
-def test_nothing_is_imported_because_a_file_names_it(saved: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_loading_never_imports_a_class_named_in_the_file(
+    saved: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (saved.parent / "trojan_horse.py").write_text("import os\nos.mkdir('pwned')\nclass Model: pass\n")
     monkeypatch.syspath_prepend(saved.parent)
     monkeypatch.chdir(saved.parent)
@@ -172,7 +174,7 @@ def test_truncated_files_are_refused(saved: Path) -> None:
         refused(saved, r"model\.pt: holds more than plain tensors, or is damaged")
 
 
-def test_a_flipped_bit_in_a_weight_is_seen(saved: Path) -> None:
+def test_a_flipped_bit_in_a_weight_is_detected(saved: Path) -> None:
     data = bytearray(saved.read_bytes())
     weight = QNetwork(6, 4, hidden_sizes=(8,), seed=0).state_dict()["torso.0.weight"]
     at = bytes(data).index(weight.numpy().tobytes())
@@ -206,7 +208,7 @@ def test_foreign_files_are_refused(saved: Path, tmp_path: Path) -> None:
 
 
 class Grown(CustomModel):
-    """As if its code had been changed after saving."""
+    """Simulates a model whose code changed after it was saved."""
 
     def __init__(self, input_size: int, output_size: int):
         super().__init__(input_size, output_size)
@@ -244,7 +246,7 @@ def test_a_failed_write_leaves_the_old_file(saved: Path, monkeypatch: pytest.Mon
     assert os.listdir(saved.parent) == ["model.pt"]
 
 
-# Models of one's own
+# Custom models
 
 
 class Deep(BaseModel):
@@ -272,7 +274,7 @@ def test_incomplete_configurations_are_refused_when_saving(tmp_path: Path) -> No
     assert not list(tmp_path.iterdir())
 
 
-def test_a_model_needs_a_forward_and_sizes() -> None:
+def test_model_requires_forward_and_valid_sizes() -> None:
     class Incomplete(BaseModel):
         pass
 
@@ -310,18 +312,18 @@ assert not any(name == "ray" for name in sys.modules)
 
 
 @pytest.mark.slow
-def test_a_file_put_into_the_package_is_found_by_its_class(tmp_path: Path) -> None:
+def test_model_added_to_the_package_is_importable_by_class_name(tmp_path: Path) -> None:
     (tmp_path / "gated_linear.py").write_text(CUSTOM_MODEL)
     subprocess.run([sys.executable, "-c", USE.format(folder=str(tmp_path))], check=True, timeout=120)
 
 
 @pytest.mark.slow
-def test_heuristics_need_no_torch() -> None:
+def test_heuristics_do_not_import_torch() -> None:
     code = "import sys, camac_dra.models.heuristics; sys.exit('torch' in sys.modules)"
     subprocess.run([sys.executable, "-c", code], check=True, timeout=120)
 
 
-def test_unknown_names_are_no_attributes() -> None:
+def test_unknown_names_raise_attribute_error() -> None:
     import camac_dra.models
 
     for name in ("NoSuchModel", "no_such_function", "A" * 60 + "_"):
@@ -340,7 +342,7 @@ def test_training_state_is_kept(tmp_path: Path) -> None:
     copy = load_model(tmp_path / "dqn.pt")
     assert isinstance(copy, DQNAgent)
     assert copy.updates == 20
-    agent.load(tmp_path / "dqn.pt")  # forgets what is not saved
+    agent.load(tmp_path / "dqn.pt")  # discards unsaved state
     more = [
         (rng.normal(size=6), int(rng.integers(4)), rng.normal(), rng.normal(size=6), False) for _ in range(9)
     ]

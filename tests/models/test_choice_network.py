@@ -1,4 +1,4 @@
-"""The network that compares actions by rows of their own."""
+"""The network that scores each action from its own feature row."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from camac_dra.models.networks.choice import ChoiceNetwork
 
 
 def rows(choices: int, possible: int) -> torch.Tensor:
-    """Return three observations of so many actions with 4 features, the last ones impossible."""
+    """Return three observations of ``choices`` actions with 4 features; the first ``possible`` are valid."""
     x = torch.randn(3, choices, 5, generator=torch.Generator().manual_seed(0))
     x[..., -1] = (torch.arange(choices) < possible).float()
     return x
 
 
-def test_an_action_is_scored_by_what_it_is_not_by_its_place() -> None:
+def test_action_scores_are_permutation_equivariant() -> None:
     network = ChoiceNetwork(4, 6, seed=1)
     x = rows(6, 6)
     order = torch.tensor([3, 0, 5, 1, 2, 4])
@@ -22,7 +22,7 @@ def test_an_action_is_scored_by_what_it_is_not_by_its_place() -> None:
     assert network(x).std() > 0.0
 
 
-def test_what_is_impossible_is_never_chosen_and_changes_nothing() -> None:
+def test_masked_actions_are_never_chosen_and_do_not_affect_other_scores() -> None:
     network = ChoiceNetwork(4, 6, seed=1)
     x = rows(6, 4)
     scores = network(x)
@@ -31,7 +31,7 @@ def test_what_is_impossible_is_never_chosen_and_changes_nothing() -> None:
     torch.testing.assert_close(scores[:, :4], network(x[:, :4]))
 
 
-def test_a_single_output_values_the_whole_choice() -> None:
+def test_single_output_gives_one_value_for_the_action_set() -> None:
     network = ChoiceNetwork(4, 1, seed=1)
     x = rows(6, 4)
     assert network(x).shape == (3, 1)

@@ -1,4 +1,4 @@
-"""Which settings can make code run."""
+"""Detection of settings that can cause code to run."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, inlined_schema
 
-# Settings with text that nobody imports. A new setting belongs here only if that is true of it too.
+# String settings that are never imported. Add a new setting here only if it is never imported either.
 TRACE = ("demand", "price", "capacity", "start", "end")
 DAYS = ("sessions", "price", "start", "end")
 NAMES_FILES_AND_DATES = {
@@ -34,7 +34,7 @@ NAMES_FILES_AND_DATES = {
 
 
 def holders(node: Node) -> Iterator[str]:
-    """Yield the path of every setting that takes any text, in itself or in a list or mapping."""
+    """Yield the path of every setting that accepts free text, directly or inside a list or mapping."""
     for option in node.get("anyOf", ()):
         yield from holders(option)
     if node.get("type") == "string" and "enum" not in node and "const" not in node:
@@ -47,7 +47,7 @@ def holders(node: Node) -> Iterator[str]:
         yield ""
 
 
-def test_every_setting_with_text_is_known_to_name_code_or_not_to() -> None:
+def test_every_string_setting_is_classified_as_code_or_data() -> None:
     code = {*CODE, *(options for options in CODE.values() if options)}
     assert set(holders(inlined_schema(Config))) == NAMES_FILES_AND_DATES | code
 
@@ -72,7 +72,7 @@ def test_every_setting_with_text_is_known_to_name_code_or_not_to() -> None:
         ),
     ],
 )
-def test_code_is_what_is_named_by_a_path_and_text_in_its_options(
+def test_import_paths_and_their_string_options_count_as_code(
     section: str, settings: dict[str, Any], code: dict[str, Any]
 ) -> None:
     assert code_in(build_config({section: settings})) == code

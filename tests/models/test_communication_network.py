@@ -1,4 +1,4 @@
-"""Learned messages: gradients end to end, who is heard and who is not."""
+"""Learned messages: end-to-end gradients and masking of lost messages."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ def network(**options) -> CommunicationNetwork:
 
 
 def observe(rows: int = 7, seed: int = 1) -> torch.Tensor:
-    """Return observations (rows, 1 + M, F + 1), everybody heard."""
+    """Return observations (rows, 1 + M, F + 1), with all neighbours visible."""
     shown = torch.randn(rows, 1 + M, F + 1, generator=torch.Generator().manual_seed(seed))
     shown[..., -1] = 1.0
     return shown
 
 
-def test_gradients_reach_the_encoder_of_whoever_is_heard() -> None:
+def test_gradients_reach_the_encoder_through_received_messages() -> None:
     net = network()
     shown = observe()
     shown[:, 2, -1] = 0.0
@@ -55,7 +55,7 @@ def test_the_order_of_messages_does_not_matter() -> None:
         torch.testing.assert_close(net.outputs(shown[:, order]), net.outputs(shown))
 
 
-def test_a_lost_message_changes_only_what_its_receiver_does() -> None:
+def test_lost_message_affects_only_its_receiver() -> None:
     net = network()
     shown = observe()
     before = net.outputs(shown)
@@ -69,7 +69,7 @@ def test_a_lost_message_changes_only_what_its_receiver_does() -> None:
     torch.testing.assert_close(after[2:3], net.outputs(shown[2:3, [0, 1, 2, 4]]))
 
 
-def test_nothing_but_messages_passes_between_agents() -> None:
+def test_agents_share_information_only_through_messages() -> None:
     net = network()
     shown = observe()
     with torch.no_grad():
@@ -79,7 +79,7 @@ def test_nothing_but_messages_passes_between_agents() -> None:
     torch.testing.assert_close(net.outputs(other), net.outputs(shown))
 
 
-def test_whoever_hears_nobody_decides_alone() -> None:
+def test_agent_without_messages_uses_only_its_own_row() -> None:
     net = network()
     shown = observe()
     alone = net.outputs(shown[:, 0, :-1])
@@ -87,7 +87,7 @@ def test_whoever_hears_nobody_decides_alone() -> None:
     torch.testing.assert_close(net.outputs(shown), alone)
 
 
-def test_attention_is_that_of_a_loop() -> None:
+def test_attention_matches_a_loop_implementation() -> None:
     net = network()
     shown = observe(3)
     rows = shown[:, 0, :-1]
@@ -105,7 +105,7 @@ def test_attention_is_that_of_a_loop() -> None:
         torch.testing.assert_close(net(rows, messages, torch.ones(3, M, dtype=torch.bool))[b], expected)
 
 
-def test_decisions_on_messages_are_those_on_rows() -> None:
+def test_listener_actions_match_the_joint_policy() -> None:
     torch.manual_seed(0)
     config = Config().with_value("model.type", "communication").with_value("model.message_size", C)
     space = spaces.Box(-1, 1, (2,), np.float32)

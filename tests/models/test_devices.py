@@ -12,7 +12,7 @@ from tests.simulated_cuda import SimulatedCuda
 
 
 class Keeping(BaseModel):
-    """Has constants in plain attributes, and keeps its last activation with the graph."""
+    """Stores constants in plain attributes, and caches its last activation with the autograd graph."""
 
     def __init__(self, input_size: int, output_size: int) -> None:
         super().__init__(input_size, output_size)
@@ -32,7 +32,7 @@ def test_constants_move_with_their_network(cuda: SimulatedCuda) -> None:
     assert not cuda.holds(move_to(network, "cpu")(torch.ones(3)))
 
 
-def test_a_copy_holds_nothing_of_the_gpu_and_the_original_stays_there(cuda: SimulatedCuda) -> None:
+def test_cpu_copy_has_no_gpu_tensors_and_the_original_stays_on_the_gpu(cuda: SimulatedCuda) -> None:
     network = move_to(Keeping(3, 2), "cuda")
     scores = network(torch.ones(3, device="cuda"))
     copied = copy_to_cpu(network)

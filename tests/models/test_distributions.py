@@ -1,4 +1,4 @@
-"""Distributions against definitions, and samples against probabilities."""
+"""Action distributions match their definitions, and sample frequencies match their probabilities."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def test_box_actions_are_scaled_to_the_bounds_and_clipped() -> None:
 @pytest.mark.parametrize(
     "space", [spaces.Box(-np.inf, np.inf, (2,)), spaces.Discrete(3, start=1), spaces.MultiBinary(3)]
 )
-def test_other_action_spaces_are_refused(space: spaces.Space) -> None:
+def test_unsupported_action_spaces_are_rejected(space: spaces.Space) -> None:
     with pytest.raises(ConfigurationError, match="action space must be Discrete or MultiDiscrete"):
         make_action_head(space)
 
@@ -103,7 +103,7 @@ def test_extreme_standard_deviations_are_bounded() -> None:
     assert entropy.tolist() == pytest.approx([0.5 * math.log(2 * math.pi * math.e) + s for s in (-5.0, 2.0)])
 
 
-def test_impossible_levels_give_way_to_the_nearest_possible_one() -> None:
+def test_masked_level_falls_back_to_the_nearest_valid_level() -> None:
     head = certain_head(spaces.MultiDiscrete([5, 3]))
     inputs = torch.tensor([[0.0, -9.0], [9.0, 9.0]])  # levels 2 and 2, then 0 and 2
     assert head.distribution(inputs).mode().tolist() == [[2, 2], [0, 2]]
@@ -117,15 +117,13 @@ def test_impossible_levels_give_way_to_the_nearest_possible_one() -> None:
     ("space", "given", "expected"),
     [
         (spaces.Discrete(3), [0, 1, 1], [0, 1, 1]),
-        (spaces.Discrete(3), [0, 1], [0, 1, 0]),  # of an agent with fewer actions
+        (spaces.Discrete(3), [0, 1], [0, 1, 0]),  # an agent with fewer actions
         (spaces.MultiDiscrete([2, 3]), ([0, 1], [1, 0, 1]), [0, 1, 0, 1, 0, 1]),
         (spaces.MultiDiscrete([2, 3]), [0, 1, 0, 1, 0, 1], [0, 1, 0, 1, 0, 1]),
-        (spaces.MultiDiscrete([2, 3]), (([0, 1],), ([1, 0, 1],)), [0, 1, 0, 1, 0, 1]),  # of two axes
+        (spaces.MultiDiscrete([2, 3]), (([0, 1],), ([1, 0, 1],)), [0, 1, 0, 1, 0, 1]),  # a 2-D space
     ],
 )
-def test_masks_are_read_as_environments_give_them(
-    space: spaces.Space, given: Any, expected: list[int]
-) -> None:
+def test_environment_mask_formats_are_accepted(space: spaces.Space, given: Any, expected: list[int]) -> None:
     assert make_action_head(space).mask_of(given).astype(int).tolist() == expected
 
 
@@ -140,6 +138,6 @@ def test_masks_are_read_as_environments_give_them(
         (spaces.Box(0, 1, (2,)), [1, 1], "needs discrete actions"),
     ],
 )
-def test_masks_that_do_not_fit_are_refused(space: spaces.Space, given: Any, message: str) -> None:
+def test_invalid_masks_are_rejected(space: spaces.Space, given: Any, message: str) -> None:
     with pytest.raises(ActionError, match=message):
         make_action_head(space).mask_of(given)

@@ -1,4 +1,4 @@
-"""Deep Q-learning: targets by hand, and a small problem solved."""
+"""Deep Q-learning: explicitly computed targets, and convergence on a small problem."""
 
 from __future__ import annotations
 
@@ -11,8 +11,8 @@ import torch
 from camac_dra.models import DQNAgent, QNetwork
 from camac_dra.utils.errors import ActionError, ModelError, TrainingDivergedError
 
-# A problem worked by hand: from the left of two rooms, right leads on and left ends with 0.2; from the right
-# one, right ends with 1 and left leads back. With gamma 0.9 the best values are those below.
+# A two-room MDP. In the left room, going left ends the episode with reward 0.2 and going right changes rooms.
+# In the right room, going right ends it with reward 1 and going left returns. BEST is the optimal Q-table.
 
 GAMMA = 0.9
 BEST = np.array([[0.2, 0.9], [0.81, 1.0]])
@@ -42,7 +42,7 @@ def walk(agent: DQNAgent, steps: int) -> list[float]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{"double": False}, {"dueling": False}, {}])
-def test_it_learns_the_best_values(options: dict[str, bool]) -> None:
+def test_agent_learns_the_optimal_q_values(options: dict[str, bool]) -> None:
     agent = learner(**options)
     losses = walk(agent, 600)
     np.testing.assert_allclose(agent.get_q_values(ROOMS), BEST, atol=0.05)
@@ -51,7 +51,7 @@ def test_it_learns_the_best_values(options: dict[str, bool]) -> None:
 
 
 @pytest.mark.parametrize(("double", "following"), [(False, 9.0), (True, 7.0)])
-def test_one_update_by_hand(double: bool, following: float) -> None:
+def test_single_update_matches_the_expected_target(double: bool, following: float) -> None:
     """In state (0, 1) the target network prefers action 2 (9), the online one action 0, whose target is 7."""
     agent = DQNAgent(2, 3, hidden_sizes=(), dueling=False, gamma=0.5, double=double, target_update_freq=2)
     with torch.no_grad():
@@ -61,10 +61,10 @@ def test_one_update_by_hand(double: bool, following: float) -> None:
     error = 0.25 + 0.5 * following - 1.0
     assert agent.update(np.array([1, 0]), 0, 0.25, np.array([0, 1]), False) == pytest.approx(error - 0.5)
     moved = agent.get_q_values(np.eye(2)) - before
-    assert moved[0, 0] > 0.0 == moved[0, 1] == moved[0, 2]  # only what was chosen
+    assert moved[0, 0] > 0.0 == moved[0, 1] == moved[0, 2]  # only the chosen action's value changes
     assert not torch.equal(agent.target.advantage.weight, agent.online.advantage.weight)
     agent.update(np.array([1, 0]), 0, 0.25, np.array([0, 1]), True)
-    assert torch.equal(agent.target.advantage.weight, agent.online.advantage.weight)  # a copy by now
+    assert torch.equal(agent.target.advantage.weight, agent.online.advantage.weight)  # target was synced
 
 
 def test_dueling_is_value_plus_centred_advantage() -> None:
@@ -77,8 +77,8 @@ def test_dueling_is_value_plus_centred_advantage() -> None:
     )
 
 
-def test_what_is_learned_of_one_resource_holds_for_all() -> None:
-    """Two numbers of each of three resources are seen, one number besides; each resource has four levels."""
+def test_weights_are_shared_across_resources() -> None:
+    """The input has two features for each of three resources, plus a global one; each has four levels."""
     network = QNetwork(7, 12, hidden_sizes=(8,), branches=3, columns=2, seed=0)
     seen = torch.randn(5, 7)
     swapped = seen[:, [1, 0, 2, 4, 3, 5, 6]]
@@ -87,7 +87,7 @@ def test_what_is_learned_of_one_resource_holds_for_all() -> None:
     assert not torch.allclose(values[:, 0], values[:, 1])
 
 
-def test_one_seed_gives_one_history_and_global_generators_are_left_alone() -> None:
+def test_seeded_training_is_reproducible_and_leaves_the_global_rng_unchanged() -> None:
     one = learner()
     two = learner()
     before = torch.get_rng_state()
@@ -115,7 +115,7 @@ def test_bad_input_is_refused(call: Any, error: type[Exception], match: str) -> 
     assert agent.updates == 0
 
 
-def test_losses_that_are_not_finite_stop_it() -> None:
+def test_non_finite_loss_aborts_the_update() -> None:
     agent = learner()
     with torch.no_grad():
         agent.online.advantage.bias[0] = torch.nan

@@ -1,4 +1,4 @@
-"""Graph networks: equal to their definition node by node, equivariant, for any number of agents."""
+"""Graph networks match a per-node reference, are equivariant, and support any number of agents."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def rows(*shape: int, seed: int = 0) -> torch.Tensor:
 
 
 def random_adjacency(size: int, seed: int) -> torch.Tensor:
-    """Return who hears whom (N, N), nobody himself."""
+    """Return a random adjacency matrix (N, N) without self-loops."""
     heard = torch.rand(size, size, generator=torch.Generator().manual_seed(seed)) < 0.4
     return heard & ~torch.eye(size, dtype=torch.bool)
 
@@ -40,7 +40,7 @@ def edges_of(adjacency: torch.Tensor) -> torch.Tensor:
 
 
 def layer_by_definition(layer: Any, x: torch.Tensor, adjacency: torch.Tensor) -> torch.Tensor:
-    """Return what a layer gives (N, H) for nodes (N, F), one node after the other."""
+    """Return a layer's reference output (N, H) for nodes (N, F), computed node by node."""
     result = []
     for i in range(len(x)):
         heard = x[adjacency[i]]
@@ -61,20 +61,20 @@ def layer_by_definition(layer: Any, x: torch.Tensor, adjacency: torch.Tensor) ->
 
 
 @pytest.mark.parametrize("layer", [MeanLayer(F, 4, None), AttentionLayer(F, 4, None, num_heads=2)])
-def test_layers_are_as_defined(layer: Any) -> None:
+def test_layers_match_the_reference_implementation(layer: Any) -> None:
     with torch.no_grad():
         for parameter in layer.parameters():
             parameter.add_(torch.rand(parameter.shape) - 0.4)
     adjacency = random_adjacency(6, 3)
     x = rows(6, seed=3)
-    adjacency[2] = False  # hears nobody
+    adjacency[2] = False  # no neighbours
     found = layer(x, x[None].expand(6, -1, -1), adjacency)
     torch.testing.assert_close(found, layer_by_definition(layer, x, adjacency), rtol=1e-4, atol=1e-5)
 
 
 @pytest.mark.slow
 @given(st.permutations(range(7)), st.integers(0, 30), st.sampled_from(KINDS))
-def test_numbering_agents_otherwise_numbers_outputs_otherwise(order: list[int], seed: int, kind: str) -> None:
+def test_network_is_permutation_equivariant(order: list[int], seed: int, kind: str) -> None:
     network = make(kind)
     x = rows(2, 7, seed=seed)
     adjacency = random_adjacency(7, seed)
@@ -97,7 +97,7 @@ def test_absent_agents_have_no_influence(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_influence_goes_along_edges_one_layer_a_step(kind: str) -> None:
+def test_information_travels_one_hop_per_layer(kind: str) -> None:
     network = make(kind)
     x = rows(5).requires_grad_()
     chain = torch.tensor([[0, 1, 2, 3], [1, 2, 3, 4]])  # from 0 towards 4
@@ -107,7 +107,7 @@ def test_influence_goes_along_edges_one_layer_a_step(kind: str) -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_one_network_serves_any_number_of_agents(kind: str) -> None:
-    """An agent far from the change decides on a ring of 200 as on one of 20."""
+    """An agent far from the inserted nodes has the same output on a ring of 200 as on a ring of 20."""
     network = make(kind)
     small = rows(20)
     large = torch.cat([small[:10], rows(180, seed=9), small[10:]])
@@ -122,14 +122,14 @@ def test_one_network_serves_any_number_of_agents(kind: str) -> None:
 
 @pytest.mark.parametrize("aggregation", KINDS)
 @pytest.mark.parametrize("entities", [1, 2, 6])
-def test_observations_are_read_as_stars(aggregation: str, entities: int) -> None:
-    """The quick way through a star is the long one over its edges."""
+def test_observations_are_treated_as_star_graphs(aggregation: str, entities: int) -> None:
+    """The fast path for star graphs matches general message passing over the same edges."""
     network = make(aggregation)
     generator = torch.Generator().manual_seed(1)
     observations = torch.randn(40, entities, F + 1, generator=generator)
     observations[..., -1] = (torch.rand(40, entities, generator=generator) > 0.4).float()
     observations[:, 0, -1] = 1.0
-    observations[0, 1:, -1] = 0.0  # sees nobody
+    observations[0, 1:, -1] = 0.0  # no visible neighbours
     others = torch.arange(1, entities)
     star = torch.stack([others, torch.zeros_like(others)])
     long = network(observations[..., :-1], star, mask=observations[..., -1] > 0.5)[:, 0]
@@ -137,7 +137,7 @@ def test_observations_are_read_as_stars(aggregation: str, entities: int) -> None
     torch.testing.assert_close(network.outputs(observations[:1]), network.outputs(observations[:1, 0, :-1]))
 
 
-def test_settings_that_do_not_fit_are_refused() -> None:
+def test_invalid_settings_are_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"num_heads must divide every hidden size, \[8, 6\], got 4"):
         GraphNeuralNetwork(F, (8, 6))
     with pytest.raises(

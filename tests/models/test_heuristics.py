@@ -1,4 +1,4 @@
-"""Heuristics: what each asks for, and that the planners' requests are the best there are."""
+"""Heuristic baselines: their requests, and the optimality of the planners."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ SEED = 5
 def begun(
     policy: Heuristic, config: EnvironmentConfig, num_envs: int = 2, seed: int = SEED
 ) -> VectorEnvironment:
-    """Return an environment at its first decision, which ``policy`` is ready for."""
+    """Return a freshly reset environment, with ``policy`` initialized for it."""
     env = VectorEnvironment(config, num_envs, agreement=policy.agreement, autoreset=False)
     env.reset(seed)
     policy.begin(env)
@@ -50,7 +50,7 @@ def begun(
 def play(
     policy: Heuristic, config: EnvironmentConfig, num_envs: int = 2, seed: int = SEED
 ) -> dict[str, np.ndarray]:
-    """Return the measures (B,) of whole episodes."""
+    """Run full episodes and return their metrics (B,)."""
     env = begun(policy, config, num_envs, seed)
     while True:
         result = env.step_requests(policy.requests(env))
@@ -58,10 +58,10 @@ def play(
             return {name: np.array([e[name] for e in result.episodes]) for name in result.episodes[0]}
 
 
-# All of them --------------------------------------------------------------------------------------
+# All heuristics -----------------------------------------------------------------------------------
 
 
-def test_they_are_registered_by_name_and_described() -> None:
+def test_heuristics_are_registered_with_names_and_descriptions() -> None:
     assert set(HEURISTICS) >= {
         "random",
         "greedy",
@@ -99,7 +99,7 @@ PROBLEMS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("case", PROBLEMS)
 @pytest.mark.parametrize("name", HEURISTICS)
-def test_requests_are_amounts_and_episodes_repeat_themselves(name: str, case: str) -> None:
+def test_requests_are_valid_and_episodes_are_reproducible(name: str, case: str) -> None:
     policy = HEURISTICS[name]()
     config = PROBLEMS[case]
     env = begun(policy, config)
@@ -110,7 +110,7 @@ def test_requests_are_amounts_and_episodes_repeat_themselves(name: str, case: st
         assert requests.shape == (2, env.num_agents, *[len(PRICES)] * bids, env.num_resources)
         assert np.isfinite(requests).all()
         assert (requests >= 0.0).all()
-        if policy.central or name == "fair_share":  # nobody else sees to it that what they ask for fits
+        if policy.central or name == "fair_share":  # these must produce feasible requests themselves
             load = env.constraints.groups.load(np.minimum(requests, env.state.offer.most))
             assert (load <= env.state.capacity * (1.0 + 1e-6) + 1e-9).all()
         result = env.step_requests(requests)
@@ -118,22 +118,22 @@ def test_requests_are_amounts_and_episodes_repeat_themselves(name: str, case: st
             efficiency = np.array([episode["efficiency"] for episode in result.episodes])
     np.testing.assert_array_equal(
         play(policy, config)["efficiency"], efficiency
-    )  # the same object, once more
+    )  # reuses the same policy object
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("case", [case for case in PROBLEMS if case != "bundles"])
-def test_none_earns_more_than_the_oracle(case: str) -> None:
+def test_no_heuristic_beats_the_oracle(case: str) -> None:
     config = PROBLEMS[case]
     best = solve_oracle(record_episodes(config, 2, SEED)).efficiency
     for make in HEURISTICS.values():
         assert (play(make(), config)["efficiency"] <= best + 1e-6).all()
 
 
-# Without memory -----------------------------------------------------------------------------------
+# Stateless ----------------------------------------------------------------------------------------
 
 
-def test_plain_policies_ask_for_what_their_names_say() -> None:
+def test_stateless_baselines_request_the_expected_amounts() -> None:
     config = problem({"load": 2.0}, constraints={"agent_limits": {"cpu": 15.0}})
     for policy in (Greedy(), GreedyAgreed(), FairShare(), RandomRequests()):
         env = begun(policy, config)
@@ -156,7 +156,7 @@ def test_random_requests_are_uniform() -> None:
     np.testing.assert_allclose(np.histogram(shares, 4, (0.0, 1.0))[0] / shares.size, 0.25, atol=0.015)
 
 
-def test_an_agreement_takes_contention_out_of_greed() -> None:
+def test_agreement_eliminates_conflicts_between_greedy_agents() -> None:
     crowded = problem(CONSTANT | {"load": 2.0})
     assert (play(Greedy(), crowded)["conflict_rate"] > 0.9).all()
     assert (play(GreedyAgreed(), crowded)["conflict_rate"] == 0.0).all()
@@ -190,7 +190,7 @@ def test_windows_grow_by_a_constant_and_shrink_by_a_factor(kind: type[AIMD]) -> 
 # Price --------------------------------------------------------------------------------------------
 
 
-def test_prices_follow_the_load_and_agents_respond_by_worth() -> None:
+def test_prices_track_the_load_and_requests_scale_with_agent_value() -> None:
     config = problem(
         CONSTANT | {"load": 4.0}, weights=[1.5, 2.0, 2.5, 4.0], holding_cost=0.0, backlog_limit=None
     )
@@ -206,7 +206,7 @@ def test_prices_follow_the_load_and_agents_respond_by_worth() -> None:
     asked = policy.requests(env)[0] / [10.0, 2.0]
     charged = 0.1 * mean * (3.0 - 1.0)
     np.testing.assert_allclose(asked[:, 0], np.maximum(free - charged / (0.5 * mean), 0.0))
-    np.testing.assert_allclose(asked[:, 1], free)  # prices never fall below nothing
+    np.testing.assert_allclose(asked[:, 1], free)  # prices never fall below zero
     policy.begin(env)
     env.state.time = 0
     np.testing.assert_allclose(policy.requests(env)[0, :, 0] / 10.0, free)
@@ -216,7 +216,7 @@ def test_prices_follow_the_load_and_agents_respond_by_worth() -> None:
 
 
 def step_value(env: VectorEnvironment, requests: np.ndarray) -> np.ndarray:
-    """Return the team's efficiency (B,) in this step with these requests; the environment stays as it is."""
+    """Return the team's one-step efficiency (B,) for these requests, leaving the environment unchanged."""
     before = env.get_state()
     value = env.step_requests(requests).info["values"].sum(axis=1)
     env.set_state(before)
@@ -226,7 +226,7 @@ def step_value(env: VectorEnvironment, requests: np.ndarray) -> np.ndarray:
 @pytest.mark.slow
 @settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(section=sections(), seed=st.integers(0, 2**20), lead=st.integers(0, 3))
-def test_no_feasible_requests_are_worth_more_in_this_step(
+def test_myopic_requests_are_optimal_for_the_current_step(
     section: dict[str, Any], seed: int, lead: int
 ) -> None:
     costs = {"holding_cost": 0.1, "loss_cost": 1.0, "mechanism": "proportional", "credit": "individual"}
@@ -241,7 +241,7 @@ def test_no_feasible_requests_are_worth_more_in_this_step(
     constraints = env.constraints
     capacity = env.state.capacity
     for trial in range(12):
-        # From the planner's own requests a little way, or from anywhere.
+        # Alternate between random requests and small perturbations of the planner's requests.
         other = env.state.offer.most * rng.random(best.shape)
         if trial % 2:
             other = np.clip(best + 0.2 * (other - best), 0.0, env.state.offer.most)
@@ -251,7 +251,7 @@ def test_no_feasible_requests_are_worth_more_in_this_step(
 
 
 def show(env: VectorEnvironment, pending: Any, **events: Any) -> None:
-    """Let so much be pending (N,) of one resource, and let other events happen."""
+    """Set the pending work (N,) of a single resource, and override the step's events."""
     draw = replace(env.state.draw, **events)
     world = {"waiting": np.array(pending).reshape(1, -1, 1) - draw.arrivals}
     offer = env.dynamics.offer(world, draw)
@@ -260,7 +260,7 @@ def show(env: VectorEnvironment, pending: Any, **events: Any) -> None:
     env.state = replace(env.state, draw=draw, world=world, offer=offer, **seen)
 
 
-def test_the_most_valuable_and_the_most_urgent_go_first() -> None:
+def test_myopic_serves_the_most_valuable_and_urgent_work_first() -> None:
     config = problem(
         CONSTANT, num_agents=3, num_resources=1, resource_limits={"cpu": 30.0}, weights=[1.0, 2.0, 4.0]
     )
@@ -268,10 +268,10 @@ def test_the_most_valuable_and_the_most_urgent_go_first() -> None:
     env = begun(policy, config, num_envs=1)
     pending = [100.0, 15.0, 12.0]
     show(env, pending, price=np.array([[1.5]]))
-    # At 1.5 the first agent's demand is not worth serving, but for the 20 units above its queue of 80, whose
-    # loss costs 1 more; there is room for 3 of them once the others are served.
+    # At a price of 1.5, the first agent's demand is unprofitable except for the 20 units that overflow its
+    # queue of 80, which cost 1 more if lost. Only 3 of those fit once the other agents are served.
     np.testing.assert_allclose(policy.requests(env).ravel(), [3.0, 15.0, 12.0])
-    # At half a unit served per unit used 40 have to be used for those 20; the rest is not worth it.
+    # With a yield of 0.5, serving those 20 units takes 40 units of capacity; the rest is unprofitable.
     gain = np.array([0.5, 1.0, 1.0]).reshape(1, 3, 1)
     price = np.array([[0.9]])
     show(env, pending, service_yield=gain, price=price, capacity=np.full((1, 1, 1), 100.0))
@@ -282,7 +282,7 @@ def test_the_most_valuable_and_the_most_urgent_go_first() -> None:
 
 
 @pytest.mark.slow
-def test_who_knows_tariff_and_demand_is_optimal() -> None:
+def test_receding_horizon_is_optimal_with_exact_forecasts() -> None:
     steady = CONSTANT | {"load": 0.7, "price_amplitude": 0.9, "day_length": 24.0}
     config = problem(steady, max_episode_length=30)
     best = solve_oracle(record_episodes(config, 2, SEED)).efficiency
@@ -296,7 +296,7 @@ def test_who_knows_tariff_and_demand_is_optimal() -> None:
     assert (at_once < 0.95).all()
 
 
-def test_who_is_about_to_leave_is_served_in_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_departing_agents_are_served_before_they_leave(monkeypatch: pytest.MonkeyPatch) -> None:
     config = problem(
         CONSTANT | {"load": 0.5}, num_resources=1, resource_limits={"cpu": 40.0}, weights=[1.5] * 4
     )
@@ -306,7 +306,7 @@ def test_who_is_about_to_leave_is_served_in_time(monkeypatch: pytest.MonkeyPatch
     policy.periods = np.array([1, 1, 2])
     env = begun(policy, config, num_envs=1)
     waiting = policy.requests(env)
-    np.testing.assert_allclose(waiting, 0.0, atol=1e-9)  # dear now, cheap in the next step
+    np.testing.assert_allclose(waiting, 0.0, atol=1e-9)  # expensive now, cheap in the next step
     policy.begin(env)
     env.state.draw.announced = np.array([[1.0, 2.0, 0.0, np.inf]])  # now, after the next step, overdue, never
     np.testing.assert_allclose(policy.requests(env).ravel(), [5.0, 0.0, 5.0, 0.0], atol=1e-9)
@@ -316,7 +316,7 @@ CHURN = {"load": 1.5, "leave_probability": 0.3, "join_probability": 0.5}
 
 
 @pytest.mark.parametrize("name", HEURISTICS)
-def test_only_who_is_told_decides_by_who_leaves_with_this_step(name: str) -> None:
+def test_only_privileged_heuristics_use_current_step_departures(name: str) -> None:
     env = begun(Greedy(), problem(CHURN, num_agents=8), num_envs=4)
     while env.state.time < 5:
         env.step_requests(env.state.offer.most)
@@ -331,7 +331,7 @@ def test_only_who_is_told_decides_by_who_leaves_with_this_step(name: str) -> Non
     assert np.array_equal(asked[0], asked[1]) == (HEURISTICS[name]().told is None)
 
 
-def test_copies_planned_side_by_side_get_the_plans_they_get_alone() -> None:
+def test_batched_plans_match_per_environment_plans() -> None:
     config = problem(constraints={"num_groups": 2})
     env = begun(Greedy(), config, num_envs=3)
     agents = np.arange(4)
@@ -357,7 +357,7 @@ def test_copies_planned_side_by_side_get_the_plans_they_get_alone() -> None:
 # Forecasts ----------------------------------------------------------------------------------------
 
 
-def test_the_published_tariff_is_what_comes() -> None:
+def test_tariff_forecast_matches_actual_prices() -> None:
     env = begun(Greedy(), problem({"price_base": 0.5, "day_length": 7.0}), num_envs=2)
     forecasts = []
     prices = []
@@ -370,7 +370,7 @@ def test_the_published_tariff_is_what_comes() -> None:
 
 
 def expected(config: EnvironmentConfig, steps: int, ahead: int) -> tuple[np.ndarray, np.ndarray]:
-    """Return what is expected (H, B, N, R) after so many steps, and what then comes."""
+    """Return the demand forecast (H, B, N, R) after ``steps`` steps, and the actual arrivals."""
     env = begun(Greedy(), config, num_envs=3)
     forecast = DailyCurve()
     for _ in range(steps):
@@ -384,30 +384,30 @@ def expected(config: EnvironmentConfig, steps: int, ahead: int) -> tuple[np.ndar
     return found, np.stack(came)
 
 
-def test_steady_demand_is_expected_from_the_first_step_on() -> None:
+def test_constant_demand_is_forecast_exactly_from_the_first_step() -> None:
     found, came = expected(problem(CONSTANT, max_episode_length=20), steps=0, ahead=10)
     np.testing.assert_allclose(found, came)
 
 
-def test_the_demand_of_coming_hours_is_expected_from_the_last_days() -> None:
+def test_daily_demand_is_forecast_from_previous_days() -> None:
     daily = CONSTANT | {"day_amplitude": 0.6, "day_length": 12.0}
     found, came = expected(problem(daily, max_episode_length=80), steps=60, ahead=12)
     np.testing.assert_allclose(found, came, rtol=0.12)
 
 
-def test_a_day_of_each_copys_own_is_expected_of_a_trace(tmp_path: Path) -> None:
+def test_trace_forecast_uses_each_environments_time_of_day(tmp_path: Path) -> None:
     rows = [f"{t},agent_0,cpu,{3 + 2 * np.sin(2 * np.pi * t / 12)}" for t in range(200)]
     rows.append("0,agent_0,memory,0")
     (tmp_path / "d.csv").write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
     replay = {"demand": str(tmp_path / "d.csv"), "day_length": 12}
     config = problem(max_episode_length=80, dynamics={"kind": "replay", "replay": replay})
     found, came = expected(config, steps=60, ahead=12)
-    assert len(np.unique(came[0, :, 0, 0].round(6))) > 1  # copies are at different hours
+    assert len(np.unique(came[0, :, 0, 0].round(6))) > 1  # environments are at different hours
     np.testing.assert_allclose(found, came, atol=0.2)
 
 
 @pytest.mark.slow
-def test_the_planner_that_looks_ahead_beats_the_one_that_does_not_by_far() -> None:
+def test_receding_horizon_clearly_beats_myopic() -> None:
     config = problem({"day_length": 20.0}, num_agents=6, max_episode_length=100)
     ahead, at_once = (play(policy, config)["efficiency"] for policy in (RecedingHorizon(), CentralMyopic()))
     assert ahead.sum() > 1.03 * at_once.sum()

@@ -1,4 +1,4 @@
-"""Layers beside torch's own, and the networks that a configuration describes."""
+"""Layers compared with torch's, and networks built from a configuration."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_unknown_activations_are_refused_with_the_nearest_name() -> None:
         MLP(5, (3,), "rulu")
 
 
-def test_layers_follow_each_other_and_none_are_the_identity() -> None:
+def test_mlp_chains_its_layers_and_is_the_identity_when_empty() -> None:
     x = torch.randn(3, 5)
     network = MLP(5, (4, 2), "elu")
     assert MLP(5, (), "relu")(x) is x
@@ -36,7 +36,7 @@ def test_layers_follow_each_other_and_none_are_the_identity() -> None:
 
 
 @pytest.mark.parametrize("critic", ["local", "centralized"])
-def test_acting_needs_everything_but_the_critic(critic: str) -> None:
+def test_acting_weights_include_everything_but_the_critic(critic: str) -> None:
     config = Config().with_value("training.critic", critic)
     team = Team(("a", "b", "c"), ("shared",), (0, 0, 0), (6,), spaces.Discrete(4))
 
@@ -61,7 +61,7 @@ OWN = "tests.training.custom_model"
 
 
 class Sees(CustomModel):
-    """Notes the shape of what it gets, and what it is told of it."""
+    """Records the shapes of its inputs and the sizes passed to its constructor."""
 
     shapes: ClassVar[list[tuple[int, ...]]] = []
 
@@ -78,7 +78,7 @@ class Sees(CustomModel):
     ("rows", "shape", "size"),
     [(False, (5, 5), 25), (False, (4, 3, 2), 24), (True, (5, 5), 4), (True, (6,), 6)],
 )
-def test_a_network_of_one_s_own_gets_what_is_shown_in_its_shape(
+def test_custom_network_receives_unflattened_observations(
     rows: bool, shape: tuple[int, ...], size: int
 ) -> None:
     config = Config().with_value("model.type", f"{__name__}.Sees")
@@ -94,7 +94,7 @@ def test_a_network_of_one_s_own_gets_what_is_shown_in_its_shape(
     assert Sees.shapes == [(3, *shape)] * 2
 
 
-def test_a_network_that_reads_rows_of_numbers_gets_images_as_rows() -> None:
+def test_vector_network_receives_flattened_images() -> None:
     config = Config().with_value("model.type", f"{OWN}.CustomModel")
     team = Team(("a",), ("shared",), (0,), (4, 3, 2), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
@@ -102,7 +102,7 @@ def test_a_network_that_reads_rows_of_numbers_gets_images_as_rows() -> None:
     torch.testing.assert_close(actor(x), actor.torso.model(x.flatten(1)).t())
 
 
-def test_networks_of_rows_read_them_whoever_shows_them() -> None:
+def test_entity_networks_respect_the_row_mask_in_any_environment() -> None:
     config = Config().with_value("model.type", "camac_dra.models.AttentionNetwork")
     team = Team(("a",), ("shared",), (0,), (3, 9), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
@@ -140,7 +140,7 @@ def test_networks_of_rows_read_them_whoever_shows_them() -> None:
         ({"model.type": "gnn", "model.hidden_sizes": [8], "model.activation": "elu"}, []),
     ],
 )
-def test_settings_that_a_class_does_not_take_are_named_once(
+def test_unused_model_settings_are_warned_about_once(
     settings: dict[str, Any], ignored: list[Any], caplog: pytest.LogCaptureFixture
 ) -> None:
     config = build_config({}, settings)

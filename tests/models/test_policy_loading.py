@@ -1,4 +1,4 @@
-"""Policies from files and from checkpoints act as those that were saved, without Ray."""
+"""Policies loaded from model files and checkpoints act like the saved ones, and do not need Ray."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ Saver = Callable[..., Path]
 
 @pytest.fixture
 def save(root: Path, tmp_path: Path) -> Saver:
-    """Write a checkpoint of an untrained policy with weights that matter, and return its folder."""
+    """Return a function that writes a checkpoint with perturbed weights and returns its folder."""
 
     def write(iteration: int = 1, score: float | None = None, **overrides: Any) -> Path:
         dotted = {name.replace("__", "."): value for name, value in overrides.items()}
@@ -69,7 +69,7 @@ def save(root: Path, tmp_path: Path) -> Saver:
 
 
 def learner_of(folder: Path) -> Any:
-    """Return what learns the policies of a checkpoint, untrained."""
+    """Return an untrained learner for a checkpoint's configuration and team."""
     policy = load_policy(folder)
     return learner_class(policy.config.model.type)(policy.config, policy.team)
 
@@ -90,7 +90,7 @@ def observe(policy: JointPolicy, seed: int = 0) -> np.ndarray:
     ],
     ids=str,
 )
-def test_everybody_in_a_checkpoint_acts_alone_as_among_all(save: Saver, kind: dict[str, Any]) -> None:
+def test_single_agent_actions_match_joint_actions(save: Saver, kind: dict[str, Any]) -> None:
     policy = load_policy(save(**kind))
     assert policy.team is not None
     observations = observe(policy)
@@ -127,7 +127,7 @@ LOADED: dict[str, tuple[BaseModel, dict[str, Any]]] = {
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", LOADED)
 @pytest.mark.parametrize("policies", ["shared", "per_agent"])
-def test_models_take_over_the_weights_of_checkpoints(save: Saver, kind: str, policies: str) -> None:
+def test_models_load_checkpoint_weights(save: Saver, kind: str, policies: str) -> None:
     model, settings = LOADED[kind]
     folder = save(**settings, training__policies=policies)
     policy = load_policy(folder)
@@ -148,7 +148,7 @@ def test_models_take_over_the_weights_of_checkpoints(save: Saver, kind: str, pol
     np.testing.assert_array_equal(load_model(again).outputs(torch.from_numpy(observations)).detach(), outputs)
 
 
-def test_values_of_loaded_models_are_returns(save: Saver) -> None:
+def test_loaded_model_outputs_unscaled_values(save: Saver) -> None:
     folder = save(model__type="dqn")
     weights = torch.load(folder / "model_weights.pt")["shared"]
     model = DQNAgent(64, 4, hidden_sizes=(16,))
@@ -199,7 +199,7 @@ def test_values_of_loaded_models_are_returns(save: Saver) -> None:
         ),
     ],
 )
-def test_weights_of_other_policies_are_refused(
+def test_incompatible_weights_are_rejected(
     save: Saver, model: BaseModel, settings: dict[str, Any], match: str
 ) -> None:
     before = {name: value.clone() for name, value in model.state_dict().items()}
@@ -210,7 +210,7 @@ def test_weights_of_other_policies_are_refused(
     assert not before
 
 
-def test_weights_need_the_checkpoint_that_says_what_they_are(save: Saver, tmp_path: Path) -> None:
+def test_weights_file_requires_its_checkpoint_folder(save: Saver, tmp_path: Path) -> None:
     weights = save(model__type="dqn") / "model_weights.pt"
     shutil.copy(weights, tmp_path)
     with pytest.raises(CheckpointError, match="or weights in the folder of their checkpoint"):
@@ -223,7 +223,7 @@ def test_weights_need_the_checkpoint_that_says_what_they_are(save: Saver, tmp_pa
     ("action_type", "dtype", "parts"),
     [("discrete", np.int32, 0), ("multi_discrete", np.int32, 2), ("continuous", np.float32, 2)],
 )
-def test_recorded_actions_have_a_number_per_step(
+def test_recorded_actions_have_one_entry_per_step(
     save: Saver, action_type: str, dtype: Any, parts: int
 ) -> None:
     policy = RecordedPolicy(load_policy(save(environment__action_type=action_type)))
@@ -244,7 +244,7 @@ def test_recorded_actions_have_a_number_per_step(
         np.testing.assert_array_equal(part, actions[:, column])
 
 
-def test_of_a_run_the_best_is_taken_and_else_the_latest(save: Saver) -> None:
+def test_run_folder_loads_the_best_checkpoint_or_else_the_latest(save: Saver) -> None:
     first = save(1)
     second = save(2)
     run = first.parent.parent
@@ -262,7 +262,7 @@ def test_of_a_run_the_best_is_taken_and_else_the_latest(save: Saver) -> None:
     assert acts(run / "checkpoints") == three not in (one, two)
 
 
-def test_agents_are_named_where_it_matters(save: Saver) -> None:
+def test_agent_id_is_required_only_for_per_agent_policies(save: Saver) -> None:
     shared = load_policy(save(1))
     apart = load_policy(save(2, training__policies="per_agent"))
     observation = observe(shared)[0]
@@ -288,7 +288,7 @@ def test_damaged_checkpoints_are_refused(save: Saver, tmp_path: Path) -> None:
         load_policy(tmp_path / "none")
 
 
-def test_what_is_not_finite_is_refused_with_its_agent(save: Saver) -> None:
+def test_non_finite_observation_error_names_the_agent(save: Saver) -> None:
     policy = load_policy(save())
     observation = observe(policy)[1]
     observation[3] = np.nan
@@ -296,7 +296,7 @@ def test_what_is_not_finite_is_refused_with_its_agent(save: Saver) -> None:
         policy.act(observation, "agent_1")
 
 
-def test_runs_that_were_given_what_never_acted_still_load() -> None:
+def test_saved_configs_with_inapplicable_settings_still_load() -> None:
     saved = "{model: {type: dqn}, training: {entropy_coeff: 0.2, num_envs: 3}}"
     config = saved_config(saved, "config.yaml")
     assert (config.training.entropy_coeff, config.training.num_envs) == (0.01, 3)
@@ -306,10 +306,10 @@ def test_runs_that_were_given_what_never_acted_still_load() -> None:
         saved_config("{model: {type: dqn}, training: 3}", "config.yaml")
 
 
-# Files of models
+# Model files
 
 
-def test_files_of_models_act(tmp_path: Path) -> None:
+def test_model_files_load_as_policies(tmp_path: Path) -> None:
     path = tmp_path / "model.pt"
     state = np.random.default_rng(0).normal(size=6)
     agent = DQNAgent(6, 4, hidden_sizes=(8,))
@@ -324,7 +324,7 @@ def test_files_of_models_act(tmp_path: Path) -> None:
     assert action.tolist() == [logits[0].argmax(), logits[1, :3].argmax()]
 
 
-def test_models_that_do_not_act_are_refused(tmp_path: Path) -> None:
+def test_models_without_action_scores_are_rejected(tmp_path: Path) -> None:
     AttentionNetwork(6, 3).save(tmp_path / "model.pt")
     with pytest.raises(CheckpointError, match=r"must hold a model that scores actions, got a \w+ without"):
         load_policy(tmp_path / "model.pt")
@@ -343,7 +343,7 @@ assert load_policy({model!r}).act(np.zeros(6)) in range(4)
 
 
 @pytest.mark.slow
-def test_neither_needs_ray(save: Saver, tmp_path: Path) -> None:
+def test_checkpoints_and_model_files_load_without_ray(save: Saver, tmp_path: Path) -> None:
     run = save().parent.parent
     DQNAgent(6, 4).save(tmp_path / "model.pt")
     code = WITHOUT_RAY.format(run=str(run), model=str(tmp_path / "model.pt"))

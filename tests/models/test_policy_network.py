@@ -1,4 +1,4 @@
-"""Policies and values: shapes, and being the very network that is trained."""
+"""`PolicyNetwork`: output shapes, normalization and settings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def make_policy(kind: str = "discrete", **options: Any) -> PolicyNetwork:
 
 
 @pytest.mark.parametrize("kind", SPACES)
-def test_states_of_any_lead_become_outputs_and_values(kind: str) -> None:
+def test_outputs_and_values_support_any_batch_shape(kind: str) -> None:
     policy = make_policy(kind)
     for lead in ((), (1,), (5,), (2, 3)):
         states = torch.randn(*lead, 6)
@@ -35,11 +35,11 @@ def test_states_of_any_lead_become_outputs_and_values(kind: str) -> None:
         assert policy.values(states).shape == lead
 
 
-def test_it_scales_what_it_sees_and_what_it_says() -> None:
+def test_policy_normalizes_observations_and_returns() -> None:
     policy = make_policy(normalize_observations=True, normalize_returns=True)
     plain = make_policy()
     states = torch.randn(5, 6) + 1
-    torch.testing.assert_close(policy(states), plain(states))  # not yet
+    torch.testing.assert_close(policy(states), plain(states))  # the scalers are not fitted yet
     seen = RunningMoments.of(states)
     returns = RunningMoments.of(torch.randn(50, 1) * 9 + 4)
     before = policy.values(states)
@@ -50,7 +50,7 @@ def test_it_scales_what_it_sees_and_what_it_says() -> None:
     torch.testing.assert_close(policy(states), plain(scaled), rtol=1e-3, atol=1e-5)
 
 
-def test_settings_that_do_not_fit_are_refused() -> None:
+def test_invalid_settings_are_rejected() -> None:
     with pytest.raises(
         ConfigurationError, match=r"output_size must be 10 for MultiDiscrete\(\[3 5\]\), got 8"
     ):
@@ -62,6 +62,6 @@ def test_settings_that_do_not_fit_are_refused() -> None:
 
 
 @pytest.mark.parametrize("kind", SPACES)
-def test_spaces_are_described_exactly(kind: str) -> None:
+def test_space_descriptions_round_trip(kind: str) -> None:
     space = SPACES[kind][0]
     assert space_of(describe_space(space)) == space

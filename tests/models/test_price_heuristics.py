@@ -1,4 +1,4 @@
-"""Tuned rules and the planner on price traces, and the pooling of agents behind them."""
+"""Tuned baselines and the planner for price traces, and the agent pooling they rely on."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def use(name: str, config: Config) -> list[float]:
 
 
 def daily(folder: Path, **settings: Any) -> Config:
-    """Return four agents with random demand for two resources, under a daily price in steps of 2 hours."""
+    """Return a config with four agents, random demand for two resources, daily prices and 2-hour steps."""
     prices = 2.0 + np.sin(np.arange(72) * np.pi / 6)
     demand = np.random.default_rng(0).uniform(0.0, 8.0, (72, 4, 2))
     patience = {"agent_0": 5, "agent_1": 5, "agent_2": 5, "agent_3": 1}
@@ -53,7 +53,7 @@ def test_work_moves_to_the_cheap_hours(tmp_path: Path, name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PRICE_HEURISTICS)
-def test_work_does_not_wait_for_hours_that_are_too_small(tmp_path: Path, name: str) -> None:
+def test_work_is_not_deferred_to_hours_without_enough_capacity(tmp_path: Path, name: str) -> None:
     config = priced(tmp_path, [3.0, 1.0] * 27, np.full((54, 1), 9.0), 48)
     ledger = evaluate(make_heuristic(name, config), config.held_out(), 1, 0).ledger
     assert ledger is not None
@@ -87,7 +87,7 @@ def test_the_rank_limit_falls_with_the_slack() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_the_grid_search_scores_as_the_environment_does(tmp_path: Path, variant: str) -> None:
+def test_grid_search_score_matches_the_environment_objective(tmp_path: Path, variant: str) -> None:
     config = daily(tmp_path, **VARIANTS[variant])
     rule = CheapHours()
     rule.tune(config.environment)
@@ -100,7 +100,7 @@ def test_the_grid_search_scores_as_the_environment_does(tmp_path: Path, variant:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("variant", VARIANTS)
-def test_the_planner_lies_between_running_at_once_and_the_optimum(tmp_path: Path, variant: str) -> None:
+def test_planner_scores_between_immediate_service_and_the_optimum(tmp_path: Path, variant: str) -> None:
     config = daily(tmp_path, **VARIANTS[variant])
     names = ("greedy_agreed", "receding_horizon")
     results = [evaluate(make_heuristic(name, config), config.held_out(), 2, 0) for name in names]
@@ -132,7 +132,7 @@ def test_a_cycle_is_found_without_a_clock() -> None:
     assert price_cycle(np.ones((70, 1))) == 24
 
 
-def test_rules_need_tuning_and_a_price(tmp_path: Path) -> None:
+def test_price_baselines_require_tuning_and_a_price_trace(tmp_path: Path) -> None:
     with pytest.raises(ConfigurationError, match="make_heuristic"):
         evaluate(CheapHours(), daily(tmp_path), 1, 0)
     with pytest.raises(ConfigurationError, match="cheap_hours"):

@@ -1,4 +1,4 @@
-"""Moments of observations: plain on ordinary data, independent of units, and robust to outliers."""
+"""Robust observation moments: exact on ordinary data, independent of units, and insensitive to outliers."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_an_outlier_leaves_other_features_alone() -> None:
 
 
 @pytest.mark.parametrize("level", [1e-9, 0.1, 1000.0, 1e20])
-def test_rounding_errors_are_not_blown_up(level: float) -> None:
+def test_rounding_errors_are_not_amplified(level: float) -> None:
     exact = np.float32(level)
     values = exact + np.spacing(exact) * np.random.default_rng(0).integers(-1, 2, 900)
     assert scaled(values).abs().max() < 1e-3
@@ -111,12 +111,12 @@ def test_rounding_errors_are_not_blown_up(level: float) -> None:
 
 
 @pytest.mark.parametrize("offset", [1e3, 1e6, 1e7])
-def test_a_bit_on_a_large_offset_survives(offset: float) -> None:
+def test_binary_feature_with_a_large_offset_is_preserved(offset: float) -> None:
     found = scaled(offset + np.arange(900) % 2)
     assert found[1] - found[0] >= 1.0
 
 
-def test_plain_moments_are_continued() -> None:
+def test_robust_moments_resume_from_running_moments() -> None:
     values = np.random.default_rng(0).normal(5.0, 2.0, 2000)
     earlier = RobustMoments.continuing(RunningMoments.of(column(values[:1000])))
     assert_moments_of(values, earlier.add(column(np.append(values[1000:], 1e9))).without_outliers())

@@ -1,4 +1,4 @@
-"""Running moments against NumPy, and the two scalings against what they promise."""
+"""Running moments compared with NumPy, and the observation and return scalers."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_observation_scaler_centres_scales_and_clips() -> None:
     torch.testing.assert_close(scaled.std(0), torch.ones(4), rtol=0.0, atol=0.05)
 
 
-def test_new_return_units_keep_the_predictions_in_real_units() -> None:
+def test_updating_the_return_scaler_preserves_unscaled_predictions() -> None:
     scaler = ReturnScaler()
     output = nn.Linear(8, 1)
     features = torch.randn(20, 8)
@@ -78,7 +78,7 @@ def test_new_return_units_keep_the_predictions_in_real_units() -> None:
 
 
 @pytest.mark.parametrize("unit", [1e-25, 1e-9, 1e20])
-def test_returns_are_scaled_alike_in_all_units(unit: float) -> None:
+def test_return_scaling_is_independent_of_units(unit: float) -> None:
     scaler = ReturnScaler()
     returns = torch.tensor([[1.0], [3.0]]) * unit
     scaler.set_moments(RunningMoments.of(returns), [])

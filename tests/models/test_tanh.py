@@ -1,4 +1,4 @@
-"""The fast tanh is torch's in every use that people make of a network."""
+"""The fast tanh matches torch's in values, derivatives, vmap, export and TorchScript."""
 
 import pytest
 import torch
@@ -45,5 +45,5 @@ USES = {
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
 @pytest.mark.parametrize("use", USES)
-def test_it_is_torchs_tanh(use):
+def test_fast_tanh_matches_torch(use):
     torch.testing.assert_close(USES[use](activation_of("tanh")), USES[use](nn.Tanh()))
