@@ -1,4 +1,4 @@
-"""The same queues again, played lot by lot: what came in which hour, for whom, and how much of it is left."""
+"""A reference queue simulator that tracks each lot of work by agent, arrival step and remaining amount."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from itertools import groupby
 
 from camac_dra.planning.queues import Work
 
-Lot = list  # agent, step in which it came, units left
+Lot = list  # agent, arrival step, units left
 
 
 def urgent(work: Work, now: int, lot: Lot) -> tuple[float, ...]:
@@ -24,7 +24,7 @@ def valuable(work: Work, now: int, lot: Lot) -> tuple[float, ...]:
 
 
 def in_time(work: Work, rule: str, units: float) -> float:
-    """Return the share of the work that is done on time with so many units."""
+    """Return the share of the work that is done on time at capacity ``units``."""
     first: Callable = {"first_come": oldest, "worth_first": valuable}.get(rule, urgent)
     lots: list[Lot] = []
     done = 0.0
@@ -46,7 +46,7 @@ def in_time(work: Work, rule: str, units: float) -> float:
 
 
 def serve(lots: list[Lot], units: float, key: Callable[[Lot], tuple[float, ...]]) -> float:
-    """Take units from lots in order, from equal ones by the same share; return how many were used."""
+    """Serve lots in order, splitting ties proportionally; return the units used."""
     left = units
     for _, same in groupby(sorted(lots, key=key), key):
         alike = list(same)

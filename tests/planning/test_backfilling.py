@@ -16,7 +16,7 @@ def scheduler_of(*jobs: tuple[float, float, float, float]) -> Scheduler:
 
 
 def random_log(seed: int, count: int = 150) -> np.ndarray:
-    """Return whole submissions, runtimes, limits and sizes (4, J), with many ties and several shapes."""
+    """Return integer submit times, runtimes, limits and sizes (4, J), with many ties and several shapes."""
     rng = np.random.default_rng(seed)
     submit = np.sort(rng.integers(0, rng.choice([1, 100, 1_000]), count))
     runtime = rng.integers(1, 30, count)
@@ -63,11 +63,11 @@ def reference(log: np.ndarray, capacity: float) -> tuple[np.ndarray, dict[int, f
         pytest.param((2, 1, 1, 5), math.inf, id="is larger than the pool"),
     ],
 )
-def test_a_job_passes_the_head_only_if_it_cannot_delay_it(third, wait):
+def test_job_is_backfilled_only_if_it_cannot_delay_the_head(third, wait):
     assert scheduler_of((0, 10, 10, 2), (1, 5, 5, 3), third).waits(4).tolist() == [0, 9, wait]
 
 
-def test_a_spare_unit_is_given_away_once():
+def test_spare_unit_is_allocated_only_once():
     scheduler = scheduler_of((0, 10, 10, 2), (0, 5, 5, 3), (0, 99, 99, 1), (0, 99, 99, 1))
     assert scheduler.waits(4).tolist() == [0, 10, 0, 15]
 
@@ -76,13 +76,13 @@ def test_the_reservation_follows_limits_not_runtimes():
     assert scheduler_of((0, 2, 10, 2), (0, 5, 5, 4), (1, 6, 6, 2)).waits(4).tolist() == [0, 7, 0]
 
 
-def test_a_job_that_is_too_large_blocks_no_other():
+def test_oversized_job_does_not_block_other_jobs():
     scheduler = scheduler_of((0, 5, 5, 9), (0, 5, 5, 2), (0, 5, 5, 2))
     assert scheduler.waits(2).tolist() == [math.inf, 0, 5]
     assert scheduler.waits(0).tolist() == [math.inf] * 3
 
 
-def test_decimal_times_and_sizes_add_up_as_on_paper():
+def test_decimal_times_and_sizes_add_up_without_rounding_errors():
     scheduler = scheduler_of((0.1, 0.2, 0.2, 0.1), (0.1, 0.2, 0.2, 0.2), (0.3, 1, 1, 0.3), (9, 1, 1, 0.25))
     assert scheduler.peak == 0.3
     assert scheduler_of(*[(0, 1, 1, 0.1)] * 11).waits(1.0).tolist() == [0] * 10 + [1]
@@ -101,7 +101,7 @@ def test_a_large_job_array_runs_in_waves():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(24))
-def test_random_logs_match_the_reference_and_keep_its_promises(seed):
+def test_random_logs_match_the_reference_and_respect_reservations_and_capacity(seed):
     log = random_log(seed)
     submit, runtime, _, size = log
     capacity = [12, 20, 35, 60][seed % 4]
@@ -113,7 +113,7 @@ def test_random_logs_match_the_reference_and_keep_its_promises(seed):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_shifted_times_and_other_units_give_the_same_schedule(seed):
+def test_schedule_is_invariant_to_time_shifts_and_scaling(seed):
     submit, runtime, limit, size = log = random_log(seed, 2_000)
     waits = Scheduler(*log).waits(21)
     np.testing.assert_array_equal(Scheduler(submit + 43_200.1, runtime, limit, size).waits(21), waits)
@@ -122,7 +122,7 @@ def test_shifted_times_and_other_units_give_the_same_schedule(seed):
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_the_peak_is_the_most_held_at_any_submission(seed):
+def test_peak_is_the_maximum_concurrent_usage(seed):
     submit, runtime, _, size = log = random_log(seed)
     held = [size[(submit <= time) & (time < submit + runtime)].sum() for time in submit]
     assert Scheduler(*log).peak == max(held)

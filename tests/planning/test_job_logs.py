@@ -23,7 +23,7 @@ def write(folder: Path, table: pd.DataFrame, name: str = "jobs.csv") -> str:
 
 
 def pairs(days: int = 28) -> pd.DataFrame:
-    """Two teams each submit a job of 8 GPUs for 3 hours, once a day and a minute apart."""
+    """Return a log in which two teams each submit a daily 3-hour job of 8 GPUs, a minute apart."""
     rows = [
         (START + pd.Timedelta(days=day, minutes=day % 7 + late), team, 8, 3 * 3600)
         for day in range(days)
@@ -33,7 +33,7 @@ def pairs(days: int = 28) -> pd.DataFrame:
 
 
 def random_log(jobs: int = 600, days: int = 400) -> pd.DataFrame:
-    """A log so long that it is read in daily steps."""
+    """Return a log long enough to be read in daily steps."""
     rng = np.random.default_rng(0)
     seconds = np.sort(rng.integers(0, days * 86_400, jobs))
     return pd.DataFrame(
@@ -57,14 +57,14 @@ def said(plan) -> str:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("patience", "units"), [(None, 16), ("2h", 16), ("179min", 8), ("4h", 8), ("1d", 8)])
-def test_a_job_waits_for_a_whole_job_to_end(tmp_path, patience, units):
+def test_jobs_share_units_only_if_the_patience_covers_the_runtime(tmp_path, patience, units):
     found = figures(write(tmp_path, pairs()), patience=patience)
     assert found["needed"]["whole_jobs"] == found["enough"] == units
     assert found["needed"]["whole_jobs_fixed_quotas"] == 16
     assert found["enough_for"] == "whole jobs"
 
 
-def test_pausable_work_needs_less_and_is_labelled(tmp_path):
+def test_pausable_work_needs_less_capacity_and_is_labelled(tmp_path):
     plan = make_plan(write(tmp_path, pairs()), patience="1d")
     found = plan.to_dict()["resources"]["gpus"]
     assert found["needed"]["least_slack"] < 3
@@ -121,7 +121,7 @@ def test_jobs_that_are_too_large_are_counted(tmp_path):
     )
 
 
-def test_a_table_of_steps_warns_of_whole_jobs_beside_its_headline():
+def test_time_series_headline_warns_that_whole_jobs_need_more():
     plan = make_plan("gpu_teams")
     assert "Jobs that cannot be paused need more than this; a job log" in plan.headline()
     assert "whole_jobs" not in plan.to_dict()["resources"]["gpus"]["needed"]
@@ -131,14 +131,14 @@ def test_a_table_of_steps_warns_of_whole_jobs_beside_its_headline():
     ("heading", "cell"),
     [("Timelimit", "04:00:00"), ("TimelimitRaw", 240), ("requested_time", 14_400), ("walltime_hours", 4)],
 )
-def test_the_scheduler_knows_the_time_limits(tmp_path, heading, cell):
+def test_time_limits_are_read_from_the_log(tmp_path, heading, cell):
     jobs = read_demand(write(tmp_path, pairs().assign(**{heading: cell}))).jobs
     assert jobs.limit_column == heading
     assert set(jobs.limit) == {14_400}
     assert set(jobs.runtime) == {10_800}
 
 
-def test_a_job_without_a_limit_gets_the_longest_and_none_is_cut_off(tmp_path):
+def test_missing_limit_defaults_to_the_longest_and_limits_cover_the_runtime(tmp_path):
     limits = ["04:00:00"] * 53 + ["UNLIMITED", "02:00:00", "1-00:00:00"]
     jobs = read_demand(write(tmp_path, pairs().assign(Timelimit=limits))).jobs
     assert jobs.limit[-3:].tolist() == [86_400, 10_800, 86_400]
@@ -164,7 +164,7 @@ def test_a_job_without_a_limit_gets_the_longest_and_none_is_cut_off(tmp_path):
         "CPU-hours",
     ],
 )
-def test_a_job_holds_the_same_however_its_log_says_so(tmp_path, columns):
+def test_equivalent_log_formats_give_the_same_runtime_and_size(tmp_path, columns):
     log = pairs()[["submit", "team"]].set_axis(["Submit", "Account"], axis=1).assign(**columns)
     path = write(tmp_path, log)
     jobs = read_demand(path).jobs
@@ -172,13 +172,13 @@ def test_a_job_holds_the_same_however_its_log_says_so(tmp_path, columns):
     assert figures(path)["enough"] == 16
 
 
-def test_jobs_without_any_end_get_a_warning(tmp_path):
+def test_log_without_end_or_duration_gets_a_warning(tmp_path):
     demand = read_demand(write(tmp_path, random_log().drop(columns="run_time")))
     assert demand.jobs is None
     assert any("No end or duration was found" in note for note in demand.notes)
 
 
-def test_short_calls_hold_a_line_each(tmp_path):
+def test_each_short_call_occupies_one_unit(tmp_path):
     rng = np.random.default_rng(0)
     starts = START + pd.to_timedelta(900 * np.arange(500) + rng.integers(0, 500, 500), unit="s")
     calls = pd.DataFrame({"time": starts, "queue": rng.choice(["sales", "help"], 500)})
@@ -187,7 +187,7 @@ def test_short_calls_hold_a_line_each(tmp_path):
     assert re.match(r"\d rows per 15 minutes are enough", make_plan(path, columns={"amount": "rows"}).text())
 
 
-def test_submitted_jobs_that_each_last_a_step_are_whole(tmp_path):
+def test_jobs_lasting_exactly_one_step_are_not_split(tmp_path):
     log = pd.DataFrame(
         {"submit": pd.date_range(START, periods=48, freq="h"), "gpus": [8, 1] * 24, "run_time": 3600}
     )
@@ -203,7 +203,7 @@ def test_each_resource_of_the_jobs_is_replayed(tmp_path):
     assert "Each resource is replayed on its own" in said(plan)
 
 
-def test_gpus_stay_a_resource_beside_proportional_cpus(tmp_path):
+def test_gpus_remain_a_resource_when_cpus_are_proportional_to_them(tmp_path):
     log = random_log()
     log.insert(2, "cpus", 8 * log["gpus"])
     assert read_demand(write(tmp_path, log)).resources == ["cpus", "gpus"]
@@ -217,7 +217,7 @@ def test_jobs_that_never_started_are_counted(tmp_path):
     )
 
 
-def test_jobs_at_nearly_even_times_are_no_readings(tmp_path):
+def test_evenly_spaced_jobs_are_not_mistaken_for_meter_readings(tmp_path):
     times = START + pd.to_timedelta(3_600 * np.arange(200) + np.arange(200) * 7 % 50, unit="s")
     log = pd.DataFrame({"timestamp": times, "duration": 9.5 * 3_600, "gpus": 8})
     assert figures(write(tmp_path, log))["enough"] == 80
@@ -227,13 +227,13 @@ def test_a_patience_may_be_longer_than_the_log(tmp_path):
     assert figures(write(tmp_path, pairs()), patience="60d")["needed"]["whole_jobs"] == 8
 
 
-def test_quotas_of_jobs_cannot_be_gpu_hours(tmp_path):
+def test_job_quotas_in_gpu_hours_are_rejected(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["maps", "search"], "gpu_hours": 24}), "quotas.csv")
     with pytest.raises(TraceError, match="must have a column 'gpus'"):
         make_plan(write(tmp_path, pairs().drop(columns="gpus").assign(gpu_hours=24)), quotas=quotas)
 
 
-def test_cells_that_sacct_cut_short_are_named(tmp_path):
+def test_cells_truncated_by_sacct_are_reported(tmp_path):
     log = random_log().drop(columns="gpus").assign(AllocTRES="billing=1+")
     with pytest.raises(TraceError, match=r"sacct cut cells of 'AllocTRES' short.*--parsable2"):
         make_plan(write(tmp_path, log))
@@ -249,7 +249,7 @@ def test_a_very_short_patience_is_exact_for_jobs_and_rough_for_pausable_work(tmp
     assert "so results for pausable work are rough" in said(plan)
 
 
-def test_init_does_not_stretch_a_patience_to_a_step(tmp_path, capsys):
+def test_init_rejects_a_patience_shorter_than_a_step(tmp_path, capsys):
     words = ["init", write(tmp_path, random_log()), "--patience", "4h", "--output", str(tmp_path / "my.yaml")]
     assert main(words) != 0
     assert "--step" in capsys.readouterr().err
@@ -257,15 +257,15 @@ def test_init_does_not_stretch_a_patience_to_a_step(tmp_path, capsys):
     assert "patience: 4" in (tmp_path / "my.yaml").read_text()
 
 
-def test_a_bare_patience_is_explained(tmp_path):
+def test_patience_without_a_unit_gets_a_note(tmp_path):
     assert "counts steps, and there is one every day" in said(
         make_plan(write(tmp_path, random_log()), patience="4")
     )
 
 
-def test_the_tail_of_long_jobs_is_no_trend(tmp_path):
+def test_tail_of_long_jobs_is_not_reported_as_a_trend(tmp_path):
     assert make_plan(write(tmp_path, pairs(35).assign(run_time=3 * 86_400))).answers[0].grew == 0.0
 
 
-def test_less_work_needs_room_for_the_same_jobs(tmp_path):
+def test_capacity_still_fits_the_jobs_under_negative_growth(tmp_path):
     assert figures(write(tmp_path, pairs()), patience="1d", growth=-50.0)["with_more_work"]["enough"] == 8

@@ -1,4 +1,4 @@
-"""Learned bids beside the optimum, and the optimum beside rules that reach it."""
+"""Learned bids and the other sharing rules, compared with the clairvoyant optimum."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ from tests.planning.test_queues import work_of
 
 
 @pytest.mark.slow
-def test_nothing_is_better_than_the_optimum_which_urgent_work_first_reaches_where_all_is_worth_the_same() -> (
-    None
-):
+def test_optimum_bounds_every_rule_and_least_slack_reaches_it_for_equal_values() -> None:
     for seed in range(5):
         work = work_of(seed, steps=30)
         alike = replace(work, worth=np.ones(5))
@@ -29,8 +27,8 @@ def test_nothing_is_better_than_the_optimum_which_urgent_work_first_reaches_wher
             np.testing.assert_allclose(reached, best_alike)
 
 
-def test_learned_bids_are_near_the_optimum_on_time_that_they_never_saw() -> None:
-    """Agents want most at noon; every second one can wait for 12 hours, and they are worth 1, 2 and 4."""
+def test_learned_bids_are_near_optimal_on_held_out_data() -> None:
+    """Demand peaks at noon; every second agent can wait 12 hours, and the values are 1, 2 and 4."""
     rng = np.random.default_rng(0)
     hour = np.arange(504)[:, None]
     amounts = (2.0 + 12.0 * (np.abs(hour % 24 - 12) < 3)) * rng.lognormal(0.0, 0.3, (504, 6))

@@ -1,4 +1,4 @@
-"""``plan`` on the command line: from a table to an answer, and what it says where there is none."""
+"""The ``plan`` command: results for demand tables, and messages for invalid input."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ DAY = HOURS[:24]
 
 
 def table(folder: Path, wanted: dict[str, list[float]], hours: Sequence[str] = DAY) -> str:
-    """Write a table of what teams want, hour by hour, the same each day; return its path."""
+    """Write an hourly demand table that repeats each team's pattern, and return its path."""
     rows = [
         f"{hour},{team},{day[n % len(day)]}" for n, hour in enumerate(hours) for team, day in wanted.items()
     ]
@@ -32,7 +32,7 @@ def table(folder: Path, wanted: dict[str, list[float]], hours: Sequence[str] = D
 
 @pytest.fixture
 def by_turns(tmp_path: Path) -> str:
-    """Return a table of two teams that want 8 GPUs every second hour, by turns."""
+    """Return the path of a table in which two teams request 8 GPUs in alternate hours."""
     return table(tmp_path, {"maps": [8.0, 0.0], "search": [0.0, 8.0]})
 
 
@@ -42,7 +42,7 @@ def quotas(folder: Path, **units: float) -> str:
     return str(path)
 
 
-def test_the_example_has_the_known_answer(
+def test_bundled_example_gives_the_expected_plan(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -61,7 +61,7 @@ def test_the_example_has_the_known_answer(
     assert not re.search(r"<script|(src|href)=.?[^#\"]", page)
 
 
-def test_teams_that_want_most_by_turns_need_half_together(by_turns: str, tmp_path: Path) -> None:
+def test_pooling_halves_the_capacity_for_alternating_peaks(by_turns: str, tmp_path: Path) -> None:
     plan = make_plan(by_turns, quotas=quotas(tmp_path, maps=8, search=8), cost=1.0)
     found = plan.to_dict()["resources"]["gpus"]
     assert (found["today"], found["wanted"], found["enough"]) == (16.0, 8.0, 8.0)
@@ -72,7 +72,7 @@ def test_teams_that_want_most_by_turns_need_half_together(by_turns: str, tmp_pat
     assert "You have more than enough: 8 of 16 gpus are never used." in plan.text()
 
 
-def test_work_that_can_wait_needs_less(tmp_path: Path) -> None:
+def test_longer_patience_reduces_the_required_capacity(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [8.0, 0.0], "b": [4.0, 0.0]})
     enough = {}
     for patience in ("1h", "2h", "a=2h,1h", "a=2,b=1"):
@@ -83,7 +83,7 @@ def test_work_that_can_wait_needs_less(tmp_path: Path) -> None:
     assert enough["a=2h,1h"] == enough["a=2,b=1"] == pytest.approx(6.0, rel=0.02)
 
 
-def test_where_work_is_worth_different_sums_it_is_said_what_learned_bids_would_bring(tmp_path: Path) -> None:
+def test_learned_bids_are_reported_only_if_work_differs_in_value(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [8.0, 0.0], "b": [4.0, 5.0]})
     plan = make_plan(path, patience="1h", worth="a=1,b=3", quotas=quotas(tmp_path, a=8, b=5))
     found = plan.to_dict()["resources"]["gpus"]["worth_in_time_if_short"]["share"]
@@ -92,15 +92,15 @@ def test_where_work_is_worth_different_sums_it_is_said_what_learned_bids_would_b
     assert "learned bids" not in make_plan(path).text()
 
 
-def test_the_cheapest_number_of_units_leaves_work_late_where_that_costs_little(tmp_path: Path) -> None:
-    """One team wants 2 units most of the time, and 10 every fourth hour."""
+def test_cheapest_capacity_allows_late_work_if_the_late_cost_is_low(tmp_path: Path) -> None:
+    """One team requests 2 units most of the time, and 10 every fourth hour."""
     path = table(tmp_path, {"maps": [2.0, 2.0, 2.0, 10.0]})
     units = quotas(tmp_path, maps=10)
     found = {}
     for late_cost in (2.0, 8.0):
         plan = make_plan(path, quotas=units, cost=1.0, late_cost=late_cost)
         found[late_cost] = plan.to_dict()["resources"]["gpus"]["cheapest"]
-    # A unit above 2 costs 1 in each hour, and is of use in one of four.
+    # Each unit above 2 costs 1 per hour and is used in one hour out of four.
     assert found[2.0] == {
         "units": pytest.approx(2.0, abs=0.1),
         "late": pytest.approx(0.5, abs=0.01),
@@ -113,7 +113,7 @@ def test_the_cheapest_number_of_units_leaves_work_late_where_that_costs_little(t
     }
 
 
-def test_kinds_of_work_have_their_own_patience_and_teams_their_quotas(tmp_path: Path) -> None:
+def test_patience_is_per_kind_of_work_and_quotas_are_per_team(tmp_path: Path) -> None:
     rows = [
         f"{hour},maps,{kind},{4 * (n % 2 == 0)}" for n, hour in enumerate(DAY) for kind in ("big", "small")
     ]
@@ -140,7 +140,7 @@ def test_quotas_may_be_a_column_of_the_table(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", ["has", "GPUs", "units"])
 def test_quotas_may_be_a_column_of_a_log_without_amounts(tmp_path: Path, name: str) -> None:
-    """Whatever it is called, it is no amount that is asked for."""
+    """The quota column is never read as the demand, regardless of its name."""
     rows = [f"{hour},{team},{has}" for hour in DAY for team, has in (("a", 2), ("b", 3))]
     (tmp_path / "demand.csv").write_text("\n".join([f"time,team,{name}", *rows]))
     (work,) = make_plan(str(tmp_path / "demand.csv"), quotas=name).case.work.values()
@@ -148,8 +148,8 @@ def test_quotas_may_be_a_column_of_a_log_without_amounts(tmp_path: Path, name: s
     assert (work.amounts == 1.0).all()
 
 
-def test_quotas_beside_requests_are_not_added_up(tmp_path: Path) -> None:
-    """Each request names what its team has; several come in an hour."""
+def test_quotas_repeated_on_each_request_are_not_summed(tmp_path: Path) -> None:
+    """Each request repeats its team's quota, and several requests arrive per hour."""
     rng = np.random.default_rng(0)
     moments = pd.to_datetime(np.sort(rng.uniform(1.71e9, 1.71e9 + 14 * 86_400, 5000)), unit="s").floor("s")
     table = pd.DataFrame({"time": moments, "team": rng.choice(["a", "b"], 5000), "tokens": 3, "has": 90})
@@ -161,8 +161,8 @@ def test_quotas_beside_requests_are_not_added_up(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rows", ["with 0", "missing"])
-def test_hours_of_each_night_in_which_nobody_asks_are_no_gaps(tmp_path: Path, rows: str) -> None:
-    """But an hour without rows by day is one."""
+def test_idle_night_hours_are_not_treated_as_gaps(tmp_path: Path, rows: str) -> None:
+    """A daytime hour without rows, however, is a gap."""
     asked = [0 if n % 24 in (3, 4) else 1 + n % 5 for n in range(len(HOURS))]
     lines = [
         f"{hour},{amount}" for hour, amount in zip(HOURS, asked, strict=True) if amount or rows == "with 0"
@@ -173,7 +173,7 @@ def test_hours_of_each_night_in_which_nobody_asks_are_no_gaps(tmp_path: Path, ro
     assert len(next(iter(work.values())).amounts) == len(HOURS) - 1
 
 
-def test_quotas_in_a_column_must_be_there_for_each_team(tmp_path: Path) -> None:
+def test_quota_column_must_cover_every_team(tmp_path: Path) -> None:
     rows = [
         f"{hour},{team},{1 + n % 3},{has}"
         for n, hour in enumerate(DAY)
@@ -187,14 +187,14 @@ def test_quotas_in_a_column_must_be_there_for_each_team(tmp_path: Path) -> None:
         make_plan(str(path), quotas="has")
 
 
-def test_quotas_are_in_the_column_of_the_resource(by_turns: str, tmp_path: Path) -> None:
+def test_quotas_are_read_from_the_column_named_after_the_resource(by_turns: str, tmp_path: Path) -> None:
     path = tmp_path / "quotas.csv"
     path.write_text("team,priority,gpus\nmaps,1,8\nsearch,2,6\n")
     assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 14.0
 
 
 @pytest.mark.slow
-def test_a_resource_may_be_wanted_in_some_weeks_only(tmp_path: Path) -> None:
+def test_resource_may_have_demand_in_only_some_weeks(tmp_path: Path) -> None:
     rows = [f"{hour},{team},A100,{2 + n % 3}" for n, hour in enumerate(HOURS) for team in "ab"]
     rows += [f"{hour},{team},old,{1 + n % 2}" for n, hour in enumerate(HOURS[:150]) for team in "ab"]
     rows += [f"{hour},{team},new,{1 + n % 2}" for n, hour in enumerate(HOURS[250:]) for team in "ab"]
@@ -211,13 +211,13 @@ def test_a_resource_may_be_wanted_in_some_weeks_only(tmp_path: Path) -> None:
     assert all(one.grew < 1.0 for one in with_some)
 
 
-def test_steps_without_dates_are_no_weeks(tmp_path: Path) -> None:
+def test_monthly_table_gets_no_short_period_warning(tmp_path: Path) -> None:
     months = [f"{2020 + month // 12}-{1 + month % 12:02d}-01,{month % 5},{month % 3}" for month in range(36)]
     (tmp_path / "demand.csv").write_text("\n".join(["month,maps,search", *months]))
     assert "a week and a half" not in make_plan(str(tmp_path / "demand.csv")).text()
 
 
-def test_several_resources_have_an_answer_each(tmp_path: Path) -> None:
+def test_each_resource_gets_its_own_result(tmp_path: Path) -> None:
     rows = [
         f"{hour},{team},{what},{many}"
         for hour in DAY
@@ -235,7 +235,7 @@ def test_several_resources_have_an_answer_each(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["A100.80GB", "cores, fast", "a=b: c"])
-def test_the_commands_to_try_a_pool_run_whatever_its_name(
+def test_suggested_commands_run_with_special_characters_in_the_resource_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -285,7 +285,7 @@ def test_the_commands_to_try_a_pool_run_whatever_its_name(
         ),
     ],
 )
-def test_unclear_input_gets_a_sentence_that_helps(
+def test_invalid_or_doubtful_input_gets_a_helpful_message(
     by_turns: str,
     tmp_path: Path,
     capsys: pytest.CaptureFixture[str],
@@ -308,26 +308,26 @@ def test_unclear_input_gets_a_sentence_that_helps(
     assert "Traceback" not in source.err
 
 
-def test_one_team_has_nobody_to_share_with(tmp_path: Path) -> None:
+def test_single_team_headline_does_not_mention_pooling(tmp_path: Path) -> None:
     said = make_plan(table(tmp_path, {"maps": [1.0, 3.0]}), quotas=quotas(tmp_path, maps=4)).text()
     assert "There is only one team" in said
     assert "pool" not in said.split("\n")[0]
 
 
-def test_what_was_used_is_not_taken_for_what_was_wanted(tmp_path: Path) -> None:
+def test_demand_capped_at_the_quota_gets_a_warning(tmp_path: Path) -> None:
     path = table(tmp_path, {"maps": [4.0, 4.0, 1.0], "search": [2.0]})
     plan = make_plan(path, quotas=quotas(tmp_path, maps=4, search=6))
     assert "seems to show what was used" in " ".join(plan.text().split())
 
 
-def test_names_stay_text_on_the_page(tmp_path: Path) -> None:
+def test_team_names_are_escaped_in_the_html_report(tmp_path: Path) -> None:
     path = table(tmp_path, {"<script>alert(1)</script>": [4.0, 2.0], "b&b": [1.0]})
     page = make_plan(path).write(str(tmp_path / "plan"), None, "again").read_text()
     assert "<script" not in page
     assert "&lt;script&gt;" in page
 
 
-def test_the_code_of_its_page_runs(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_documentation_example_runs(root: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (code,) = re.findall(r"```python\n(.*?)```", (root / "docs" / "plan.md").read_text(), re.DOTALL)
     exec(code, {})
     assert capsys.readouterr().out == re.findall(r"# (\S+)\n", code)[0] + "\n"
@@ -340,7 +340,7 @@ def test_the_code_of_its_page_runs(root: Path, capsys: pytest.CaptureFixture[str
         (2.0, "The work fell by .* fewer will do"),
     ],
 )
-def test_demand_that_changes_is_said(tmp_path: Path, last: float, said: str) -> None:
+def test_demand_trend_is_reported(tmp_path: Path, last: float, said: str) -> None:
     rng = np.random.default_rng(0)
     wanted = {
         team: (np.linspace(4.0, last, len(HOURS)) * rng.uniform(0.9, 1.1, len(HOURS))).tolist()
@@ -352,8 +352,8 @@ def test_demand_that_changes_is_said(tmp_path: Path, last: float, said: str) -> 
     assert "give each team's current quota with --quotas" in text
 
 
-def test_where_nothing_can_be_saved_it_is_said(tmp_path: Path) -> None:
-    """Both teams want most at the same times."""
+def test_coinciding_peaks_are_reported_as_giving_no_savings(tmp_path: Path) -> None:
+    """Both teams peak at the same times."""
     path = table(tmp_path, {"a": [8.0, 2.0], "b": [8.0, 2.0]})
     plan = make_plan(path, quotas=quotas(tmp_path, a=8, b=8))
     assert plan.text().startswith("You have 16 gpus. You need them all")
@@ -367,7 +367,7 @@ def test_quotas_may_have_a_row_without_a_team(tmp_path: Path, by_turns: str) -> 
     assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 12.0
 
 
-def test_steady_demand_needs_what_it_asks_for_however_long_it_can_wait(tmp_path: Path) -> None:
+def test_patience_does_not_reduce_the_capacity_for_constant_demand(tmp_path: Path) -> None:
     path = table(tmp_path, {"a": [4.0], "b": [4.0]}, HOURS)
     assert [make_plan(path, patience=wait).answers[0].enough for wait in ("1h", "1d")] == [8.0, 8.0]
 
@@ -379,15 +379,13 @@ def test_steady_demand_needs_what_it_asks_for_however_long_it_can_wait(tmp_path:
         ("search,n/a", "'search' must have 0 units or more, got none"),
     ],
 )
-def test_quotas_that_are_no_numbers_of_units_are_refused(
-    tmp_path: Path, by_turns: str, row: str, said: str
-) -> None:
+def test_negative_or_missing_quotas_are_rejected(tmp_path: Path, by_turns: str, row: str, said: str) -> None:
     (tmp_path / "quotas.csv").write_text(f"team,gpus\nmaps,8\n{row}\n")
     with pytest.raises(TraceError, match=said):
         make_plan(by_turns, quotas=str(tmp_path / "quotas.csv"))
 
 
-def test_units_come_from_the_column_that_is_named_like_the_demand(tmp_path: Path, by_turns: str) -> None:
+def test_one_of_several_numeric_quota_columns_must_match_the_resource(tmp_path: Path, by_turns: str) -> None:
     path = tmp_path / "quotas.csv"
     path.write_text("team,floor,gpus\nmaps,1,8\nsearch,2,10\n")
     assert make_plan(by_turns, quotas=str(path)).answers[0].work.today == 18.0
@@ -396,15 +394,15 @@ def test_units_come_from_the_column_that_is_named_like_the_demand(tmp_path: Path
         make_plan(by_turns, quotas=str(path))
 
 
-def test_it_is_said_who_would_wait_with_fewer_units(tmp_path: Path) -> None:
-    """A few bad hours at the end hardly count over all weeks."""
+def test_report_names_the_team_that_would_wait_with_fewer_units(tmp_path: Path) -> None:
+    """A few bad hours at the end barely affect the average over all weeks."""
     wanted = {"steady": [8.0] * len(HOURS), "rare": [0.1] * (len(HOURS) - 3) + [6.0] * 3}
     said = " ".join(make_plan(table(tmp_path, wanted, HOURS)).text().split())
     assert re.search(r"With 12.5, rare would wait \d+ min on average in week 2 \(before: none\)", said), said
 
 
-def test_it_is_said_which_week_would_be_late_with_fewer_units(tmp_path: Path) -> None:
-    """What is late is done in the next hour, but the second week has all the peaks."""
+def test_report_names_the_week_that_would_be_late_with_fewer_units(tmp_path: Path) -> None:
+    """Late work is done in the next hour, but the second week has all the peaks."""
     day = [4.0, 0.0] * 12
     busy = day * 7 + [8.0, *day[1:]] * 7
     said = " ".join(make_plan(table(tmp_path, {"a": busy, "b": busy}, HOURS), in_time=95.0).text().split())

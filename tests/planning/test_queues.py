@@ -1,4 +1,4 @@
-"""Queues with patience at many capacities, beside a simulation that plays every hour's work by its age."""
+"""The queue simulator and the capacity search, checked against the reference simulator in `by_age`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SIMPLE = [name for name in WAYS if name != "learned"]
 
 
 def work_of(seed: int, steps: int = 60, agents: int = 5) -> Work:
-    """Return work of three teams, some of which can wait and is worth more."""
+    """Return a random workload for three teams, with varied patience and worth."""
     rng = np.random.default_rng(seed)
     amounts = rng.lognormal(1.0, 1.0, (steps, agents)) * (rng.random((steps, agents)) < 0.7)
     team = np.append(np.arange(3), rng.integers(3, size=agents - 3))
@@ -29,7 +29,7 @@ def work_of(seed: int, steps: int = 60, agents: int = 5) -> Work:
 
 
 def sparse_work(seed: int) -> Work:
-    """Return a few large whole amounts with long patiences, some of which arrive together."""
+    """Return a workload of a few large integer arrivals, some simultaneous, with long patiences."""
     rng = np.random.default_rng(seed)
     arrives = (rng.random((300, 1)) < 0.05) & (rng.random((300, 5)) < 0.4)
     amounts = rng.integers(1, 60, (300, 5)) * arrives * 1.0
@@ -49,12 +49,12 @@ def test_steady_spans_give_the_outcome_of_single_steps(rule: str) -> None:
         way = WAYS[rule].rule(work)
         capacities = np.array([0.0, 0.3 * work.wanted, work.wanted, 2.0, 5.0, 40.0])
         outcome = play(work, way, capacities)
-        assert_same(outcome, play(work, way, capacities, seen=[]))  # recording plays every step
+        assert_same(outcome, play(work, way, capacities, seen=[]))  # recording simulates every step
         assert outcome.total_in_time[3] == pytest.approx(in_time(work, rule, 2.0), abs=1e-9)
 
 
 @pytest.mark.parametrize("rule", WAYS)
-def test_agents_played_by_class_have_the_same_share_in_time(rule: str) -> None:
+def test_merging_agents_by_class_preserves_the_on_time_share(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed, steps=150, agents=20)
         work = replace(work, patience=np.where(work.patience > 2, 30, 2))
@@ -65,7 +65,7 @@ def test_agents_played_by_class_have_the_same_share_in_time(rule: str) -> None:
 
 
 def test_the_loop_resumes_where_it_stopped() -> None:
-    """With so many agents, one call of the loop plays only some of the steps."""
+    """With this many agents, one call of the loop simulates only some of the steps."""
     work = work_of(0, steps=400)
     copies = 1_000
     many = replace(
@@ -92,7 +92,7 @@ def test_threads_keep_the_order_of_capacities(monkeypatch: pytest.MonkeyPatch) -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
-def test_bisection_finds_the_need_that_a_scan_from_the_top_finds(
+def test_bisection_finds_the_same_capacity_as_a_linear_scan(
     rule: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cases = [(work, WAYS[rule].rule(work)) for work in map(work_of, range(4))]
@@ -103,14 +103,14 @@ def test_bisection_finds_the_need_that_a_scan_from_the_top_finds(
     assert [need_of(*case, standard) for case in cases] == bisected
 
 
-def test_a_lucky_capacity_of_learned_bids_is_not_the_need() -> None:
+def test_search_for_learned_bids_skips_capacities_below_a_failing_one() -> None:
     assert not WAYS["learned"].rule(work_of(0)).static
     assert capacity._first(np.arange(8.0), lambda units: units not in (0.0, 6.0), monotone=False) == 7
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("share", [0.99, 1.0])
-def test_rounding_errors_do_not_decide_a_share_that_is_reached_exactly(share: float) -> None:
+def test_exactly_met_target_passes_despite_rounding_errors(share: float) -> None:
     for amounts in np.random.default_rng(0).integers(1, 30, (20, 3)) / 10.0:
         work = Work(np.tile(amounts, (50, 1)), np.ones(3, int), np.ones(3), np.arange(3), amounts)
         for rule in SIMPLE:
@@ -131,7 +131,7 @@ def test_bids_learned_on_coarser_steps_do_nearly_as_well(monkeypatch: pytest.Mon
 
 
 @pytest.mark.parametrize("rule", SIMPLE)
-def test_the_share_in_time_is_that_of_work_played_by_its_age(rule: str) -> None:
+def test_on_time_share_matches_the_reference_simulator(rule: str) -> None:
     for seed in range(5):
         work = work_of(seed)
         capacities = work.wanted * np.array([0.5, 0.9, 1.2, 2.0])
@@ -142,7 +142,7 @@ def test_the_share_in_time_is_that_of_work_played_by_its_age(rule: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("rule", SIMPLE)
-def test_what_the_gpu_teams_need_is_right_within_one_per_cent(rule: str) -> None:
+def test_gpu_teams_capacity_is_accurate_to_one_per_cent(rule: str) -> None:
     work = read_case(EXAMPLES["gpu_teams"]).work["gpus"]
     needed = need_of(work, WAYS[rule].rule(work), Standard(0.99, np.array(np.inf))).needed
     assert needed is not None
@@ -151,7 +151,7 @@ def test_what_the_gpu_teams_need_is_right_within_one_per_cent(rule: str) -> None
 
 @pytest.mark.slow
 @given(st.integers(0, 10_000), st.sampled_from(list(WAYS)), st.booleans())
-def test_served_late_waiting_and_lost_add_up_to_what_was_demanded(seed: int, rule: str, idle: bool) -> None:
+def test_served_late_waiting_and_lost_shares_sum_to_one(seed: int, rule: str, idle: bool) -> None:
     work = work_of(seed, steps=20)
     if idle:
         work.quotas[0] = 0.0
@@ -164,8 +164,8 @@ def test_served_late_waiting_and_lost_add_up_to_what_was_demanded(seed: int, rul
     assert (shares["lost"] > 0.0).all() == (idle and rule == TODAY)
 
 
-def test_three_hours_by_hand() -> None:
-    """Two agents want 3 at once and 1 at once; the second can wait an hour, and there are 2 units."""
+def test_three_hour_example_matches_a_manual_calculation() -> None:
+    """Two agents request 3 and 1 units from a capacity of 2; only the second can wait an hour."""
     amounts = np.array([[3.0, 1.0], [0.0, 0.0], [0.0, 0.0]])
     work = Work(amounts, np.array([1, 2]), np.ones(2), np.array([0, 1]), np.array([1.0, 1.0]))
     pool = play(work, WAYS["least_slack"].rule(work), np.array([2.0]))
@@ -173,13 +173,13 @@ def test_three_hours_by_hand() -> None:
     assert pool.waits[0, 0].tolist() == [1.0, 1.0]  # one unit is late by an hour, one waits for an hour
     seen: list[tuple[np.ndarray, np.ndarray]] = []
     play(work, WAYS["least_slack"].rule(work), np.array([2.0, 3.5, 4.0]), seen)
-    assert seen[0][1].tolist() == [0, 1, 2]  # urgent work was cut, or what can wait, or nothing
+    assert seen[0][1].tolist() == [0, 1, 2]  # the cut hits urgent work, deferrable work, or no work
     fixed = play(work, WAYS[TODAY].rule(work), np.array([2.0]))
     assert fixed.overdue[0, 0].tolist() == [2.0, 0.0]
     assert fixed.waits[0, 0].tolist() == [3.0, 0.0]  # 2 after the first hour, 1 after the second
 
 
-def test_what_is_enough_serves_the_busiest_week_for_ever_however_long_work_can_wait() -> None:
+def test_sufficient_capacity_covers_the_busiest_week_for_any_patience() -> None:
     amounts = np.concatenate([np.full((20, 1), 2.0), np.full((20, 1), 6.0)])
     work = Work(amounts, np.array([100]), np.ones(1), np.zeros(1, int), np.array([6.0]), steps_in_week=20)
     rule = WAYS["least_slack"].rule(work)

@@ -1,4 +1,4 @@
-"""Whatever a quotas file holds is understood or refused, and never added up."""
+"""Reading quotas: a file is either interpreted correctly or rejected, and its rows are never summed."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def read(
     resources: Sequence[str] = ("gpus",),
     step: float = 86_400,
 ) -> Quotas:
-    """Return the quotas in a text that has | for line breaks."""
+    """Read quotas from a text in which | stands for a line break."""
     Path("quotas.csv").write_text(text.replace("|", "\n") + "\n", encoding="utf-8")
     amounts = np.full((2, len(teams), len(resources)), 10.0)
     return read_quotas("quotas.csv", Demand(["0", "1"], amounts, [*teams], [*resources], step), [*teams])
@@ -63,7 +63,7 @@ def first_resource(quotas: Quotas) -> dict[str, float]:
         "maps,ads|12,8",
     ],
 )
-def test_the_same_quotas_in_other_forms(text: str) -> None:
+def test_equivalent_layouts_give_the_same_quotas(text: str) -> None:
     assert first_resource(read(text)) == {"maps": 12, "ads": 8}
 
 
@@ -101,19 +101,19 @@ def test_the_same_quotas_in_other_forms(text: str) -> None:
         ("team,gpus|a,1|b,1|c,1|d,1|maps,12|ads,8,new", "none for 'ads'.* line 7"),
     ],
 )
-def test_ambiguous_quotas_are_refused(text: str, message: str) -> None:
+def test_ambiguous_quotas_are_rejected(text: str, message: str) -> None:
     with pytest.raises(TraceError, match=message):
         read(text)
 
 
 @pytest.mark.parametrize(("rest", "idle"), [("idle,8", 8), ("idle,20|Total,40", 20), ("idle,8|Kokku,28", 8)])
-def test_an_idle_team_is_no_total(rest: str, idle: float) -> None:
+def test_idle_team_is_not_mistaken_for_a_total(rest: str, idle: float) -> None:
     quotas = read(f"team,gpus|maps,12|ads,8|{rest}")
     assert first_resource(quotas) == {"maps": 12, "ads": 8, "idle": idle}
     assert quotas.notes[-1] == "These have units and ask for nothing: idle."
 
 
-def test_a_sum_by_chance_in_a_long_list_stays_a_team() -> None:
+def test_team_that_equals_a_sum_by_coincidence_is_kept() -> None:
     quotas = read("team,gpus|a,4|b,4|idle,8|c,64|d,32", "abcd")
     assert quotas.notes[0].endswith("; 112 in all")
     assert "If it is a subtotal" in quotas.notes[1]
@@ -121,7 +121,7 @@ def test_a_sum_by_chance_in_a_long_list_stays_a_team() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(15))
-def test_subtotals_are_left_out_wherever_they_stand(seed: int) -> None:
+def test_subtotals_are_dropped_in_any_position(seed: int) -> None:
     rng = random.Random(seed)
     groups = [
         {f"t{g}x{n}": rng.randint(1, 99) for n in range(rng.randint(1 + (g == 0), 4))} for g in range(3)
@@ -141,7 +141,7 @@ def test_subtotals_are_left_out_wherever_they_stand(seed: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["gpus,user|2,1|1,2.0|3,Total", "user,quota|01,2|02,1", "1,2|2,1"])
-def test_teams_may_be_numbers(text: str) -> None:
+def test_team_names_may_be_numeric(text: str) -> None:
     assert first_resource(read(text, ["1", "2"])) == {"1": 2, "2": 1}
 
 
@@ -158,7 +158,7 @@ def test_teams_may_be_numbers(text: str) -> None:
         ("beds", "patients", 86_400),
     ],
 )
-def test_a_heading_may_name_the_resource_in_other_words(heading: str, resource: str, step: float) -> None:
+def test_heading_may_be_a_synonym_of_the_resource(heading: str, resource: str, step: float) -> None:
     quotas = read(f"team,{heading}|maps,12|ads,8", resources=[resource], step=step)
     assert first_resource(quotas) == {"maps": 12, "ads": 8}
 
@@ -201,7 +201,7 @@ def read_column(heading: str, total: int) -> Quotas:
 
 
 @pytest.mark.slow
-def test_a_column_of_the_demand_gets_the_same_checks() -> None:
+def test_quota_column_is_validated_like_a_quotas_file() -> None:
     assert read_column("limit", 20).notes[0] == "quotas    column limit: maps 12, ads 8; 20 in all"
     with pytest.raises(TraceError, match="must be 20"):
         read_column("limit", 24)

@@ -1,4 +1,4 @@
-"""The screen of ``plan``: the reading comes first, and long work shows its progress."""
+"""Console output of ``plan``: the table summary comes first, and long stages show a progress bar."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DAYS = pd.date_range("2025-03-03", periods=40)
 
 @pytest.fixture
 def products(tmp_path, monkeypatch):
-    """Write a table in which one of the columns is no product."""
+    """Write a demand table in which one column is a remainder rather than a product."""
     monkeypatch.chdir(tmp_path)
     noise = np.random.default_rng(0).integers(-1, 2, (3, len(DAYS)))
     columns = {"date": DAYS, "X1": 5 + noise[0], "X2": 10 + noise[1], "Leftover": 85 + noise[2]}
@@ -27,7 +27,9 @@ def products(tmp_path, monkeypatch):
     return "demand.csv"
 
 
-def test_the_reading_is_printed_before_simulating_with_the_largest_team_first(products, monkeypatch, capsys):
+def test_table_summary_is_printed_before_simulation_with_the_largest_team_first(
+    products, monkeypatch, capsys
+):
     def out_of_memory(*_):
         raise MemoryError
 
@@ -41,7 +43,7 @@ def test_the_reading_is_printed_before_simulating_with_the_largest_team_first(pr
     assert "Traceback" not in screen.err
 
 
-def test_the_reading_is_printed_once_and_before_quotas_are_refused(products, capsys):
+def test_table_summary_is_printed_once_and_before_quota_errors(products, capsys):
     assert main(["plan", products]) == 0
     assert capsys.readouterr().out.count("Leftover 85 %") == 1
     pd.DataFrame({"team": ["X1", "X2"], "units": 9}).to_csv("quotas.csv", index=False)
@@ -49,7 +51,7 @@ def test_the_reading_is_printed_once_and_before_quotas_are_refused(products, cap
     assert "Leftover 85 %" in capsys.readouterr().out
 
 
-def test_many_teams_are_summed_up_after_the_largest(tmp_path, capsys):
+def test_summary_lists_the_largest_teams_and_aggregates_the_rest(tmp_path, capsys):
     rows = [(day, f"t{team}", team) for day in DAYS for team in range(1, 21)]
     pd.DataFrame(rows, columns=["date", "team", "gpus"]).to_csv(tmp_path / "demand.csv", index=False)
     main(["plan", str(tmp_path / "demand.csv"), "--output", str(tmp_path)])
@@ -58,7 +60,7 @@ def test_many_teams_are_summed_up_after_the_largest(tmp_path, capsys):
     assert "--agent none" in lines[2]
 
 
-def test_rows_that_only_have_an_order_get_advice(tmp_path, capsys):
+def test_table_without_a_time_column_gets_a_hint_to_number_the_rows(tmp_path, capsys):
     table = pd.DataFrame({"week": np.arange(60) // 5 % 4 + 1, "orders": 50 + np.arange(60) * 7 % 13})
     table.to_csv(tmp_path / "demand.csv", index=False)
     assert main(["plan", str(tmp_path / "demand.csv")]) != 0
@@ -90,7 +92,7 @@ def test_a_long_stage_shows_a_bar(monkeypatch, terminal):
 
 
 @pytest.mark.parametrize("patience", [None, "2d"])
-def test_the_bar_knows_the_number_of_stages(products, monkeypatch, patience):
+def test_stage_count_matches_the_stages_that_run(products, monkeypatch, patience):
     titles = []
     monkeypatch.setattr(Progress, "begin", lambda _, title: titles.append(title))
     plan = report.make_plan(products, patience=patience)

@@ -23,7 +23,7 @@ def write(folder: Path, table: pd.DataFrame, name: str = "demand.csv") -> str:
 
 
 def by_turns(folder: Path, heading: str, every: str, steps: int = 48) -> str:
-    """Write two teams that want 240 in every second step, by turns."""
+    """Write a table in which two teams request 240 in alternate steps."""
     times = pd.date_range("2025-03-03", periods=steps, freq=every)
     rows = [
         (time, team, 240 * (n % 2 == turn)) for n, time in enumerate(times) for turn, team in enumerate("ab")
@@ -32,7 +32,7 @@ def by_turns(folder: Path, heading: str, every: str, steps: int = 48) -> str:
 
 
 def sessions(heading: str = "kWh", energy: float = 50.0) -> pd.DataFrame:
-    """Two cars charge in the same half hour, every few days."""
+    """Return sessions in which two cars charge in the same half hour, every few days."""
     starts = pd.Timestamp("2025-03-03 17:28") + pd.to_timedelta(np.arange(30) * 97, unit="h")
     rows = [
         (name, start, start + pd.Timedelta("30min"), energy)
@@ -68,7 +68,7 @@ def test_amounts_are_named_and_priced_by_their_period(tmp_path, heading, every, 
     assert plan.answers[0].saved == pytest.approx(240 * 2.0 * paid_a_year)
 
 
-def test_an_unknown_unit_is_held_until_the_user_says_otherwise(tmp_path):
+def test_unknown_unit_is_priced_as_held_by_default(tmp_path):
     path = by_turns(tmp_path, "demand", "D")
     plan = make_plan(path, cost=1.0, in_time=100.0)
     assert plan.answers[0].saved == 240 * 8_760
@@ -96,13 +96,13 @@ def test_sessions_may_have_a_duration_instead_of_an_end(tmp_path):
     assert make_plan(write(tmp_path, table), in_time=100.0).text().startswith("200 kW are enough")
 
 
-def test_sessions_are_summed_as_before_where_no_step_is_asked_for(tmp_path):
+def test_session_energy_is_summed_without_a_step_or_with_an_explicit_sum(tmp_path):
     path = write(tmp_path, sessions())
     assert read_demand(path).amounts.max() == 50.0
     assert "kWh" in make_plan(path, columns={"amount": "sum:kWh"}).headline()
 
 
-def test_quotas_of_sessions_are_power_and_the_next_commands_keep_the_unit(tmp_path, monkeypatch):
+def test_session_quotas_are_in_kw_and_suggested_commands_use_the_table_unit(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kW": [150, 150]}), "quotas.csv")
     plan = make_plan(write(tmp_path, sessions()), quotas=quotas, in_time=100.0)
@@ -113,12 +113,12 @@ def test_quotas_of_sessions_are_power_and_the_next_commands_keep_the_unit(tmp_pa
     assert "{kWh: 50}" in deploy
 
 
-def test_quotas_in_kilowatts_suit_meter_readings(tmp_path):
+def test_quotas_in_kw_are_converted_for_kwh_readings(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "kW": [1000, 1000]}), "quotas.csv")
     assert make_plan(by_turns(tmp_path, "kWh", "15min"), quotas=quotas).answers[0].today == 500.0
 
 
-def test_money_gets_a_budget(tmp_path):
+def test_spending_is_reported_as_a_budget(tmp_path):
     path = by_turns(tmp_path, "cost", "D")
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "cost": [50, 50]}), "quotas.csv")
     assert said(make_plan(path, in_time=100.0)).startswith("A budget of 240 cost a day is enough")
@@ -129,7 +129,7 @@ def test_money_gets_a_budget(tmp_path):
         make_plan(path, cost=2.0)
 
 
-def test_steps_of_unknown_length_are_no_hours(tmp_path):
+def test_steps_of_unknown_length_are_not_assumed_to_be_hours(tmp_path):
     table = pd.DataFrame(
         {"timestamp": 3_000 * np.arange(400), "tokens": 10 + 990 * (np.arange(400) % 50 == 0)}
     )
@@ -142,7 +142,7 @@ def test_steps_of_unknown_length_are_no_hours(tmp_path):
     assert "tokens per 3 seconds are enough" in make_plan(path, step="3s", patience="1min").text()
 
 
-def test_no_wait_is_tried_that_is_longer_than_the_table(tmp_path):
+def test_patience_values_longer_than_the_table_are_not_simulated(tmp_path):
     assert list(make_plan(by_turns(tmp_path, "gpus", "s")).answers[0].if_patient) == ["if it cannot wait"]
 
 
@@ -157,7 +157,7 @@ def test_a_longer_step_averages_held_units_and_adds_up_the_others(tmp_path, head
     assert any("last 2 of the table's own steps" in note for note in demand.notes)
 
 
-def test_events_fall_into_steps_that_divide_the_patience(tmp_path):
+def test_events_are_binned_into_steps_that_divide_the_patience(tmp_path):
     seconds = np.sort(np.random.default_rng(0).integers(0, 400 * 86_400, 1_000))
     path = write(tmp_path, pd.DataFrame({"time": pd.to_datetime(1.7e9 + seconds, unit="s"), "tokens": 5}))
     for options, step in (({}, 86_400), ({"patience": "4h"}, 3_600), ({"step": "6h"}, 21_600)):
@@ -178,23 +178,23 @@ def test_events_fall_into_steps_that_divide_the_patience(tmp_path):
         ("MS", "1d", "a step for each month"),
     ],
 )
-def test_a_step_that_does_not_fit_is_refused(tmp_path, every, step, message):
+def test_invalid_step_is_rejected(tmp_path, every, step, message):
     with pytest.raises(TraceError, match=message):
         make_plan(by_turns(tmp_path, "gpus", every), step=step)
 
 
-def test_a_step_that_would_take_too_long_is_refused(tmp_path):
+def test_step_length_that_gives_too_many_steps_is_rejected(tmp_path):
     with pytest.raises(TraceError, match="at most 2,000,000 steps"):
         make_plan(write(tmp_path, sessions()), step="1s")
 
 
-def test_quotas_of_sessions_cannot_be_energy(tmp_path):
+def test_session_quotas_in_kwh_are_rejected(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"station": ["north", "south"], "kWh": [150, 150]}), "quotas.csv")
     with pytest.raises(TraceError, match="must have a column 'kW'"):
         make_plan(write(tmp_path, sessions()), quotas=quotas)
 
 
-def test_quotas_in_gpus_suit_gpu_hours(tmp_path):
+def test_quotas_in_gpus_are_converted_to_gpu_hours(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpus": [10, 10]}), "quotas.csv")
     assert make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas).answers[0].today == pytest.approx(
         480.0
@@ -202,20 +202,20 @@ def test_quotas_in_gpus_suit_gpu_hours(tmp_path):
 
 
 @pytest.mark.parametrize("cell", ["50%", "-4"])
-def test_a_column_of_quotas_must_have_units(tmp_path, cell):
+def test_quota_column_rejects_percentages_and_negative_values(tmp_path, cell):
     path = by_turns(tmp_path, "gpus", "h")
     write(tmp_path, pd.read_csv(path).assign(has=["240"] * 95 + [cell]))
     with pytest.raises(TraceError, match="must have 0 units or more"):
         make_plan(path, quotas="has")
 
 
-def test_the_figure_to_buy_is_given_as_a_level(tmp_path):
+def test_recommended_gpu_hours_are_also_shown_in_gpus(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpu_hours": [240, 240]}), "quotas.csv")
     plan = make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas, in_time=100.0)
     assert "240 of 480 gpu_hours a day are never used. 240 (10 gpus on average) are enough" in said(plan)
 
 
-def test_a_last_week_without_its_weekend_is_no_growth(tmp_path):
+def test_partial_last_week_is_not_reported_as_growth(tmp_path):
     days = pd.date_range("2025-03-03", periods=40)
     plan = make_plan(
         write(tmp_path, pd.DataFrame({"date": days, "gpus": np.where(days.day_of_week < 5, 20, 2)}))
@@ -238,7 +238,7 @@ def test_daily_amounts_are_paid_for_once_a_day(tmp_path, heading):
     ("heading", "cell"),
     [("kWhDelivered", 50), ("Energy (kW-h)", 50), ("totalMWh", 0.05), ("Energy", "50 kWh")],
 )
-def test_energy_is_known_in_other_spellings(tmp_path, heading, cell):
+def test_alternative_spellings_of_energy_units_are_recognized(tmp_path, heading, cell):
     assert (
         make_plan(write(tmp_path, sessions(heading, cell)), in_time=100.0)
         .text()
@@ -252,12 +252,12 @@ def test_sessions_of_several_resources_keep_their_ends(tmp_path):
     assert {name: one["enough"] for name, one in found.items()} == {"AC": 100.0, "DC": 100.0}
 
 
-def test_quotas_are_merged_with_the_steps(tmp_path):
+def test_quotas_are_scaled_when_steps_are_merged(tmp_path):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], "gpu_hours": [240, 240]}), "quotas.csv")
     assert make_plan(by_turns(tmp_path, "gpu_hours", "D"), quotas=quotas, step="2d").answers[0].today == 960.0
 
 
-def test_steps_of_an_unknown_unit_are_not_merged_by_guess(tmp_path):
+def test_merging_steps_of_an_unknown_unit_is_rejected(tmp_path):
     with pytest.raises(TraceError, match="cannot merge steps of 'demand'"):
         make_plan(by_turns(tmp_path, "demand", "D"), step="2d")
 
@@ -281,7 +281,7 @@ def test_steps_are_never_finer_than_the_readings_of_a_meter(tmp_path):
         ("team,gpus\nroot,640\na,100\nb,100", "'root' asks for nothing and has more than all other rows"),
     ],
 )
-def test_quotas_that_could_hide_a_shortage_are_refused(tmp_path, text, message):
+def test_quotas_that_could_hide_a_shortage_are_rejected(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         make_plan(by_turns(tmp_path, "gpus", "h"), quotas=str(tmp_path / "quotas.csv"))
@@ -302,7 +302,7 @@ def test_quotas_that_could_hide_a_shortage_are_refused(tmp_path, text, message):
         ("kWh per team", 300),
     ],
 )
-def test_a_quota_counts_per_the_period_in_its_heading(tmp_path, heading, each):
+def test_quota_period_is_taken_from_the_heading(tmp_path, heading, each):
     quotas = write(tmp_path, pd.DataFrame({"team": ["a", "b"], heading: each}), "quotas.csv")
     assert make_plan(by_turns(tmp_path, "kWh", "h"), quotas=quotas).answers[0].today == pytest.approx(600.0)
 
@@ -325,7 +325,7 @@ def test_a_rate_is_priced_by_its_own_period(tmp_path):
     assert said(make_plan(by_turns(tmp_path, "cost_per_day", "7D"))).startswith("A budget of")
 
 
-def test_merged_steps_invent_nothing_for_many_missing_rows(tmp_path):
+def test_merging_steps_preserves_the_total_when_many_rows_are_missing(tmp_path):
     rng = np.random.default_rng(0)
     table = pd.DataFrame(
         {"time": pd.date_range("2025-03-03", periods=720, freq="h"), "gpu_hours": 9 + rng.random(720)}
@@ -342,7 +342,7 @@ def test_merged_steps_invent_nothing_for_many_missing_rows(tmp_path):
         ("team,kWh,period\na,9,week\nb,9,week", "not in a column"),
     ],
 )
-def test_a_period_of_quotas_is_never_ignored(tmp_path, text, message):
+def test_unknown_quota_period_or_a_period_column_is_rejected(tmp_path, text, message):
     (tmp_path / "quotas.csv").write_text(text)
     with pytest.raises(TraceError, match=message):
         make_plan(by_turns(tmp_path, "kWh", "h"), quotas=str(tmp_path / "quotas.csv"))
@@ -370,7 +370,7 @@ def test_quotas_are_converted_to_the_period_of_a_rate(tmp_path, demand, quota, e
     )
 
 
-def test_a_column_of_periods_is_refused_for_a_rate(tmp_path):
+def test_period_column_is_rejected_for_a_rate(tmp_path):
     (tmp_path / "quotas.csv").write_text("team,kWh,period\na,900,week\nb,900,week")
     with pytest.raises(TraceError, match="not in a column"):
         make_plan(by_turns(tmp_path, "kWh_per_day", "7D"), quotas=str(tmp_path / "quotas.csv"))

@@ -1,4 +1,4 @@
-"""Outcomes and needs of whole jobs."""
+"""Replay outcomes and required capacity for whole jobs."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_a_job_that_never_starts_is_lost_and_waits_at_least_as_long_as_any_other
     assert outcome.total_waits[:, 0].tolist() == [2, 1]
 
 
-def test_fixed_pools_are_exactly_the_quotas():
+def test_fixed_pool_sizes_equal_the_quotas_exactly():
     quotas = np.arange(1.0, 50.0)
     rows = [(0, 10, quota, team) for team, quota in enumerate(quotas)] * 2
     jobs = jobs_of(*rows, quotas=(*quotas, 0.0))
@@ -79,7 +79,7 @@ def test_jobs_that_cannot_be_split_need_whole_multiples_of_their_size(size):
     assert whole_job_need(jobs, Standard(0.99, np.zeros((1, 1)))) == Need(3 * size, 5 * size)
 
 
-def test_enough_covers_the_busiest_week_however_long_jobs_can_wait():
+def test_sufficient_capacity_covers_the_busiest_week_for_any_deadline():
     jobs = jobs_of(*[(0, 100, 1, 0)] * 10, (900, 100, 1, 0), deadline=1e6, week=100.0)
     assert whole_job_need(jobs, ANY_WAIT) == Need(1, 10)
 
@@ -91,7 +91,7 @@ def test_fixed_quotas_grow_until_the_tightest_team_fits():
 
 
 @pytest.mark.parametrize("quotas", [(0.0, 2.0), (0.0, 0.0)])
-def test_no_capacity_helps_a_team_without_a_quota(quotas):
+def test_fixed_shares_are_infeasible_if_a_team_has_no_quota(quotas):
     jobs = jobs_of((0, 10, 4, 0), (10, 10, 4, 1), quotas=quotas)
     assert whole_job_need(jobs, ANY_WAIT, fixed=True) == Need(None, None)
 
@@ -99,7 +99,7 @@ def test_no_capacity_helps_a_team_without_a_quota(quotas):
 @pytest.mark.slow
 @pytest.mark.parametrize("fixed", [False, True])
 @pytest.mark.parametrize("seed", range(10))
-def test_a_few_per_cent_more_than_a_need_pass_too(seed, fixed):
+def test_capacities_up_to_five_per_cent_above_the_result_also_pass(seed, fixed):
     jobs = random_jobs(seed)
     standard = Standard(0.9, replay(jobs, np.array([90.0]), fixed=True).mean_waits[0] + 0.1)
     need = whole_job_need(jobs, standard, fixed=fixed)
@@ -109,7 +109,7 @@ def test_a_few_per_cent_more_than_a_need_pass_too(seed, fixed):
     assert not standard.is_needed(replay(jobs, np.array([need.needed - 1]), fixed=fixed))[0]
 
 
-def test_rounding_skips_a_figure_that_fails_although_fewer_units_pass():
+def test_rounding_up_skips_a_failing_capacity():
     # With 30 units the second job starts at once, and keeps the urgent third one waiting.
     jobs = jobs_of((0, 10, 15, 0), (0, 100, 15, 0), (1, 5, 10, 0), (999, 1, 1, 0))
     jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
@@ -122,7 +122,7 @@ def test_rounding_skips_a_figure_that_fails_although_fewer_units_pass():
     assert rounded_enough(jobs, ANY_WAIT, 25.0, math.ceil) == 25
 
 
-def test_a_lucky_capacity_just_below_failing_ones_is_no_need():
+def test_search_skips_a_passing_capacity_just_below_failing_ones():
     jobs = jobs_of((0, 10, 100, 0), (0, 100, 4, 0), (1, 5, 2, 0), (999, 1, 1, 0))
     jobs = replace(jobs, deadline=np.array([0.0, 99.0, 0.0, 0.0]))
     standard = replace(ANY_WAIT, in_time=1.0)
