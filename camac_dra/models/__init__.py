@@ -1,8 +1,7 @@
-"""Models: torch networks, normalisation, acting on arrays, checkpoints, heuristics.
+"""Models: torch networks, normalisation, policy inference, checkpoints and heuristics.
 
-Everything is imported when it is first asked for, so that heuristics need no torch and models no Ray. A class
-that is not listed here is looked for in the file of this package that has its name (``CustomModel`` in
-``custom_model.py``).
+Imports are lazy, so heuristics do not need torch and models do not need Ray. A class that is not listed here
+is looked up in the module of the same name in this package (``CustomModel`` in ``custom_model.py``).
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ def __getattr__(name: str) -> Any:
 
 
 def _file_of(name: str) -> str | None:
-    """Return the module of this package that is named after a class, None where there is none."""
+    """Return the name of the submodule that is named after a class, or None if it does not exist."""
     if not re.fullmatch(r"[A-Z][A-Za-z0-9]*", name):
         return None
     words = re.sub(r"(?<=[a-z0-9])(?=[A-Z])|(?<=[A-Z])(?=[A-Z][a-z])", "_", name).lower()

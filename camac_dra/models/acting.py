@@ -1,4 +1,4 @@
-"""From observations to actions, in training, evaluation and deployment alike: the policy of all agents."""
+"""The joint policy, which maps observations to actions in training, evaluation and deployment."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ from camac_dra.utils.errors import (
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.model import ACTION_MODES, ALGORITHMS, MOST_LIKELY, SAMPLED, STOCHASTIC
 
-_ACTION_STREAM = 2**31 + 2  # keeps action draws apart from an environment's of the same seed
+_ACTION_STREAM = 2**31 + 2  # decouples action sampling from an environment with the same seed
 
 
 @runtime_checkable
 class Policy(Protocol):
-    """What acts on observations."""
+    """Interface of any object that maps an observation to an action."""
 
     def act(self, observation: np.ndarray) -> Any:
         """Return the action for one observation."""
@@ -44,16 +44,16 @@ class Policy(Protocol):
 
 
 class JointPolicy:
-    """The policies of N agents as one, from observations to actions.
+    """The policies of N agents behind a single observations-to-actions interface.
 
-    Actors are used, not copied: what they learn shows at once. The hidden state of recurrent networks is kept
-    here, for each agent of each copy of the environment, until `reset` or `forget`. It pickles, and
-    evaluation takes it as it takes heuristics.
+    Actors are shared, not copied, so weight updates take effect immediately. The hidden state of recurrent
+    networks is stored here, per agent and environment, until `reset` or `forget` clears it. A joint policy is
+    picklable and can be evaluated in the same way as a heuristic.
 
     Attributes:
-        actors: the networks, one for each policy of the team.
-        team: whom they decide for; None: the only actor decides for whoever comes.
-        config: of the training that they come from, where that is known.
+        actors: one network per policy of the team.
+        team: the agent-to-policy mapping. If None, the single actor acts for any agent.
+        config: the configuration that the actors were trained with, if known.
     """
 
     name = "trained"
@@ -72,22 +72,23 @@ class JointPolicy:
         self.team = team
         self.config = config
         self.action_mode = action_mode
-        self.memory: torch.Tensor | None = None  # (B, N, M) what was seen, where networks remember
+        self.memory: torch.Tensor | None = None  # (B, N, M) hidden state of recurrent networks
 
     # Most likely or sampled actions
 
     @property
     def action_modes(self) -> tuple[str, ...]:
-        """The modes in which it can act; only a learned distribution can be sampled."""
+        """The supported action modes. Sampling requires a learned action distribution."""
         if self.config is not None and self.config.learns in ALGORITHMS.keys() - STOCHASTIC:
             return (MOST_LIKELY,)
         return ACTION_MODES
 
     @property
     def action_mode(self) -> str:
-        """``most_likely`` (the means of continuous actions) or ``sampled``; it starts as the checkpoint's.
+        """Either ``most_likely`` (the mean, for continuous actions) or ``sampled``.
 
-        A value that is not in `action_modes` raises ``ConfigurationError``.
+        A loaded policy starts in its checkpoint's mode. Setting a value that is not in `action_modes` raises
+        ``ConfigurationError``.
         """
         return self._action_mode
 
@@ -105,21 +106,20 @@ class JointPolicy:
         return mode
 
     def seed(self, seed: int) -> None:
-        """Make sampled actions reproducible. Without a seed, every process draws its own."""
+        """Make sampled actions reproducible. Without a seed, each process is seeded randomly."""
         check_integer("seed", seed, 0, ConfigurationError)
         state = np.random.SeedSequence([seed, _ACTION_STREAM]).generate_state(1)
         self._generator = torch.Generator().manual_seed(int(state[0]))
 
-    # Rows of many agents and copies
+    # Batches of agents and environments
 
     @torch.no_grad()
     def sample(
         self, observations: torch.Tensor, generator: torch.Generator | None, masks: torch.Tensor | None = None
     ) -> tuple[torch.Tensor, torch.Tensor]:
-        """Draw actions (B, N, *action_shape); return them and their log-probabilities (B, N).
+        """Sample actions (B, N, *action_shape) and return them with their log-probabilities (B, N).
 
-        ``observations`` are (B, N, *shape) float32; where ``masks`` (B, N, O) is false, an action is
-        impossible.
+        ``observations`` is (B, N, *shape) float32. ``masks`` (B, N, O) is False for invalid actions.
         """
         actions = []
         log_probs = []
@@ -140,20 +140,20 @@ class JointPolicy:
         *,
         action_mode: str | None = None,
     ) -> np.ndarray:
-        """Return the actions (B, n, *action_shape) of n agents, scaled to the bounds.
+        """Return the actions (B, n, *action_shape) of n agents, scaled to the action bounds.
 
         Args:
-            observations: (B, n, *shape) of those agents, float32.
-            agents: (n,) their numbers, each once; None: all N in order.
-            masks: (B, n, O) false where an action is impossible; None: all are possible.
-            action_mode: for this call; None: the policy's.
+            observations: (B, n, *shape) float32 observations of these agents.
+            agents: (n,) distinct agent indices. Defaults to all N agents in order.
+            masks: (B, n, O), False for invalid actions. By default all actions are valid.
+            action_mode: overrides the policy's action mode for this call.
 
         Raises:
             ModelError: the network's outputs are not finite.
         """
         mode = self.action_mode if action_mode is None else self._checked_mode(action_mode)
         for actor in self.actors:
-            if actor.training:  # dropout, variants of a population and the like are for learning
+            if actor.training:  # dropout and population perturbations apply only in training
                 actor.eval()
         rows = torch.from_numpy(np.ascontiguousarray(observations, np.float32)).to(self.actors[0].device)
         numbers = None if agents is None else np.asarray(agents, int)
@@ -163,7 +163,7 @@ class JointPolicy:
     def choose(
         self, inputs: torch.Tensor, agents: np.ndarray | None, masks: np.ndarray | None, action_mode: str
     ) -> np.ndarray:
-        """Return `actions` for the head's inputs (B, n, O), which the networks have computed."""
+        """Select actions like `actions`, but from precomputed network outputs (B, n, O)."""
         if inputs.isnan().any():
             raise ModelError("policy must give numbers, got nan from its network")
         head = self.actors[0].head
@@ -178,8 +178,8 @@ class JointPolicy:
     ) -> torch.Tensor:
         """Return sampled actions (B, n, *action_shape).
 
-        It draws for the whole team and keeps these agents' actions. Otherwise agents in different processes,
-        whose generators are copies, would all draw the same numbers.
+        Samples for the whole team and keeps only the given agents' actions. Otherwise agents in different
+        processes, whose generators have the same state, would all draw the same random numbers.
         """
         if agents is not None and self.team is not None:
             size = len(self.team.agent_ids)
@@ -192,7 +192,7 @@ class JointPolicy:
         return actions.unflatten(0, inputs.shape[:2])
 
     def _distribution(self, inputs: torch.Tensor, masks: torch.Tensor | None) -> ActionDistribution:
-        """Return the distributions of inputs (B * n, O), without the actions that masks (B, n, O) forbid."""
+        """Return the action distributions for inputs (B * n, O), restricted by masks (B, n, O)."""
         head = self.actors[0].head  # the same for all policies
         if masks is None:
             return head.distribution(inputs.t())
@@ -201,7 +201,7 @@ class JointPolicy:
     def _head_inputs(
         self, observations: torch.Tensor, agents: np.ndarray | None = None
     ) -> list[tuple[Any, torch.Tensor]]:
-        """Return each policy's agents among the n and their outputs (rows, O); advance their hidden state."""
+        """Return each policy's agent selector and outputs (rows, O), and advance the hidden state."""
         parts = []
         for who, mine, actor in self._deciding(agents):
             rows = observations[:, who].flatten(0, 1)
@@ -215,7 +215,7 @@ class JointPolicy:
         return parts
 
     def _deciding(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
-        """Yield what picks an actor's agents out of the n that ask, and out of all; and the actor."""
+        """Yield, per actor, its agents' indices in the batch, their indices in the team, and the actor."""
         if len(self.actors) == 1:
             yield slice(None), slice(None) if agents is None or self.team is None else agents, self.actors[0]
             return
@@ -227,10 +227,10 @@ class JointPolicy:
             if len(who):
                 yield who, asking[who], actor
 
-    # Memory
+    # Hidden state
 
     def remembered(self, copies: int) -> torch.Tensor:
-        """Return what is remembered, (B, N, M); zero where nothing was seen yet."""
+        """Return the hidden state (B, N, M), which is zero before the first observation."""
         shape = (copies, 1 if self.team is None else len(self.team.agent_ids))
         if self.memory is None:
             self.memory = torch.zeros(*shape, self.actors[0].memory_size, device=self.actors[0].device)
@@ -242,19 +242,19 @@ class JointPolicy:
         return self.memory
 
     def reset(self, agent_id: Hashable | None = None) -> None:
-        """Clear the hidden state of all agents, when an episode begins, or of one that joins again."""
+        """Clear the hidden state of all agents at the start of an episode, or of one rejoining agent."""
         if agent_id is None or self.team is None:
             self.memory = None
         elif self.memory is not None:
             self.memory[:, self._number(self.team, agent_id)] = 0.0
 
     def forget(self, copies: np.ndarray) -> None:
-        """Clear the hidden state in those copies (B,) bool whose episodes begin anew, or of agents (B, N)."""
+        """Clear the hidden state selected by a boolean mask of environments (B,) or agents (B, N)."""
         if self.memory is not None and copies.any():
             self.memory[torch.from_numpy(copies)] = 0.0
 
     def to_forget(self, present: np.ndarray) -> np.ndarray:
-        """Return the agents (B, N) whose hidden state is void after a decision of the ``present`` ones."""
+        """Return a mask (B, N) of the absent agents whose hidden state must be cleared after a step."""
         return ~present & (self.team is not None and self.team.blind_while_absent)
 
     # One agent
@@ -267,20 +267,21 @@ class JointPolicy:
         *,
         action_mode: str | None = None,
     ) -> Any:
-        """Return an agent's action for one observation: an int where actions are discrete.
+        """Return one agent's action for one observation. A discrete action is returned as an int.
 
-        Both are values of the agent's own spaces. The flat vector that the network sees is accepted too.
+        The observation and the action belong to the agent's own spaces. The network's flat input vector is
+        also accepted as an observation.
 
         Args:
-            observation: as the environment gives it.
-            agent_id: may be left out if one policy without hidden state decides for agents of equal spaces.
-            action_mask: false where an action is impossible, as environments give it in infos.
-            action_mode: for this call; None: the policy's.
+            observation: the observation as returned by the environment.
+            agent_id: optional if all agents have the same spaces and share one non-recurrent policy.
+            action_mask: False for invalid actions, in the format that environments use in infos.
+            action_mode: overrides the policy's action mode for this call.
 
         Raises:
-            ModelError: the observation has another shape or is not finite, or the agent is not known or has
-                to be named.
-            ActionError: no action is possible, or the mask does not fit the actions.
+            ModelError: the observation has the wrong shape or is not finite, or ``agent_id`` is unknown or
+                missing when required.
+            ActionError: the mask allows no action or does not match the action space.
         """
         index = 0 if self.team is None else self._number(self.team, agent_id)
         spaces = self._own_spaces(agent_id)
@@ -295,7 +296,7 @@ class JointPolicy:
         return int(action) if action.ndim == 0 else action
 
     def _own_spaces(self, agent_id: Hashable | None) -> AgentSpaces | None:
-        """Return the agents' own spaces; None if there are none, or it is unclear whose are meant."""
+        """Return the per-agent spaces, or None if they are unavailable or the agent is ambiguous."""
         spaces = None if self.team is None else self.team.own_spaces
         if spaces is None or agent_id is not None or spaces.same_actions:
             return spaces
@@ -307,7 +308,7 @@ class JointPolicy:
     def _read(
         self, observation: Any, agent_id: Hashable | None, index: int, spaces: AgentSpaces | None
     ) -> tuple[np.ndarray, np.ndarray | None]:
-        """Return the network's input for an observation, and the agent's possible actions, if known."""
+        """Return the network input for an observation, and the agent's action mask if known."""
         if spaces is None:
             return self._flat(observation, agent_id), None
         if agent_id is not None or spaces.same_observations:
@@ -321,12 +322,12 @@ class JointPolicy:
     def _restricted(
         self, possible: np.ndarray | None, action_mask: Any, index: int, spaces: AgentSpaces | None
     ) -> np.ndarray:
-        """Return the ``possible`` actions that a mask of the agent's space, or the common one, allows."""
+        """Intersect ``possible`` with a mask over either the agent's action space or the common one."""
         head = self.actors[0].head
         allowed = None if spaces is None else spaces.common_mask(index, action_mask)
         if allowed is None:
             allowed = head.mask_of(action_mask)
-        return allowed if possible is None else head.mask_of(allowed & possible)  # refuses an empty mask
+        return allowed if possible is None else head.mask_of(allowed & possible)  # rejects an empty mask
 
     def _is_flat(self, observation: Any) -> bool:
         """Return whether an observation is an array of the size that the network takes."""
@@ -356,7 +357,7 @@ class JointPolicy:
         known = team.agent_ids
         if agent_id is not None and str(agent_id) in known:
             return known.index(str(agent_id))
-        alone = len(known) == 1 or not self.actors[0].memory_size  # else: whose?
+        alone = len(known) == 1 or not self.actors[0].memory_size  # else the hidden state is ambiguous
         if agent_id is None and len(self.actors) == 1 and alone:
             return 0
         raise ModelError(
@@ -364,14 +365,14 @@ class JointPolicy:
             f"got {agent_id!r}.{did_you_mean(str(agent_id), known)}"
         )
 
-    # In an environment, as heuristics act
+    # The interface shared with heuristics
 
     def begin(self, env: Any) -> None:
-        """Forget what was seen."""
+        """Clear the hidden state at the start of an episode."""
         self.reset()
 
     def actions_in(self, env: Any) -> np.ndarray:
-        """Return the environment's actions for its last observations, those that are possible."""
+        """Return actions for the environment's latest observations, respecting its action masks."""
         actions = self.actions(env.observations, masks=getattr(env, "action_masks", None))
         if self.memory is not None:
             self.forget(self.to_forget(env.present))
@@ -383,12 +384,12 @@ class JointPolicy:
 
 
 def mode_notes(action_mode: str | None) -> list[str]:
-    """Return a sentence for the user if agents sample their actions, which is not the usual mode."""
+    """Return a note for the user if the agents sample their actions, which is not the default."""
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 
 
 def _together(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
-    """Return one tensor (B, n, ...) of parts (rows, ...), each with what picks its agents out of the n."""
+    """Scatter per-policy ``(agent selector, tensor (rows, ...))`` pairs into one tensor (B, n, ...)."""
     cells = observations.shape[:2]
     first = parts[0][1]
     if len(parts) == 1:

@@ -1,4 +1,4 @@
-"""The network by which one policy acts."""
+"""The actor network of a single policy."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from camac_dra.utils.errors import CheckpointError
 
 
 class Actor(nn.Module):
-    """Scales observations, maps them to features, and these to the inputs of an action distribution.
+    """Scales observations, encodes them as features, and outputs the action distribution's parameters.
 
-    The networks of algorithms extend it by critics and the like. ``ACTS`` are the parts of the weights that
-    acting needs: they are what is sent to sampling processes, and what a checkpoint's policy is made of.
+    Algorithms extend it with critics and other networks. ``ACTS`` lists the weight prefixes needed for
+    inference. These weights are sent to sampling processes and make up the policy loaded from a checkpoint.
 
     Attributes:
-        head: how outputs are read as distributions of actions.
-        input_shape: of one observation as the network takes it: (F,), or (E, F + 1) for rows of entities with
-            a mask in the last column; () for whatever comes.
+        head: turns network outputs into action distributions.
+        input_shape: shape of one network input: (F,), or (E, F + 1) for entity rows with a mask in the last
+            column. An empty shape passes observations through without reshaping.
         torso: maps scaled observations (rows, *input_shape) to features (rows, H).
-        output: maps features to what the head reads; None: the features are that.
+        output: maps features to the head's inputs. If None, the features are used directly.
     """
 
     ACTS: tuple[str, ...] = ("observation_scaler.", "torso.", "output.", "log_std")
@@ -49,12 +49,12 @@ class Actor(nn.Module):
 
     @property
     def device(self) -> torch.device:
-        """Where the weights are; the CPU for a model without any."""
+        """The device of the weights, or the CPU if the model has no weights."""
         return device_of(self)
 
     @property
     def memory_size(self) -> int:
-        """M, numbers that the network remembers between steps."""
+        """The size M of the hidden state; 0 if the network is not recurrent."""
         return getattr(self.torso, "memory_size", 0)
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
@@ -62,12 +62,12 @@ class Actor(nn.Module):
         return self.from_features(self.torso(self.scaled(observations)))
 
     def step(self, observations: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return the head's inputs (O, rows) and the memories (rows, M) after raw observations."""
+        """Return the head's inputs (O, rows) and the next hidden state (rows, M) for raw observations."""
         features, memory = self.torso.remember(self.scaled(observations), memory)
         return self.from_features(features), memory
 
     def scaled(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return observations (..., *shape) as the networks take them, (rows, *input_shape)."""
+        """Reshape observations (..., *shape) to (rows, *input_shape) and normalise them."""
         x = observations.reshape(-1, *self.input_shape) if self.input_shape else observations
         return x if self.observation_scaler is None else self.observation_scaler(x)
 
@@ -82,14 +82,14 @@ class Actor(nn.Module):
         return torch.cat([outputs, self.log_std[:, None].expand_as(outputs)])
 
     def acting_weights(self) -> dict[str, torch.Tensor]:
-        """Return copies of the weights that acting needs, by name."""
+        """Return CPU copies of the weights needed for inference, keyed by name."""
         return {name: value.detach().to("cpu", copy=True) for name, value in self._acting(self.state_dict())}
 
     def load_acting_weights(self, weights: Mapping[str, torch.Tensor]) -> None:
-        """Load the acting weights among a policy's weights.
+        """Load the weights needed for inference from a policy's state dict.
 
         Raises:
-            CheckpointError: they do not fit.
+            CheckpointError: the weights do not match the network.
         """
         try:
             missing, _ = self.load_state_dict(dict(self._acting(weights)), strict=False)

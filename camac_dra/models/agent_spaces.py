@@ -1,4 +1,4 @@
-"""The agents' own spaces in somebody else's environment, as a checkpoint keeps them."""
+"""Per-agent spaces of a third-party environment, as stored in a checkpoint."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from camac_dra.utils.errors import ConfigurationError, ModelError
 
 
 class AgentSpaces:
-    """Converts between each agent's own spaces and the common ones of its network, without the environment.
+    """Converts between each agent's spaces and the network's common spaces, without needing the environment.
 
     Attributes:
         descriptions: each agent's ``observation`` and ``action`` space, as plain data.
@@ -21,7 +21,7 @@ class AgentSpaces:
     """
 
     def __init__(self, agent_ids: Sequence[str], descriptions: Sequence[Mapping[str, Description]]) -> None:
-        """Rebuild the spaces, or raise ``ConfigurationError`` if the descriptions are not those of any."""
+        """Rebuild the spaces, or raise ``ConfigurationError`` if the descriptions are invalid."""
         self.descriptions = [dict(own) for own in descriptions]
         if len(descriptions) != len(agent_ids):
             raise ConfigurationError(f"spaces must be of {len(agent_ids)} agents, got {len(descriptions)}")
@@ -41,10 +41,10 @@ class AgentSpaces:
         return cls(agent_ids, descriptions)
 
     def read(self, index: int, observation: Any) -> tuple[np.ndarray, np.ndarray | None]:
-        """Return the network's input for an agent's own observation, and its possible actions, if discrete.
+        """Return the network input for an agent's observation, and its action mask if actions are discrete.
 
         Raises:
-            ModelError: the observation is not of the agent's space, or not finite.
+            ModelError: the observation is not in the agent's space or is not finite.
         """
         common = self._common
         row = np.zeros(common.observation.shape, np.float32)
@@ -55,11 +55,11 @@ class AgentSpaces:
             raise ModelError(str(error)) from None
 
     def possible_actions(self, index: int) -> np.ndarray | None:
-        """Return the common actions that an agent has, as a mask; None: actions are continuous."""
+        """Return a mask of the common actions available to an agent, or None if actions are continuous."""
         return None if self._common.masks is None else self._common.masks[index]
 
     def common_mask(self, index: int, action_mask: Any) -> np.ndarray | None:
-        """Return a mask from an agent's infos as one of the common actions; None if it does not fit."""
+        """Convert a mask from an agent's infos to the common action space; return None on a mismatch."""
         if self._common.masks is None:
             return None
         try:
@@ -68,12 +68,12 @@ class AgentSpaces:
             return None
 
     def own_action(self, index: int, action: np.ndarray) -> Any:
-        """Return an action of the common space as a value of an agent's own."""
+        """Convert an action from the common action space to the agent's action space."""
         return self._common.own_action(index, action)
 
 
 def _spaces_of(descriptions: Sequence[Description]) -> list[Any]:
-    """Return the spaces of these descriptions; equal ones are built once, since images are large."""
+    """Build spaces from descriptions. Duplicates are built only once, since image spaces are large."""
     distinct = {repr(description): description for description in descriptions}
     built = {key: space_of(description) for key, description in distinct.items()}
     return [built[repr(description)] for description in descriptions]

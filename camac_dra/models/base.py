@@ -1,11 +1,10 @@
-"""What every model is: a torch module that knows its sizes, saves itself, and can be asked for actions.
+"""The base class of all models: a torch module with known input and output sizes that can be saved.
 
-``model.outputs(observations)`` maps observations as environments give them, (rows, *shape), to
-(rows, output_size). Where ``model.action_size`` is a number, these outputs are scores of so many actions
-(logits or Q-values: the best is the highest). Where it is None, as of an `AttentionNetwork` without
-``output_size``, they are features.
+``model.outputs(observations)`` maps raw observations (rows, *shape) to (rows, output_size). If
+``model.action_size`` is an integer, the outputs are one score per action (logits or Q-values; higher is
+better). If it is None, such as for an `AttentionNetwork` without ``output_size``, the outputs are features.
 
-A model of one's own needs a constructor with ``input_size`` and ``output_size`` and a ``forward``::
+A custom model needs a constructor with ``input_size`` and ``output_size`` and a ``forward``::
 
     class CustomModel(BaseModel):
         def __init__(self, input_size: int, output_size: int):
@@ -15,7 +14,7 @@ A model of one's own needs a constructor with ``input_size`` and ``output_size``
         def forward(self, state):
             return self.fc(state)
 
-Further arguments go to ``super().__init__`` by name as well, for `BaseModel.save`.
+Pass any other constructor arguments to ``super().__init__`` by keyword, so that `BaseModel.save` stores them.
 """
 
 from __future__ import annotations
@@ -39,11 +38,11 @@ from camac_dra.utils.schema.model import NETWORKS
 class BaseModel(nn.Module, ABC):
     """Abstract base class of all models.
 
-    ``input_size`` is the number of features of a state, ``output_size`` that of outputs per state.
+    ``input_size`` is the number of features per state, and ``output_size`` the number of outputs per state.
     """
 
     def __init__(self, input_size: int, output_size: int, **options: Any) -> None:
-        """``options`` are further arguments of the constructor, plain values: `get_config` returns them."""
+        """``options`` holds any other constructor arguments as plain values, for `get_config` to return."""
         super().__init__()
         self._options = options
         self.input_size = check_integer("input_size", input_size, 1, ConfigurationError)
@@ -55,31 +54,31 @@ class BaseModel(nn.Module, ABC):
 
     @property
     def action_size(self) -> int | None:
-        """Number of discrete actions that the outputs score; None where they are no scores."""
+        """Number of discrete actions, or None if the outputs are not action scores."""
         return self.output_size
 
     def outputs(self, observations: torch.Tensor) -> torch.Tensor:
-        """Map observations as environments give them, (rows, *shape), to outputs (rows, output_size)."""
+        """Map raw observations (rows, *shape) to outputs (rows, output_size)."""
         return self(observations)
 
     # Saving
 
     def get_config(self) -> dict[str, Any]:
-        """Return the constructor's arguments, without which weights it began with: plain values only."""
+        """Return the constructor arguments as plain values, excluding the initialisation seed."""
         return {"input_size": self.input_size, "output_size": self.output_size, **self._options}
 
     def training_state(self) -> dict[str, Any]:
-        """Return what learning goes on from besides the weights: tensors and plain values."""
+        """Return the state, other than weights, needed to resume training, as tensors and plain values."""
         return {}
 
     def load_training_state(self, state: dict[str, Any]) -> None:
-        """Continue learning from what ``training_state`` returned."""
+        """Restore the state returned by ``training_state``."""
 
     def save(self, path: StrPath) -> None:
-        """Write class, configuration and weights into one file; it is there whole, or all is as it was.
+        """Atomically write the model's class, configuration and weights to one file.
 
         Raises:
-            OutputError: it cannot be written there, or the disk is full.
+            OutputError: the path is not writable, or the disk is full.
             ModelError: ``get_config`` does not return the constructor's arguments.
         """
         config = self.get_config()
@@ -94,15 +93,15 @@ class BaseModel(nn.Module, ABC):
         write_model_file(path, {**own, "weights": self.state_dict(), "training": self.training_state()})
 
     def load(self, path: StrPath, policy: str | None = None) -> None:
-        """Take over the weights in a file, or stay as it was. Nothing in it is run.
+        """Load weights from a file without executing any code in it. On failure the model is unchanged.
 
         Args:
-            path: what ``save`` of an equal model wrote; or ``model_weights.pt`` in the folder of a
-                checkpoint, after which the model acts as that policy does.
-            policy: which of several policies in a checkpoint.
+            path: a file written by ``save`` for the same class and configuration, or ``model_weights.pt`` in
+                a checkpoint folder, in which case the model takes on that policy's behaviour.
+            policy: the policy to load if the checkpoint has several.
 
         Raises:
-            CheckpointError: there is none, it is foreign, damaged, or of another model.
+            CheckpointError: the file is missing, unrecognised or corrupt, or belongs to a different model.
         """
         if (folder := folder_of_weights(path)) is not None:
             with fitting(path):
@@ -119,10 +118,10 @@ class BaseModel(nn.Module, ABC):
         self.load_training_state(content["training"])
 
     def act_as(self, trained: TrainedPolicy) -> None:
-        """Take over the weights of a policy that this class was trained in, or stay as it was.
+        """Load the weights of a policy trained with this class. On failure the model is unchanged.
 
         Raises:
-            CheckpointError: it was trained otherwise, or sees observations in another way than this model.
+            CheckpointError: the policy has a different architecture or preprocesses observations differently.
         """
         said = trained.settings["model"]
         own = self.get_config()
@@ -143,8 +142,9 @@ class BaseModel(nn.Module, ABC):
 
 
 class EntityModel(BaseModel):
-    """A model that reads rows of entities, see `split_entities`. Its outputs are features, or where its
-    constructor got an ``output_size``, scores of so many actions.
+    """A model that takes rows of entities as input (see `split_entities`).
+
+    It outputs one score per action if ``output_size`` was passed to the constructor, and features otherwise.
     """
 
     def __init__(self, input_dim: int, num_features: int, output_size: int | None, **options: Any) -> None:
@@ -153,7 +153,7 @@ class EntityModel(BaseModel):
 
     @property
     def action_size(self) -> int | None:
-        """``output_size`` where it was given."""
+        """The ``output_size`` passed to the constructor, or None."""
         return self._action_size
 
     def get_config(self) -> dict[str, Any]:
@@ -167,13 +167,13 @@ def class_path(model_class: type[BaseModel]) -> str:
 
 
 def load_model(path: StrPath) -> BaseModel:
-    """Return the model in a file that ``BaseModel.save`` wrote.
+    """Load a model from a file written by ``BaseModel.save``.
 
-    Nothing in the file is run, and nothing is imported because the file names it: the module of a class of
-    one's own must have been imported before.
+    No code in the file is executed, and the file cannot trigger imports of user code: import the module of a
+    custom model class before calling this function.
 
     Raises:
-        CheckpointError: there is none, it is foreign, damaged, or of a class that is not known here.
+        CheckpointError: the file is missing, unrecognised or corrupt, or its model class is unknown.
     """
     content = read_model_file(path)
     found = known_class(str(content["class"]))
@@ -184,7 +184,7 @@ def load_model(path: StrPath) -> BaseModel:
         )
     try:
         model = found(**content["config"])
-    except Exception as error:  # whatever the constructor of a class that was changed since raises
+    except Exception as error:  # the class may have changed since saving, and can raise anything
         raise CheckpointError(f"{path}: {found.__name__} cannot be built: {error}") from error
     load_weights(model, content["weights"], str(path))
     model.load_training_state(content["training"])
@@ -192,7 +192,7 @@ def load_model(path: StrPath) -> BaseModel:
 
 
 def known_class(path: str) -> type[BaseModel] | None:
-    """Return the model class at a dotted path; nothing but this package's own modules is imported for it."""
+    """Return the model class at a dotted path, or None. Only this package's modules are ever imported."""
     package, _, name = path.rpartition(".")
     if package.startswith("camac_dra.models."):
         getattr(import_module("camac_dra.models"), name, None)
@@ -201,7 +201,7 @@ def known_class(path: str) -> type[BaseModel] | None:
 
 
 def _subclasses(base: type[BaseModel]) -> Iterator[type[BaseModel]]:
-    for child in reversed(base.__subclasses__()):  # of several with one path the latest counts
+    for child in reversed(base.__subclasses__()):  # the latest class with a given path wins
         yield child
         yield from _subclasses(child)
 

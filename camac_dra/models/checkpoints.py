@@ -1,17 +1,17 @@
-"""Checkpoints: folders of plain state files with a manifest that says what they are and proves them whole.
+"""Checkpoints: folders of state files, with a manifest that describes them and verifies their integrity.
 
 ::
 
     iteration_000120/
       model_weights.pt      weights by policy
       optimizer_state.pt    optimiser states
-      training_state.pt     what exact resume needs besides: environments, generators, normalisers, counters
+      training_state.pt     other state for exact resume: environments, generators, normalisers, counters
       config.yaml           configuration
-      metrics.json          metrics up to here
+      metrics.json          metrics so far
       manifest.json         format version, SHA-256 of every file, action mode, agents and their spaces
 
-A checkpoint is checked, written aside, forced to the disk and renamed, so whatever has the name is whole and
-finite. Nothing in it is unpickled.
+A checkpoint is validated, written to a temporary folder, synced to disk and renamed, so any folder with a
+checkpoint's name is complete and holds finite weights. Loading never unpickles arbitrary objects.
 """
 
 from __future__ import annotations
@@ -62,15 +62,15 @@ MANIFEST = "manifest.json"
 FILES = (WEIGHTS, OPTIMIZER, STATE, CONFIG, METRICS)
 LARGEST_MANIFEST = 64 * 2**20  # bytes
 FOLDER = "checkpoints"  # in a run's folder
-NAME = "iteration_"  # of a checkpoint's folder, and the iteration
+NAME = "iteration_"  # prefix of a checkpoint folder's name, followed by the iteration
 
 
 @dataclass(frozen=True)
 class Checkpoint:
-    """What a checkpoint holds.
+    """The contents of a checkpoint.
 
-    ``score`` is the mean of what is maximised over the held-out episodes of an evaluation of these very
-    weights, None where there was none. ``action_mode`` is the mode that did better in the latest evaluation.
+    ``score`` is the mean objective over the held-out episodes for exactly these weights, or None if they were
+    not evaluated. ``action_mode`` is the mode that performed better in the latest evaluation.
     """
 
     weights: dict[str, dict[str, torch.Tensor]]  # by policy and name
@@ -82,32 +82,32 @@ class Checkpoint:
     iteration: int
     env_steps: int
     score: float | None = None
-    lost: str | None = None  # what begins anew since an earlier version wrote it, in a sentence
+    lost: str | None = None  # describes the state that was reset when migrating from an earlier version
     action_mode: str = MOST_LIKELY
 
 
 @dataclass(frozen=True)
 class Manifest:
-    """What a checkpoint says about itself."""
+    """The metadata of a checkpoint."""
 
     path: Path
     iteration: int
     env_steps: int
     score: float | None
-    team: Team  # of version 1 without policies, which `read_checkpoint` knows
+    team: Team  # version 1 lacks the policies; `read_checkpoint` fills them in
     hashes: dict[str, str]  # SHA-256 by file
     version: int = VERSION
     action_mode: str = MOST_LIKELY
 
 
 def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = False) -> None:
-    """Write a checkpoint as the folder ``path``; afterwards it is there whole, or all is as it was.
+    """Atomically write a checkpoint to the folder ``path``.
 
-    A folder that is there already is an error, or is replaced where it holds nothing but a checkpoint.
+    An existing folder is an error, unless ``replace`` is set and the folder holds only checkpoint files.
 
     Raises:
-        OutputError: it cannot be written there, the disk is full, or something else would be lost.
-        CheckpointError: a state holds something else than numbers, strings, arrays and containers.
+        OutputError: the path is not writable, the disk is full, or other files would be overwritten.
+        CheckpointError: the state holds values other than numbers, strings, arrays and containers.
         TrainingDivergedError: a weight, an optimiser's state or the score is not finite.
     """
     _check_finite({"weights": checkpoint.weights, "optimizers": checkpoint.optimizers})
@@ -153,10 +153,10 @@ def _check_finite(state: Any, path: str = "") -> None:
 
 
 def read_manifest(path: StrPath) -> Manifest:
-    """Return what the checkpoint in the folder ``path`` says about itself; its files are not looked at yet.
+    """Read the manifest of the checkpoint in the folder ``path``, without checking the other files.
 
     Raises:
-        CheckpointError: there is none, it is foreign, damaged, or of another version.
+        CheckpointError: the manifest is missing, unrecognised or corrupt, or its version is unsupported.
     """
     folder = Path(path)
     try:
@@ -187,10 +187,10 @@ def read_manifest(path: StrPath) -> Manifest:
 
 
 def read_part(manifest: Manifest, name: str) -> bytes:
-    """Return a file's content, which is what was written.
+    """Return the contents of a checkpoint file after verifying its hash.
 
     Raises:
-        CheckpointError: it is missing, truncated or changed, or cannot be read.
+        CheckpointError: the file is missing, truncated, modified or unreadable.
     """
     data = _read(manifest.path / name, memory_bytes() or sys.maxsize - 1)
     if hashlib.sha256(data).hexdigest() != manifest.hashes.get(name):
@@ -215,18 +215,18 @@ def _read(path: Path, most: int) -> bytes:
 def read_checkpoint(
     path: StrPath, *, to_act: bool = False, problem: EnvironmentConfig | None = None
 ) -> Checkpoint:
-    """Return what the checkpoint in the folder ``path`` holds, after comparing the hash of every file read.
+    """Read the checkpoint in the folder ``path``, verifying the hash of every file read.
 
-    One of version 1 is returned as today's code would have written it; its files stay as they are.
+    A version 1 checkpoint is migrated to the current format in memory; its files are not modified.
 
     Args:
-        path: the folder.
-        to_act: read only what acting needs: weights and configuration.
-        problem: in which the policies are to act; None: that of the training.
+        path: the checkpoint folder.
+        to_act: read only the weights and configuration, which is enough for inference.
+        problem: the environment that the policies will act in. Defaults to the training environment.
 
     Raises:
-        CheckpointError: it is foreign, of another version, truncated, changed, or a file is missing; or it is
-            of version 1, and today's code cannot do exactly the same.
+        CheckpointError: the checkpoint is unrecognised, truncated, modified or incomplete, has an unsupported
+            version, or is a version 1 checkpoint that cannot be migrated exactly.
     """
     manifest = read_manifest(path)
     _log.debug("Reading the checkpoint %s of iteration %d", path, manifest.iteration)
@@ -267,7 +267,7 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
     """Return the weights of a checkpoint by policy and name.
 
     Raises:
-        CheckpointError: as `read_part`; or they are no such weights, or not finite.
+        CheckpointError: `read_part` fails, or the weights are malformed or not finite.
     """
     name = manifest.path / WEIGHTS
     weights = load_tensors(read_part(manifest, WEIGHTS), str(name))
@@ -284,7 +284,7 @@ def read_weights(manifest: Manifest) -> dict[str, dict[str, torch.Tensor]]:
 
 
 def settings_in(text: str, name: str) -> dict[str, Any]:
-    """Return the configuration that a checkpoint has as text, or raise ``CheckpointError``."""
+    """Parse a checkpoint's configuration text, or raise ``CheckpointError``."""
     if len(text) > MOST_BYTES:
         raise CheckpointError(f"{name}: {CONFIG} must have at most {MOST_BYTES} bytes, got {len(text)}")
     data = parse_yaml(text, name)
@@ -298,23 +298,23 @@ def settings_in(text: str, name: str) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class TrainedPolicy:
-    """One policy of a checkpoint, for a model that is to act as it does."""
+    """A single policy from a checkpoint, ready to be loaded into a model."""
 
-    path: Path  # of its weights
+    path: Path  # the weights file
     weights: dict[str, torch.Tensor]
-    settings: dict[str, Any]  # of the training
+    settings: dict[str, Any]  # the training configuration
     observation_size: int
     action_space: spaces.Space[Any]
 
     @property
     def scales_observations(self) -> bool:
-        """Whether it sees observations centred and scaled."""
+        """Whether the policy normalises its observations."""
         return "observation_scaler.mean" in self.weights
 
     def must_fit(self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]) -> None:
-        """Raise `CheckpointError` unless it was trained as one of these ``model.type``, and in these sizes.
+        """Raise `CheckpointError` unless the policy's ``model.type`` is in ``types`` and its sizes match.
 
-        ``sizes`` has by name what the ``model`` has and what the policy has.
+        ``sizes`` maps each name to a pair: the model's value and the policy's value.
         """
         if (kind := self.settings["model"]["type"]) not in types:
             raise CheckpointError(
@@ -328,16 +328,16 @@ class TrainedPolicy:
 
 
 def folder_of_weights(path: StrPath) -> Path | None:
-    """Return the folder of the checkpoint whose weights a file is; None where it is none."""
+    """Return the checkpoint folder if ``path`` is a checkpoint's weights file, otherwise None."""
     file = Path(path)
     return file.parent if file.name == WEIGHTS and (file.parent / MANIFEST).exists() else None
 
 
 def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
-    """Return the policy of this name, or the only one, of the checkpoint in a folder.
+    """Read the named policy, or the only policy, from a checkpoint folder.
 
     Raises:
-        CheckpointError: as `read_checkpoint`; or there is no such policy, or several and none was named.
+        CheckpointError: `read_checkpoint` fails, the name is unknown, or it is omitted with several policies.
     """
     checkpoint = read_checkpoint(folder, to_act=True)
     known = list(checkpoint.weights)
@@ -359,15 +359,15 @@ def read_policy(folder: Path, name: str | None = None) -> TrainedPolicy:
 
 
 def checkpoints_in(folder: Path) -> list[Path]:
-    """Return the folders of all checkpoints, earliest first, damaged ones too."""
+    """Return all checkpoint folders, oldest first, including corrupt ones."""
     found = [path for path in folder.glob(f"{NAME}*") if path.name.removeprefix(NAME).isdecimal()]
     return sorted(found, key=lambda path: int(path.name.removeprefix(NAME)))
 
 
 def best_in(folder: Path) -> Manifest | None:
-    """Return the checkpoint of the highest score, the latest of equals; None where none was evaluated.
+    """Return the manifest of the highest-scoring checkpoint, or None if no checkpoint was evaluated.
 
-    Damaged ones do not count.
+    Ties go to the latest checkpoint. Checkpoints with an unreadable manifest are skipped.
     """
     scored = []
     for path in checkpoints_in(folder):
@@ -380,12 +380,12 @@ def best_in(folder: Path) -> Manifest | None:
 
 
 def find_checkpoint(path: StrPath, *, prefer_best: bool) -> Path:
-    """Return the folder of a checkpoint, given that folder, a run's folder, or the run's checkpoints.
+    """Resolve a checkpoint folder, a run folder or a run's ``checkpoints`` folder to one checkpoint.
 
-    Of a run, it is the best one where ``prefer_best`` and one was evaluated, else the latest.
+    For a run, returns the best evaluated checkpoint if ``prefer_best`` is set, falling back to the latest.
 
     Raises:
-        CheckpointError: there is none.
+        CheckpointError: no checkpoint was found.
     """
     given = Path(path)
     if not given.exists():

@@ -51,16 +51,16 @@ def _moved(value: Any, device: torch.device | str) -> Any:
 
 
 def copy_to_cpu(network: Network) -> Network:
-    """Return a deep copy that holds no tensor of a GPU, so that a machine without one can unpickle it."""
+    """Return a deep copy with all tensors on the CPU, so that it can be unpickled without a GPU."""
     with _CopyingToCpu():
         copied = copy.deepcopy(network)
-    return copied.to("cpu")  # parameters copy themselves without asking the mode
+    return copied.to("cpu")  # copying a parameter bypasses the function mode
 
 
 class _CopyingToCpu(TorchFunctionMode):
-    """Makes ``deepcopy`` put tensors on the CPU, whatever object holds them.
+    """Makes ``deepcopy`` put all tensors on the CPU, regardless of which object holds them.
 
-    They are detached, because torch refuses to copy an activation that still has its graph.
+    The tensors are detached, because torch refuses to copy an activation that still has its graph.
     """
 
     def __torch_function__(

@@ -1,8 +1,8 @@
 """Action distributions on plain tensors: how network outputs become actions, log-probabilities and entropies.
 
-Sampling (one pass over all copies and agents) and learning (minibatches) share these definitions. Inputs are
-component-major, ``(O, rows)``. ``D`` is the number of action components, ``W`` the number of categories of
-the largest one.
+Sampling (one pass over all environments and agents) and training (minibatches) share these definitions.
+Inputs are component-major, ``(O, rows)``. ``D`` is the number of action components, and ``W`` the number of
+categories of the largest component.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ LOG_SQRT_2PI = 0.5 * math.log(2.0 * math.pi)
 
 
 class ActionDistribution(ABC):
-    """Distributions over the actions of many rows."""
+    """A batch of action distributions, one per row."""
 
     @abstractmethod
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
@@ -36,7 +36,7 @@ class ActionDistribution(ABC):
     def mode(self) -> torch.Tensor:
         """Return the most likely actions (rows, *action_shape)."""
 
-    # What PPO learns with
+    # Needed for PPO updates
 
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
         """Return the log-probabilities (rows,) of actions (rows, *action_shape)."""
@@ -48,41 +48,41 @@ class ActionDistribution(ABC):
 
 
 class ActionHead(ABC):
-    """What one kind of action space needs from a network, and how its outputs are read."""
+    """Defines the network outputs for one kind of action space and turns them into distributions."""
 
     num_outputs: int  # O of the policy network's last layer
     action_shape: tuple[int, ...]  # of one agent's action: () or (D,)
-    num_deviations = 0  # that are learned, but do not depend on what is seen
-    by_component = False  # log-probabilities are (rows, D) wherever (rows,) is said
+    num_deviations = 0  # number of learned, state-independent standard deviations
+    by_component = False  # if True, log-probabilities have shape (rows, D) instead of (rows,)
 
     @abstractmethod
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
         """Return the distributions that ``inputs`` (O, rows) describe."""
 
     def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> ActionDistribution:
-        """Return the distributions that ``inputs`` describe where some actions are impossible.
+        """Return the distributions for ``inputs`` with invalid actions masked out.
 
-        ``masks`` (A, rows) are false there, for A = D * W categories.
+        ``masks`` (A, rows) is False for invalid actions, where A = D * W is the number of categories.
         """
         return self.distribution(inputs.masked_fill(~masks, IMPOSSIBLE))
 
     def mask_of(self, given: Any) -> np.ndarray:
         """Return an environment's action mask as (A,) bool.
 
-        It has an entry for each action, or a mask for each component; actions past its end are impossible.
+        The input has one entry per action, or one mask per component. Actions past its end are invalid.
 
         Raises:
-            ActionError: it does not fit, or actions are continuous.
+            ActionError: the mask does not match the action space, or actions are continuous.
         """
         raise ActionError("action_mask needs discrete actions, got one for continuous ones")
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
-        """Return actions as the environment takes them."""
+        """Convert actions to the environment's format."""
         return actions.numpy()
 
 
 class CategoricalDistribution(ActionDistribution):
-    """Independent categorical components; what the padding of smaller components holds is never drawn."""
+    """Independent categorical components. Categories that only pad smaller components are never sampled."""
 
     def __init__(self, head: CategoricalHead, inputs: torch.Tensor) -> None:
         self.head = head
@@ -93,7 +93,7 @@ class CategoricalDistribution(ActionDistribution):
 
     @cached_property
     def log_probabilities(self) -> torch.Tensor:
-        """(D, W, rows)."""
+        """The log-probabilities (D, W, rows) of all categories."""
         return functional.log_softmax(self.logits, dim=1)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
@@ -124,12 +124,12 @@ class CategoricalDistribution(ActionDistribution):
         return components[0] if self.head.scalar else components.t()
 
     def _joined(self, log_probs: torch.Tensor) -> torch.Tensor:
-        """Return those of actions (rows,), or (rows, D), from those of their components (D, rows)."""
+        """Sum component log-probabilities (D, rows) to (rows,), or return (rows, D) if ``by_component``."""
         return log_probs.t() if self.head.by_component else log_probs.sum(0)
 
 
 class CategoricalHead(ActionHead):
-    """For ``Discrete`` (one component) and ``MultiDiscrete`` (several, padded to the largest)."""
+    """Head for ``Discrete`` (one component) and ``MultiDiscrete`` (components padded to the largest)."""
 
     def __init__(self, sizes: list[int], *, scalar: bool) -> None:
         self.sizes = sizes
@@ -149,7 +149,7 @@ class CategoricalHead(ActionHead):
         """Return a mask (D * W,) bool."""
         mask = np.zeros((len(self.sizes), self.width), bool)
         parts = component_masks(given)
-        if [part.size for part in parts] == [mask.size]:  # it is such a mask already
+        if [part.size for part in parts] == [mask.size]:  # already a flat (D * W,) mask
             parts = [*parts[0].reshape(mask.shape)]
         lengths = [part.size if part.ndim == 1 else 0 for part in parts]
         if len(parts) != len(mask) or not 1 <= min(lengths) <= max(lengths) <= self.width:
@@ -189,24 +189,24 @@ class GaussianDistribution(ActionDistribution):
 
 
 class SquashedGaussianDistribution(ActionDistribution):
-    """Diagonal Gaussians squeezed into (-1, 1) by tanh (Haarnoja et al. 2018, appendix C), for SAC."""
+    """Diagonal Gaussians squashed into (-1, 1) by tanh, for SAC (Haarnoja et al. 2018, appendix C)."""
 
     def __init__(self, inputs: torch.Tensor) -> None:
         self.wide = GaussianDistribution(inputs)
 
     def sample(self, generator: torch.Generator | None) -> tuple[torch.Tensor, torch.Tensor]:
-        """Draw and squeeze; gradients flow through both results."""
+        """Sample and squash actions. Gradients flow through both the actions and their log-probabilities."""
         wide, log_prob = self.wide.sample(generator)  # (rows, D), (rows,)
         slope = 2.0 * (math.log(2.0) - wide - functional.softplus(-2.0 * wide))  # log(1 - tanh(x)^2)
         return wide.tanh(), log_prob - slope.sum(1)
 
     def mode(self) -> torch.Tensor:
-        """Return the squeezed means, which are the medians."""
+        """Return the squashed means, which are the medians."""
         return self.wide.mode().tanh()
 
 
 class GaussianHead(ActionHead):
-    """For bounded ``Box`` spaces: means from the network, standard deviations of their own per component.
+    """Head for bounded ``Box`` spaces, with a state-independent standard deviation per component.
 
     Actions outside the bounds are clipped on the way to the environment only, so that stored actions keep
     their log-probabilities.
@@ -217,7 +217,7 @@ class GaussianHead(ActionHead):
         self.action_shape = (int(low.size),)
         self._low = low.astype(np.float32)  # (D,)
         self._high = high.astype(np.float32)  # (D,)
-        # In float64, since a sum of bounds may overflow their own type.
+        # In float64, since the sum of the bounds may overflow the original dtype.
         self._center = (np.add(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
         self._half_range = (np.subtract(high, low, dtype=np.float64) / 2.0).astype(np.float32)  # (D,)
 
@@ -226,7 +226,7 @@ class GaussianHead(ActionHead):
         return GaussianDistribution(inputs)
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
-        """Map [-1, 1] to the bounds of the space; actions at its ends or beyond are exactly the bounds."""
+        """Map [-1, 1] to the bounds of the space. Values at or beyond -1 and 1 map exactly to the bounds."""
         unit = actions.numpy()
         with np.errstate(over="ignore"):
             scaled = np.minimum(np.maximum(unit * self._half_range + self._center, self._low), self._high)
@@ -236,15 +236,15 @@ class GaussianHead(ActionHead):
 
 
 class BidHead(GaussianHead):
-    """For numbers of any size of which the highest wins: all of them fit the bounds, in the same order."""
+    """Head for unbounded bids, which are squashed into the action bounds with their order preserved."""
 
     def to_environment(self, actions: torch.Tensor) -> np.ndarray:
-        """Squeeze into the bounds."""
+        """Squash bids into the action bounds with a sigmoid."""
         return super().to_environment(2.0 * actions.sigmoid() - 1.0)
 
 
 class SquashedGaussianHead(GaussianHead):
-    """For bounded ``Box`` spaces: means and deviations from the network, squeezed into the bounds."""
+    """Head for bounded ``Box`` spaces with state-dependent standard deviations and tanh squashing."""
 
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         super().__init__(low, high)
@@ -252,12 +252,12 @@ class SquashedGaussianHead(GaussianHead):
         self.num_deviations = 0
 
     def distribution(self, inputs: torch.Tensor) -> ActionDistribution:
-        """Read ``inputs`` (2 * D, rows) as means and logarithms of standard deviations before squeezing."""
+        """Read ``inputs`` (2 * D, rows) as means and logarithms of standard deviations before squashing."""
         return SquashedGaussianDistribution(inputs)
 
 
 class CertainDistribution(ActionDistribution):
-    """What a network says is done."""
+    """A deterministic distribution that always returns the given actions."""
 
     def __init__(self, actions: torch.Tensor) -> None:
         self.actions = actions  # (rows, *action_shape)
@@ -272,7 +272,7 @@ class CertainDistribution(ActionDistribution):
 
 
 class CertainHead(ActionHead):
-    """For `bids`, ``Box`` spaces of two axes from 0 to 1: the network's outputs are the action."""
+    """Deterministic head for `bids` (a 2-D ``Box`` in [0, 1]): the network's outputs are the action."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.action_shape = shape
@@ -284,24 +284,24 @@ class CertainHead(ActionHead):
 
 
 class CertainLevelHead(CategoricalHead):
-    """For levels, which have an order: one number from the network for each component, rounded to a level."""
+    """Deterministic head for ordered levels: one network output per component, rounded to a level."""
 
     def __init__(self, sizes: list[int], *, scalar: bool) -> None:
         super().__init__(sizes, scalar=scalar)
         self.num_outputs = len(sizes)
 
     def distribution(self, inputs: torch.Tensor) -> CertainDistribution:  # type: ignore[override]
-        """Read ``inputs`` (D, rows)."""
+        """Return a deterministic distribution over the levels for ``inputs`` (D, rows)."""
         return self._certain(self._levels(inputs))
 
     def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> CertainDistribution:
-        """Take the nearest level that is possible."""
+        """Select the nearest valid level."""
         distance = (torch.arange(self.width)[:, None] - self._levels(inputs)[:, None]).abs()  # (D, W, rows)
         impossible = ~masks.unflatten(0, distance.shape[:2]) | self.impossible
         return self._certain(distance.masked_fill(impossible, self.width).argmin(1))
 
     def _levels(self, inputs: torch.Tensor) -> torch.Tensor:
-        """Return the levels (D, rows) that ``inputs`` (D, rows) say."""
+        """Convert ``inputs`` (D, rows) to integer levels (D, rows)."""
         return (self.last * torch.sigmoid(inputs)).round().long()
 
     def _certain(self, levels: torch.Tensor) -> CertainDistribution:
@@ -309,14 +309,14 @@ class CertainLevelHead(CategoricalHead):
 
 
 class CertainNumberHead(GaussianHead):
-    """For bounded ``Box`` spaces: numbers from the network, squeezed into the bounds by tanh."""
+    """Deterministic head for bounded ``Box`` spaces: outputs are squashed into the bounds by tanh."""
 
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         super().__init__(low, high)
         self.num_deviations = 0
 
     def distribution(self, inputs: torch.Tensor) -> CertainDistribution:
-        """Read ``inputs`` (D, rows)."""
+        """Return a deterministic distribution at the tanh of ``inputs`` (D, rows)."""
         return CertainDistribution(inputs.t().tanh())
 
 
@@ -341,7 +341,7 @@ def make_action_head(space: spaces.Space) -> ActionHead:
 
 
 def certain_head(space: spaces.Space) -> ActionHead:
-    """Return the head of policies that never draw an action; raise as `make_action_head` does."""
+    """Return the head for a deterministic policy. Raises the same errors as `make_action_head`."""
     head = make_action_head(space)
     if isinstance(head, CategoricalHead):
         return CertainLevelHead(head.sizes, scalar=head.scalar)
@@ -352,14 +352,14 @@ def certain_head(space: spaces.Space) -> ActionHead:
 
 
 def bid_head(space: spaces.Space) -> ActionHead:
-    """Return the head of agents that bid, for a share; else raise as `make_action_head` does."""
+    """Return a `BidHead` for a ``Box`` with one element, and otherwise defer to `make_action_head`."""
     if isinstance(space, spaces.Box) and space.shape == (1,):
         return BidHead(space.low, space.high)
     return make_action_head(space)
 
 
 def squashed_head(space: spaces.Space) -> SquashedGaussianHead:
-    """Return the head of SAC for an action space, or raise ``CapabilityError`` where it is not continuous."""
+    """Return the SAC head for an action space, or raise ``CapabilityError`` if it is not continuous."""
     if isinstance(space, spaces.Box) and len(space.shape) == 1 and space.is_bounded():
         return SquashedGaussianHead(space.low, space.high)
     raise CapabilityError(
@@ -369,10 +369,10 @@ def squashed_head(space: spaces.Space) -> SquashedGaussianHead:
 
 
 def factored_head(space: spaces.Space) -> CategoricalHead:
-    """Return the head for an action space whose components are credited one by one.
+    """Return the head for factored credit assignment, which has one log-probability per action component.
 
     Raises:
-        ConfigurationError: it is not MultiDiscrete, counting from 0.
+        ConfigurationError: the space is not a zero-based MultiDiscrete.
     """
     head = make_action_head(space)
     if isinstance(head, CategoricalHead) and not head.scalar:

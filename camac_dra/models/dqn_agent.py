@@ -1,4 +1,4 @@
-"""Deep Q-learning for one agent, complete in itself."""
+"""A self-contained, single-agent implementation of deep Q-learning."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ from camac_dra.utils.errors import ActionError, CheckpointError, ModelError, Tra
 class DQNAgent(BaseModel):
     """Deep Q-Network agent (Mnih et al. 2015): epsilon-greedy, with replay and a target network.
 
-    ``double`` lets the online network choose the next action that the target network values (van Hasselt et
-    al. 2016), ``dueling`` separates the state's value from advantages (Wang et al. 2016).
+    With ``double``, the online network selects the next action and the target network evaluates it (van
+    Hasselt et al. 2016). ``dueling`` separates the state value from the advantages (Wang et al. 2016).
 
-    As a model its outputs are the online network's Q-values. `save` keeps the networks, the optimiser and the
-    generator, but not the replayed transitions. A `Trainer` trains the networks as its configuration says;
-    of what is said here of learning it takes the ``learning_rate``, and `update` takes all. With
-    ``normalize_observations`` a frozen scaling of states is part of the model; a `Trainer` sets it, or `load`
-    from a checkpoint. Methods that take arrays work on whichever device the model is.
+    The model's outputs are the online network's Q-values. `save` stores the networks, the optimiser and the
+    random generator, but not the replay buffer. `update` uses all the training hyperparameters given here; a
+    `Trainer` uses only ``learning_rate`` and takes the rest from its configuration. With
+    ``normalize_observations`` the model includes a frozen observation scaler, which is set by a `Trainer` or
+    by `load` from a checkpoint. Methods that take arrays work on any device.
     """
 
     def __init__(
@@ -52,9 +52,9 @@ class DQNAgent(BaseModel):
         replay_buffer_size: int = 10_000,
         seed: int | None = None,
     ) -> None:
-        """``target_update_freq`` counts updates; ``seed`` decides initial weights and all that is drawn."""
+        """``target_update_freq`` is in gradient steps. ``seed`` seeds the weights and all sampling."""
         super().__init__(state_size, action_size)
-        # Modules have a `double`.
+        # `double` is stored as `double_q`, because `nn.Module` has a method of that name.
         self.learning_rate = learning_rate
         self.gamma = gamma
         self.double_q = double
@@ -86,7 +86,7 @@ class DQNAgent(BaseModel):
         return self(torch.as_tensor(_as_array(state), device=device_of(self.online))).cpu().numpy()
 
     def select_action(self, state: np.ndarray, epsilon: float = 0.0) -> int:
-        """Return a random action with probability ``epsilon``, else the one of the highest Q-value.
+        """Return a random action with probability ``epsilon``, otherwise the greedy action.
 
         ``state`` is an observation of ``state_size`` numbers, of any shape.
         """
@@ -96,11 +96,11 @@ class DQNAgent(BaseModel):
 
     @cached_property
     def _optimizer(self) -> torch.optim.Optimizer:
-        """Made when it is first needed: the first one of a process takes seconds to import."""
+        """The optimiser, created lazily because the first one in a process triggers slow imports."""
         return torch.optim.Adam(self.online.parameters(), lr=self.learning_rate, fused=True)
 
     def _apply(self, fn: Callable[[torch.Tensor], torch.Tensor], recurse: bool = True) -> DQNAgent:
-        """Take the optimiser's state along whenever torch moves or casts the weights."""
+        """Move or cast the optimiser state whenever torch moves or casts the weights."""
         super()._apply(fn, recurse)
         if "_optimizer" in vars(self):
             # Loading puts the state of each parameter on that parameter's device.
@@ -110,14 +110,14 @@ class DQNAgent(BaseModel):
     def update(
         self, state: np.ndarray, action: int, reward: float, next_state: np.ndarray, done: bool
     ) -> float:
-        """Remember a step, learn from ``batch_size`` remembered ones, and return the loss.
+        """Store a transition, take one gradient step on a replayed batch, and return the loss.
 
-        ``done`` says that nothing comes after the step; an episode that is only cut off is not done. The loss
-        is the mean Huber loss of the temporal-difference errors.
+        ``done`` means that the episode terminated; pass False if it was only truncated. The loss is the mean
+        Huber loss of the temporal-difference errors over up to ``batch_size`` transitions.
 
         Raises:
             ActionError: the action does not exist.
-            ModelError: a state has another size, or a state or the reward is not finite.
+            ModelError: a state has the wrong size, or a state or the reward is not finite.
             TrainingDivergedError: the loss is not finite; the weights were not changed.
         """
         if not 0 <= action < self.output_size or int(action) != action:
@@ -157,12 +157,12 @@ class DQNAgent(BaseModel):
         return array
 
     def act_as(self, trained: TrainedPolicy) -> None:
-        """Take over the networks of a policy that was trained with ``model.type: dqn``, or stay as it was.
+        """Load the networks of a policy trained with ``model.type: dqn``. On failure the model is unchanged.
 
-        Scaling and activation become those of the policy. What was replayed, and the optimiser, begin anew.
+        The policy's scaling and activation are loaded too. The replay buffer and the optimiser are reset.
 
         Raises:
-            CheckpointError: it was trained otherwise, or has other sizes.
+            CheckpointError: the policy has a different model type or different sizes.
         """
         said = trained.settings["model"]
         own = self.get_config()
@@ -217,12 +217,12 @@ class DQNAgent(BaseModel):
         }
 
     def training_state(self) -> dict[str, Any]:
-        """Return optimiser, number of updates and generator."""
+        """Return the optimiser state, the update count and the random generator state."""
         optimizer = self._optimizer.state_dict() if self.updates else None
         return {"optimizer": optimizer, "updates": self.updates, "rng": self._rng.bit_generator.state}
 
     def load_training_state(self, state: dict[str, Any]) -> None:
-        """Continue from what ``training_state`` returned, with nothing remembered."""
+        """Restore the state returned by ``training_state`` and clear the replay buffer."""
         if state["optimizer"] is not None:
             self._optimizer.load_state_dict(state["optimizer"])
         self.updates = state["updates"]
@@ -231,5 +231,5 @@ class DQNAgent(BaseModel):
 
 
 def _as_array(state: np.ndarray | torch.Tensor) -> np.ndarray:
-    """Return a state as a float32 array, also if it is a tensor on a GPU."""
+    """Return a state as a float32 array, even if it is a tensor on a GPU."""
     return np.asarray(state.detach().cpu() if isinstance(state, torch.Tensor) else state, np.float32)

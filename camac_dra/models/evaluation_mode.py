@@ -1,4 +1,4 @@
-"""Keeps a user's network in torch's evaluation mode, while it samples and while it learns.
+"""Keeps a custom network in torch's evaluation mode during both sampling and training.
 
 PPO compares the probability of an action with the one with which it was sampled, and a critic's targets come
 from its own predictions. Both need the same output for the same observation and weights, which dropout and
@@ -21,21 +21,21 @@ from camac_dra.utils.config.validation import warn_once
 Forward = Callable[[torch.Tensor], torch.Tensor]
 
 _TRIAL_ROWS = 8
-_TOLERANCE = 1e-4  # of the largest output
-_BATCH_TOLERANCE = 1e-2  # kernels round differently for batches of other sizes
+_TOLERANCE = 1e-4  # relative to the largest output
+_BATCH_TOLERANCE = 1e-2  # kernels round differently for different batch sizes
 
 
 class EvaluationMode:
     """A forward pre-hook that puts a model into evaluation mode.
 
-    The first time that the model learns, it warns of the layers which that affects.
+    On the first training pass, it warns about any layers that evaluation mode affects.
     """
 
     def __init__(self) -> None:
         self._has_checked = False
 
     def __call__(self, model: nn.Module, inputs: tuple[Any, ...], forward: Forward | None = None) -> None:
-        """Prepare ``model`` for ``inputs``; ``forward`` is how it is called, by default its own."""
+        """Put ``model`` into evaluation mode. Checks call ``forward``, by default ``model.forward``."""
         if model.training:
             model.eval()
         if not self._has_checked and torch.is_grad_enabled() and len(inputs[0]) > 1:
@@ -44,7 +44,7 @@ class EvaluationMode:
 
 
 def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextManager[Any]:
-    """Return a context in which ``model`` has gradients in evaluation mode, which cuDNN's RNNs do not."""
+    """Return a context that disables cuDNN if needed: its RNNs have no gradients in evaluation mode."""
     if inputs.is_cuda and any(isinstance(layer, nn.RNNBase) for layer in model.modules()):
         return torch.backends.cudnn.flags(enabled=False)
     return nullcontext()
@@ -90,7 +90,7 @@ def _effect_on(layer: nn.Module) -> str | None:
 
 
 def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
-    """Return whether the outputs of rows depend neither on chance nor on the rest of the batch."""
+    """Return whether each row's output is deterministic and independent of the rest of the batch."""
     expected = forward(rows.clone())
     if _differ(expected, forward(rows.clone()), _TOLERANCE):
         return False
@@ -99,7 +99,7 @@ def _is_repeatable(forward: Forward, rows: torch.Tensor) -> bool:
 
 
 def _depends_on_mode(model: nn.Module, forward: Forward, rows: torch.Tensor) -> bool:
-    """Return whether training mode changes outputs or buffers; the model stays as it was."""
+    """Return whether training mode changes outputs or buffers; the model is left unchanged."""
     expected = forward(rows.clone())  # first, since a buffer's shape may follow the batch
     buffers = {name: buffer.clone() for name, buffer in model.named_buffers()}
     try:

@@ -1,4 +1,4 @@
-"""From the configuration to the networks of a policy."""
+"""Builds the networks of a policy from the configuration."""
 
 from __future__ import annotations
 
@@ -52,11 +52,11 @@ from camac_dra.utils.schema.model import ENTITY_MODELS, NETWORKS
 
 _HEADS = {"sac": squashed_head, "evolution": certain_head, "auction": bid_head}
 
-Generator = torch.Generator | None  # of initial weights; None: torch's global one
+Generator = torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
 
 def make_actor(config: Config, team: Team, generator: Generator = None) -> Actor:
-    """Return the network by which a policy of the configuration acts."""
+    """Build the actor network that the configuration describes."""
     head = _HEADS.get(config.model.type, make_action_head)(team.action_space)
     shape = input_shape(config.model, team)
     torso, output = _policy(config.model, team, head, generator)
@@ -64,10 +64,10 @@ def make_actor(config: Config, team: Team, generator: Generator = None) -> Actor
 
 
 def make_critic(config: Config, team: Team, values: int, generator: Generator = None) -> nn.Sequential:
-    """Return what estimates so many values of what a policy of the configuration sees, see `critic_of`.
+    """Build a critic with ``values`` outputs for the configured policy (see `critic_of`).
 
-    A central critic reads the own rows of all agents; one beside a policy with memory reads what that
-    remembers; any other is a network like the policy's.
+    A centralised critic takes the features of all agents, and the critic of a recurrent policy takes that
+    policy's hidden state. Any other critic has the same architecture as the policy.
     """
     model = config.model
     shape = input_shape(config.model, team)
@@ -77,7 +77,7 @@ def make_critic(config: Config, team: Team, values: int, generator: Generator = 
     if model.recurrent_size is not None:
         return _value_of(MLP(model.recurrent_size, (), model.activation), values, generator)
     if _is_own(model):
-        # So that the critic's units can change without the model's knowing
+        # An identity layer, so that return normalisation can rescale the outputs without touching the model
         output = nn.Linear(values, values)
         nn.init.eye_(output.weight)
         nn.init.zeros_(output.bias)
@@ -87,7 +87,7 @@ def make_critic(config: Config, team: Team, values: int, generator: Generator = 
 
 
 def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
-    """Return a critic: a ``torso``, and the linear layer ``output`` on what it makes of observations."""
+    """Return a critic that consists of ``torso`` followed by the linear layer ``output``."""
     return nn.Sequential(OrderedDict(torso=torso, output=output))
 
 
@@ -95,36 +95,36 @@ def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
 
 
 def _is_own(model: ModelConfig) -> bool:
-    """Whether the network is a class whose outputs are final: the user's own, or a plain one of ours."""
+    """Return whether the network has its own output layer: a custom class or a built-in non-entity one."""
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
 
 def input_shape(model: ModelConfig, team: Team) -> tuple[int, ...]:
-    """Return the shape of one observation as it is scaled: rows (E, F + 1) of entities, or (F,)."""
+    """Return the shape of one network input: (E, F + 1) for entity rows, otherwise (F,)."""
     shape = tuple(team.observation_shape)
     by_row = model.type in ENTITY_MODELS or (_is_own(model) and (team.rows or _reads_rows(model)))
     return shape if len(shape) == 2 and by_row else (math.prod(shape),)
 
 
 def _reads_rows(model: ModelConfig) -> bool:
-    """Whether the network's class reads rows with a mask, whoever shows them."""
+    """Return whether the network class takes masked entity rows, regardless of the environment."""
     return issubclass(_class_of(model), EntityModel | ChoiceNetwork)
 
 
 def _whole(team: Team) -> tuple[int, ...] | None:
-    """Return the shape of somebody else's image or grid; None where observations are rows."""
+    """Return the shape of a third-party environment's image or grid, or None if observations are rows."""
     return None if team.rows else tuple(team.observation_shape)
 
 
 def num_features(shape: tuple[int, ...]) -> int:
-    """Return F, the numbers in an input of this shape that are scaled by moments of their own."""
+    """Return F, the number of separately normalised features in an input of this shape."""
     return shape[-1] - 1 if len(shape) == 2 else shape[0]
 
 
 def _scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
-    """Return what scales inputs of this shape; the identity until moments are set."""
+    """Return the observation scaler for this shape, if any. It is the identity until moments are set."""
     if not config.training.normalize_observations or config.model.type == "market":
-        return None  # a market scales by itself what it remembers
+        return None  # the market model does its own scaling
     return (EntityScaler if len(shape) == 2 else ObservationScaler)(num_features(shape))
 
 
@@ -134,7 +134,7 @@ def _scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
 def _policy(
     model: ModelConfig, team: Team, head: ActionHead, generator: Generator
 ) -> tuple[Any, nn.Linear | None]:
-    """Return torso and output layer of a policy."""
+    """Return the torso and the output layer of a policy."""
     shape = input_shape(model, team)
     if model.type == "market":
         resources = head.action_shape[1]
@@ -156,7 +156,7 @@ def _policy(
 
 
 def _bidding_body(model: ModelConfig, resources: int, generator: Generator, size: int) -> Any:
-    """Return what maps so many features of each resource (..., R, size) to others (..., R, output_size)."""
+    """Build the network that maps per-resource features (..., R, size) to (..., R, output_size)."""
     if model.body is None:
         return MLP(size, model.hidden_sizes, model.activation, generator)
     chosen = model.with_value("type", model.body)
@@ -197,14 +197,15 @@ def _own(
     setting: str = "model.type",
     whole: tuple[int, ...] | None = None,
 ) -> ModelTorso:
-    """Return a network of the class at a dotted path, after a trial with two observations.
+    """Instantiate the network class at a dotted path and test it on a batch of two observations.
 
-    ``whole`` is the shape of an image or grid. The network gets it in that shape or, if the trial fails, as a
-    row of numbers. Initial weights come from torch's global generator, which is seeded for that.
+    ``whole`` is the shape of an image or grid. The network receives observations in that shape or, if the
+    test fails, as flat vectors. Initial weights come from torch's global generator, which is temporarily
+    seeded from ``generator``.
 
     Raises:
-        ConfigurationError: there is no such class, or it does not take the options.
-        ModelError: it cannot be made, or does not do what it must.
+        ConfigurationError: the class does not exist or does not accept the options.
+        ModelError: the network cannot be built or fails the test.
     """
     kind = _class_of(model, setting)
     sizes = (num_features(shape), outputs)
@@ -225,7 +226,7 @@ def _own(
                     torso(torch.zeros(2, *shape))
                 _check_storable(torso.model)
                 return torso
-            except Exception as error:  # noqa: BLE001 (whatever a user's class raises)
+            except Exception as error:  # noqa: BLE001 (a custom class can raise anything)
                 failures[seen] = error
     first = next(iter(failures.values()))
     if isinstance(first, CamacError) and len(failures) == 1:
@@ -239,7 +240,7 @@ def _own(
 
 
 def _check_storable(model: nn.Module) -> None:
-    """Refuse a new network with a constant such as a mask of -inf, which would look like divergence."""
+    """Reject a network with a non-finite constant, such as a -inf mask, which would look like divergence."""
     for name, value in model.state_dict().items():
         if isinstance(value, torch.Tensor) and not value.isfinite().all():
             raise ModelError(
@@ -249,14 +250,14 @@ def _check_storable(model: nn.Module) -> None:
 
 
 def mention_unused(config: Config) -> None:
-    """Warn of layer settings that were changed, and that the user's own network class does not take."""
+    """Warn about non-default layer settings that a custom network class does not accept."""
     model = config.model
     layers = model.with_value("type", model.network)
-    if not _is_own(layers) or config.training.critic == "centralized":  # whose critic has such layers
+    if not _is_own(layers) or config.training.critic == "centralized":  # a centralised critic uses them
         return
     kind = _class_of(layers, "model.type" if model.body is None else "model.body")
     known = inspect.signature(kind).parameters
-    names = ["activation"] if model.body else ["hidden_sizes", "activation"]  # a body has their last size
+    names = ["activation"] if model.body else ["hidden_sizes", "activation"]  # a body uses the last size
     for name in names:
         path = f"model.{name}"
         taken = name in known and name not in model.options
@@ -265,7 +266,7 @@ def mention_unused(config: Config) -> None:
 
 
 def _class_of(model: ModelConfig, setting: str = "model.type") -> type[BaseModel]:
-    """Return the class of a network, or raise ``ConfigurationError`` where there is none."""
+    """Return the configured network class, or raise ``ConfigurationError`` if it is not a `BaseModel`."""
     path = NETWORKS.get(model.type, model.type)
     kind = import_callable(path, setting)
     if not (isinstance(kind, type) and issubclass(kind, BaseModel)):
@@ -274,18 +275,18 @@ def _class_of(model: ModelConfig, setting: str = "model.type") -> type[BaseModel
 
 
 class ModelTorso(nn.Module):
-    """Maps observations (rows, *shape) to the outputs (rows, output_size) of a model.
+    """Wraps a model as a torso that maps observations (rows, *shape) to outputs (rows, output_size).
 
-    The model is a `BaseModel`, or another torch module; then ``output_size`` must be given. It gets each
-    observation in the ``shape`` that is given, else as it comes. It always runs in `EvaluationMode`.
+    The model is a `BaseModel` or, if ``output_size`` is given, any torch module. Each observation is reshaped
+    to ``shape`` if one is given. The model always runs in `EvaluationMode`.
 
     Attributes:
-        places: (F,) where in an observation each number stands that the model reads; None: in order. It comes
-            with the weights of a model that was trained when observations had another order.
+        places: (F,) index of each model input in the observation, or None for no reordering. It is loaded
+            with the weights of a model that was trained on an older observation layout.
     """
 
     places: torch.Tensor | None
-    _evaluation_mode = EvaluationMode()  # for objects that released versions pickled
+    _evaluation_mode = EvaluationMode()  # default for objects pickled by earlier releases
 
     def __init__(
         self, model: nn.Module, output_size: int | None = None, shape: tuple[int, ...] | None = None
@@ -298,7 +299,7 @@ class ModelTorso(nn.Module):
         self.output_size: Any = output_size or model.output_size
 
     def forward(self, observations: torch.Tensor) -> torch.Tensor:
-        """Return the outputs, or raise ``ModelError`` where they are not as many as they should be."""
+        """Return the model's outputs, or raise ``ModelError`` if they have the wrong shape."""
         if self.places is not None:
             observations = observations[..., self.places]
         if self.shape is not None:
@@ -317,22 +318,22 @@ class ModelTorso(nn.Module):
         return outputs
 
     def _load_from_state_dict(self, state_dict: dict[str, Any], prefix: str, *rest: Any) -> None:
-        """Take over ``places``, which torch leaves out where there were none."""
+        """Load ``places`` explicitly, because torch skips buffers that are currently None."""
         self.places = state_dict.get(f"{prefix}places")
         super()._load_from_state_dict(state_dict, prefix, *rest)
 
 
-# Models of one's own
+# Custom models
 
 
 def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> Actor:
-    """Return an actor around a model, which is used, not copied.
+    """Wrap a model in an actor. The model is shared, not copied.
 
-    It is a `PolicyNetwork`, a `BaseModel`, which gets a layer that scores actions where its outputs are
-    features, or another torch module that maps (rows, *shape) to scores.
+    The model may be a `PolicyNetwork`, a `BaseModel`, or any torch module that maps (rows, *shape) to action
+    scores. A `BaseModel` that outputs features gets an additional output layer.
 
     Raises:
-        ModelError: it has other actions.
+        ModelError: the model does not match the action space.
     """
     if isinstance(model, PolicyNetwork) and model.action_space == space:
         return _through_forward(model) if has_own_forward(model, PolicyNetwork) else model.actor
@@ -355,12 +356,12 @@ def _through_forward(model: PolicyNetwork) -> Actor:
 
 
 def must_take(model: BaseModel, shape: tuple[int, ...]) -> None:
-    """Refuse a model of another size than observations of ``shape``.
+    """Check that a model's input size matches observations of ``shape``.
 
-    Models that know no rows see these as one; others see each row without its mask.
+    `DQNAgent` and `PolicyNetwork` take flattened observations. Other models take each row without its mask.
 
     Raises:
-        ModelError: it takes another number of features.
+        ModelError: the model takes a different number of features.
     """
     by_row = len(shape) == 2 and not isinstance(model, DQNAgent | PolicyNetwork)
     features = shape[-1] - 1 if by_row else math.prod(shape)
@@ -372,10 +373,10 @@ def must_take(model: BaseModel, shape: tuple[int, ...]) -> None:
 
 
 def as_policy(model: Any, action_size: int, *, seed: Seed = None) -> JointPolicy | Policy:
-    """Return what acts with ``model``: what `actor_of` takes, or what has a method ``act`` already.
+    """Return a policy for ``model``: a module that `actor_of` accepts, or an object with an ``act`` method.
 
     Raises:
-        ModelError: it is none of these, or scores another number than ``action_size``.
+        ModelError: the model is of neither kind, or its number of actions differs from ``action_size``.
     """
     if isinstance(model, nn.Module):
         return JointPolicy([actor_of(model, spaces.Discrete(action_size), seed)])

@@ -1,4 +1,4 @@
-"""Files of tensors and plain values, nothing of which is ever run, and files of models."""
+"""Saves and loads tensors, plain values and model files, without ever executing code from a file."""
 
 from __future__ import annotations
 
@@ -23,17 +23,18 @@ from camac_dra.utils.machine import made_by, memory_bytes
 
 logger = logging.getLogger(__name__)
 
-MOST_SHARED = 8  # times that tensors may count which share their memory, as tied weights do
-# What a tensor and bytes are made with. Torch lets more pass, and `bytearray` makes gigabytes of a number.
+MOST_SHARED = 8  # maximum ratio of loaded size to file size; allows shared memory, such as tied weights
+# Callables that a pickle may use to build tensors and bytes. Torch's own allowlist is wider: it includes
+# `bytearray`, which can allocate gigabytes from a single integer.
 MAKERS = ("torch._utils _rebuild_tensor_v2", "collections OrderedDict", "_codecs encode")
 
 
 def plain(value: Any, path: str = "state") -> Any:
-    """Return a copy of ``value`` with arrays and tensors as tensors on the CPU; containers are kept.
+    """Return a copy of ``value`` with all arrays and tensors converted to CPU tensors, keeping containers.
 
     Raises:
-        CheckpointError: it holds something else than numbers, strings, None, arrays and containers; the
-            message has its path.
+        CheckpointError: ``value`` holds anything other than numbers, strings, None, arrays and containers.
+            The message gives the path of the offending item.
     """
     if isinstance(value, torch.Tensor):
         return value.detach().to("cpu", copy=True)
@@ -53,7 +54,7 @@ def plain(value: Any, path: str = "state") -> Any:
 
 
 def arrays_of(value: Any) -> Any:
-    """Return ``value`` with tensors as arrays of their own: the inverse of `plain` for states of arrays."""
+    """Return ``value`` with its tensors copied to arrays. This inverts `plain` for states made of arrays."""
     if isinstance(value, torch.Tensor):
         return value.numpy().copy()
     if isinstance(value, dict):
@@ -64,23 +65,23 @@ def arrays_of(value: Any) -> Any:
 
 
 def dump_tensors(value: Any, name: str) -> bytes:
-    """Return the content of a file that `load_tensors` reads; ``value`` is as `plain` takes it."""
+    """Serialise any value that `plain` accepts to bytes that `load_tensors` can read."""
     buffer = io.BytesIO()
     torch.save(plain(value, name), buffer)
     return buffer.getvalue()
 
 
 def load_tensors(data: bytes, name: str) -> Any:
-    """Return the tensors, on the CPU, and plain values that ``torch.save`` wrote.
+    """Deserialise tensors (onto the CPU) and plain values written by ``torch.save``.
 
     Raises:
-        CheckpointError: it holds anything else, a pickle that would run code above all, or is damaged.
+        CheckpointError: the data is corrupt or holds other objects, such as a pickle that would run code.
     """
     try:
         with zipfile.ZipFile(io.BytesIO(data)) as parts:  # torch stores them uncompressed
             _refuse_larger(sum(part.file_size for part in parts.infolist()), len(data))
             if not data.startswith(b"PK"):
-                raise ValueError("it must begin as a zip file")  # else torch reads what is before that
+                raise ValueError("it must begin as a zip file")  # or torch would parse the leading bytes
             if (damaged := parts.testzip()) is not None:
                 raise ValueError(f"{damaged} has another checksum")
             if any(name.endswith("/archive_format") for name in parts.namelist()):
@@ -91,17 +92,17 @@ def load_tensors(data: bytes, name: str) -> Any:
         value = torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
         _refuse_larger_values(value, MOST_SHARED * len(data))
         return value
-    except Exception as error:  # noqa: BLE001 (torch raises many kinds for foreign files)
+    except Exception as error:  # noqa: BLE001 (torch raises many types for invalid files)
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
         raise CheckpointError(f"{name}: holds more than plain tensors, or is damaged: {reason}") from None
 
 
 def _refuse_costly(pickled: bytes) -> None:
-    """Refuse a pickle that makes something else than tensors, or tuples of the same tuples.
+    """Reject a pickle that builds objects other than tensors, or that reuses a tuple.
 
-    As keys of a mapping those would be hashed for years, and no signal interrupts that.
+    Hashing a deeply nested, reused tuple as a dict key could take years, and no signal can interrupt it.
     """
-    tuples: set[Any] = set()  # numbers under which the pickle remembers them
+    tuples: set[Any] = set()  # their indices in the pickle's memo
     last_is_tuple = False
     for operation, value, _ in pickletools.genops(pickled):
         if operation.name == "GLOBAL" and not _makes_tensors(str(value)):
@@ -125,7 +126,7 @@ def _refuse_larger(size: int, most: int) -> None:
 
 
 def _refuse_larger_values(value: Any, most: int) -> None:
-    """Refuse containers and tensors that repeat themselves: a few bytes can stand for terabytes."""
+    """Reject values that exceed ``most`` through repeated references: a few bytes can expand to terabytes."""
     size = 0
     left = [value]
     while left:
@@ -140,10 +141,10 @@ def _refuse_larger_values(value: Any, most: int) -> None:
 
 @contextmanager
 def fitting(path: StrPath) -> Iterator[None]:
-    """Report whatever goes wrong in the block as a checkpoint whose state is damaged.
+    """Report errors raised in the block as a corrupt checkpoint.
 
     Raises:
-        CheckpointError: something did.
+        CheckpointError: the block raised an error that indicates malformed state.
     """
     try:
         yield
@@ -158,10 +159,10 @@ def fitting(path: StrPath) -> Iterator[None]:
 
 
 def load_weights(network: nn.Module, weights: Any, name: str) -> None:
-    """Take over all weights, or none.
+    """Load all the weights into a network, or leave it unchanged on failure.
 
     Raises:
-        CheckpointError: they do not fit; ``name`` says where they come from.
+        CheckpointError: the weights do not match the network. ``name`` gives their source in the message.
     """
     before = plain(network.state_dict())
     try:
@@ -172,7 +173,7 @@ def load_weights(network: nn.Module, weights: Any, name: str) -> None:
         raise CheckpointError(f"{name}: the weights do not fit this network: {reason}") from None
 
 
-# Files of models
+# Model files
 
 FORMAT = "camac-dra model"
 VERSION = 2
@@ -180,23 +181,22 @@ PARTS = ("class", "config", "weights", "training")
 
 
 def write_model_file(path: StrPath, content: dict[str, Any]) -> None:
-    """Write the ``PARTS`` of a model; afterwards the file has all of it on the disk, or is as it was.
+    """Atomically write the ``PARTS`` of a model to a file and sync it to disk.
 
     Raises:
-        OutputError: it cannot be written there, or the disk is full.
-        CheckpointError: a part holds something else than tensors and plain values.
+        OutputError: the path is not writable, or the disk is full.
+        CheckpointError: a part holds anything other than tensors and plain values.
     """
     header = {"format": FORMAT, "version": VERSION, "made_by": made_by()}
     atomic_write_bytes(path, dump_tensors({**header, **content}, content["class"]))
 
 
 def read_model_file(path: StrPath) -> dict[str, Any]:
-    """Return the ``PARTS`` that a model's file holds: class, constructor's arguments, weights, and what
-    learning goes on from.
+    """Read the ``PARTS`` of a model file: class, constructor arguments, weights and training state.
 
     Raises:
-        CheckpointError: there is none, it is foreign, of another version or damaged, or it holds anything
-            else than tensors and plain values.
+        CheckpointError: the file is missing, unrecognised or corrupt, has an unsupported version, or holds
+            anything other than tensors and plain values.
     """
     try:
         data = read_file(path, memory_bytes() or sys.maxsize - 1)

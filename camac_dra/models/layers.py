@@ -13,9 +13,9 @@ from camac_dra.models.tanh import Tanh
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer, check_one_of
 
 HIDDEN_GAIN = math.sqrt(2.0)
-POLICY_GAIN = 0.01  # first policies are nearly uniform (Andrychowicz et al. 2021)
+POLICY_GAIN = 0.01  # initial policies are nearly uniform (Andrychowicz et al. 2021)
 
-Seed = int | torch.Generator | None  # of initial weights; None: torch's global generator
+Seed = int | torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
 ACTIVATIONS: dict[str, type[nn.Module]] = {"relu": nn.ReLU, "elu": nn.ELU, "tanh": Tanh}
 
@@ -26,7 +26,7 @@ def activation_of(name: str) -> nn.Module:
 
 
 def generator_of(seed: Seed) -> torch.Generator | None:
-    """Return the generator that initial weights are drawn with."""
+    """Return the random generator for weight initialisation."""
     return torch.Generator().manual_seed(seed) if isinstance(seed, int) else seed
 
 
@@ -56,18 +56,17 @@ class MLP(nn.Sequential):
         self.output_size = sizes[-1]
 
     def set_activation(self, name: str) -> None:
-        """Have another activation from now on."""
+        """Replace the activation function."""
         for place in range(1, len(self), 2):
             self[place] = activation_of(name)
 
 
 class ResourceTorso(nn.Module):
-    """Fully connected layers that see one resource after the other, so that what is learned of one holds for
-    all.
+    """An MLP applied to each resource separately, with weights shared across resources.
 
-    Observations (..., input_size) begin with so many ``columns``, each of which has a number for every
-    resource. The layers see a resource's own numbers, and what follows the columns.
-    Their features stand one resource after the other, (..., output_size), as `linear` reads them.
+    Observations (..., input_size) start with ``columns`` blocks that each hold one value per resource. The
+    MLP takes a resource's own values plus the rest of the observation after these blocks. The per-resource
+    features are concatenated to (..., output_size), the layout that `linear` expects.
     """
 
     def __init__(
@@ -96,17 +95,17 @@ class ResourceTorso(nn.Module):
         return self.each(torch.cat([own, rest], -1)).flatten(-2)
 
     def set_activation(self, name: str) -> None:
-        """Have another activation from now on."""
+        """Replace the activation function."""
         self.each.set_activation(name)
 
     def linear(self, outputs: int, gain: float, generator: torch.Generator | None) -> nn.Linear:
-        """Return a layer that maps the features of each resource to its part of so many ``outputs``."""
+        """Return a shared layer that maps each resource's features to its share of the ``outputs``."""
         each = linear(self.each.output_size, outputs // self.resources, gain, generator)
         return _LinearByResource(self.resources, each)
 
 
 class _LinearByResource(nn.Linear):
-    """One linear layer for the features of each resource."""
+    """A linear layer applied to each resource's features, with shared weights."""
 
     def __init__(self, resources: int, layer: nn.Linear) -> None:
         super().__init__(layer.in_features, layer.out_features)
@@ -119,9 +118,9 @@ class _LinearByResource(nn.Linear):
 
 
 class RecurrentTorso(nn.Module):
-    """Fully connected layers and a gated recurrent unit (Cho et al. 2014), whose memory is the output.
+    """An MLP followed by a gated recurrent unit (Cho et al. 2014), whose hidden state is the output.
 
-    An empty memory is zero.
+    The initial hidden state is zero.
     """
 
     def __init__(
@@ -143,15 +142,15 @@ class RecurrentTorso(nn.Module):
         self.output_size = self.memory_size = recurrent_size  # M
 
     def remember(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
-        """Return features (rows, M) of (rows, input_size), and the memories (rows, M), which are the same."""
+        """Advance one step on (rows, input_size); return the new state (rows, M) as features and as state."""
         memory = self.cell(self.mlp(x), memory)
         return memory, memory
 
     def sequence(self, x: torch.Tensor, memory: torch.Tensor, starts: torch.Tensor) -> torch.Tensor:
-        """Return the memories (T, rows, M) after each of the steps (T, rows, input_size).
+        """Return the hidden states (T, rows, M) after each step of a sequence (T, rows, input_size).
 
-        ``memory`` (rows, M) is that before the first step; where ``starts`` (T, rows) is true, an episode
-        begins and what was remembered is forgotten.
+        ``memory`` (rows, M) is the hidden state before the first step. ``starts`` (T, rows) marks the first
+        step of each episode, at which the hidden state is reset.
         """
         memories = []
         for now, begins in zip(self.mlp(x), starts, strict=True):
@@ -161,13 +160,14 @@ class RecurrentTorso(nn.Module):
 
 
 def split_entities(observations: torch.Tensor, num_features: int) -> tuple[torch.Tensor, torch.Tensor]:
-    """Return entities (rows, E, F) and which of them are real (rows, E) bool, the observer's own row first.
+    """Split observations into entities (rows, E, F) and a boolean mask (rows, E) of the real entities.
 
-    ``observations`` are (rows, F), each the only entity, or (rows, E, F + 1) as the environment's ``graph``
-    observations are: the last column is 1 for real entities and 0 for padding.
+    The observing agent is the first entity. ``observations`` is either (rows, F), with one entity per row, or
+    (rows, E, F + 1) like the environment's ``graph`` observations, whose last column is 1 for real entities
+    and 0 for padding.
 
     Raises:
-        ModelError: they are neither.
+        ModelError: the observations have neither shape.
     """
     if observations.ndim == 2 and observations.shape[1] == num_features:
         return observations[:, None], observations.new_ones(len(observations), 1, dtype=torch.bool)

@@ -1,5 +1,7 @@
-"""Trained policies from files, ready to act, in their own problem or another, without Ray or what training
-needs; and whose word is enough to import code that a file names.
+"""Loads trained policies for inference, without Ray or other training dependencies.
+
+A policy can be loaded for its training environment or for a compatible one. This module also decides whether
+code referenced by a checkpoint is trusted enough to import.
 """
 
 from __future__ import annotations
@@ -36,10 +38,10 @@ from camac_dra.utils.file_handler import StrPath
 from camac_dra.utils.schema import Config, EnvironmentConfig
 from camac_dra.utils.schema.model import ENTITY_MODELS, MOST_LIKELY
 
-Trust = bool | Config  # of a checkpoint: all that it names, or what a configuration of the user names too
+Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts only the code that it names too
 
-# All settings that may name code by its dotted path, each with the options that this code gets, whose text it
-# may import too.
+# Every setting that can name code by dotted path, mapped to the setting that holds the options for that code.
+# The options matter because the code may import paths given in them.
 CODE = {
     "environment.factory": "environment.factory_options",
     "environment.baselines": None,
@@ -53,15 +55,15 @@ CODE = {
 
 
 def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
-    """Return the policy in a file or folder; its ``act(observation)`` gives the action for one observation.
+    """Load a policy from a file or folder. Its ``act(observation)`` returns the action for one observation.
 
-    ``path`` is a file that ``BaseModel.save`` wrote, a checkpoint's folder or the weights in it, or a run's
-    folder, whose best checkpoint (else the latest) is taken. It acts in the checkpoint's ``action_mode``,
-    see `JointPolicy`. Nothing in the files is run, and no code that they name is imported, unless ``trust``
-    says that a checkpoint's model may be.
+    ``path`` is a file written by ``BaseModel.save``, a checkpoint folder or its weights file, or a run
+    folder. For a run, the best checkpoint is used, falling back to the latest. The policy uses the
+    checkpoint's ``action_mode`` (see `JointPolicy`). No code in the files is executed, and a model class that
+    a checkpoint names is imported only if ``trust`` allows it.
 
     Raises:
-        CheckpointError: there is none, it is damaged or foreign, or holds what does not act.
+        CheckpointError: the path is missing, corrupt or unrecognised, or its model does not output actions.
     """
     if (folder := path if Path(path).is_dir() else folder_of_weights(path)) is not None:
         return _saved_policy(folder, trust)
@@ -90,7 +92,7 @@ def joint_policy(
     weights: Mapping[str, Mapping[str, torch.Tensor]],
     action_mode: str = MOST_LIKELY,
 ) -> JointPolicy:
-    """Return the policies of a configuration with these weights, by policy.
+    """Build a joint policy from a configuration and weights keyed by policy name.
 
     Raises:
         CheckpointError: the weights do not fit the networks that the configuration describes.
@@ -106,17 +108,16 @@ _READ_ROWS = (*ENTITY_MODELS, "choice")
 
 
 def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False) -> JointPolicy:
-    """Return the policy of a checkpoint, or of a run's best one, for the agents of ``problem``.
+    """Load the policy of a checkpoint, or of a run's best checkpoint, for the agents of ``problem``.
 
-    These may be others than in training, more or fewer, where one policy decides for all of them and does not
-    see everybody in order (``observation_type: full``), and have other numbers of neighbours where the
-    network reads them as rows. Agents that see what their field shows (``observation_type: field``) may have
-    other resources, and those that compare actions (``model.type: choice``) more or fewer of these. Code that
-    the checkpoint names is imported where ``trust`` covers it.
+    The agents and their number may differ from training if they share one policy and ``observation_type`` is
+    not ``full``. The number of neighbours may differ if the network takes them as rows. The resources may
+    differ with ``observation_type: field``, and the number of actions with ``model.type: choice``. Code that
+    the checkpoint names is imported only if ``trust`` covers it.
 
     Raises:
-        CheckpointError: there is none, it is damaged, does not fit the problem, or names code that is not
-            trusted.
+        CheckpointError: the checkpoint is missing or corrupt, does not match the problem, or names untrusted
+            code.
     """
     policy = _saved_policy(path, trust, problem)
     env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
@@ -145,7 +146,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
 
 
 def _missing(trained: Config, team: Team, problem: EnvironmentConfig, after: tuple[int, ...]) -> str | None:
-    """Return what a policy lacks to decide for other agents, None where it can."""
+    """Return the reason why a policy cannot transfer to other agents, or None if it can."""
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null: what others' agents see may depend on who there is"
     kinds = (trained.environment.observation_type, problem.observation_type)
@@ -169,37 +170,42 @@ def _missing(trained: Config, team: Team, problem: EnvironmentConfig, after: tup
 
 
 class RecordedPolicy(JointPolicy):
-    """A trained policy that keeps what its agents see and do."""
+    """A trained policy that records its agents' observations and actions."""
 
     def __init__(self, policy: JointPolicy) -> None:
-        """Act as ``policy`` does."""
+        """Wrap ``policy``, sharing its actors."""
         super().__init__(policy.actors, policy.team, policy.config, policy.action_mode)
-        # Of each round of episodes, by step: present (B, N), observations (B, N, ...), actions (B, N, ...).
+        # Per batch of episodes and step: present (B, N), observations (B, N, ...), actions (B, N, ...).
         self._rounds: list[list[tuple[np.ndarray, ...]]] = []
 
     def begin(self, env: Any) -> None:
-        """Forget what was seen, but for the record."""
+        """Clear the hidden state and start recording a new batch of episodes."""
         super().begin(env)
         self._agent_ids, self._resource_ids = list(env.agent_ids), list(getattr(env, "resource_ids", ()))
         self._rounds.append([])
 
     def actions_in(self, env: Any) -> np.ndarray:
-        """Return the environment's actions for its last observations, and keep both."""
+        """Return the environment's actions for its latest observations, and record both."""
         actions = super().actions_in(env)
         self._rounds[-1].append((env.present.copy(), env.observations.copy(), actions))
         return actions
 
     def trajectories(self) -> dict[str, np.ndarray]:
-        """Return the steps in which each agent took part, episode after episode.
+        """Return the recorded steps in which each agent was present, concatenated over episodes.
 
-        They are ``/trajectories/AGENT`` (num_steps, state_dim) float32, ``/actions/AGENT`` (num_steps,)
-        int32, float32 where they are continuous, and ``/episodes/AGENT`` (num_steps,) int32, the number of
-        the episode. Where actions have parts, ``/actions/AGENT`` is (num_steps, parts), and each part alone
-        is ``/action_parts/PART/AGENT`` (num_steps,), named by its resource, or numbered where parts are not
-        of resources. Bids have an axis for prices before that for parts. A ``/`` in a name is ``%2F``.
+        The keys are:
+
+        - ``/trajectories/AGENT``: observations, (num_steps, state_dim) float32.
+        - ``/actions/AGENT``: (num_steps,) int32, or float32 if actions are continuous. Actions with several
+          components have shape (num_steps, parts). Bids have a price axis before the component axis.
+        - ``/action_parts/PART/AGENT``: (num_steps,) one action component, named after its resource, or
+          numbered if the components do not correspond to resources.
+        - ``/episodes/AGENT``: the episode index, (num_steps,) int32.
+
+        A ``/`` in a name is escaped as ``%2F``.
         """
         found: dict[str, list[np.ndarray]] = {}
-        first = 0  # episode of the round
+        first = 0  # index of the batch's first episode
         for steps in self._rounds:
             present, observations, actions = (np.stack(part, axis=1) for part in zip(*steps, strict=True))
             for number, agent in enumerate(name.replace("/", "%2F") for name in self._agent_ids):
@@ -218,7 +224,7 @@ class RecordedPolicy(JointPolicy):
         return {name: np.concatenate(parts) for name, parts in found.items()}
 
     def _parts(self, actions: np.ndarray) -> dict[str, np.ndarray]:
-        """Return the parts (num_steps, ...) of actions (num_steps, ..., parts); of (num_steps,) none."""
+        """Split actions (num_steps, ..., parts) into named components. Scalar actions have no components."""
         if actions.ndim == 1:
             return {}
         names = [name.replace("/", "%2F") for name in self._resource_ids]
@@ -238,15 +244,15 @@ def saved_config(
     trust: Trust = False,
     unused: Collection[str] = (),
 ) -> Config:
-    """Return the configuration in a checkpoint, with overrides.
+    """Return the configuration stored in a checkpoint, with overrides applied.
 
-    Code that it names is refused, unless the user named it too (in ``overrides``, or in the configuration
-    that is ``trust``), or knows the model's class already, or the caller does not import it: ``unused`` names
-    such settings and sections.
+    Code that the configuration names is rejected unless the user named it too (in ``overrides`` or in the
+    configuration passed as ``trust``), it is a model class that is already imported, or it belongs to one of
+    the ``unused`` settings and sections, which the caller does not import.
 
     Raises:
-        CheckpointError: it is no mapping, or names code that is not trusted.
-        ConfigurationError: a setting is wrong, in this version.
+        CheckpointError: the configuration is not a mapping, or names untrusted code.
+        ConfigurationError: a setting is invalid in this version.
     """
     with exactly(name):
         settings, _ = without_retired(settings_in(text, name))
@@ -259,7 +265,7 @@ def saved_config(
 
 
 def changed(text: str, name: str, overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """Return those of the overrides that say something else than the configuration in a checkpoint."""
+    """Return the overrides that differ from the checkpoint's configuration."""
     settings = settings_in(text, name)
     return {path: value for path, value in overrides.items() if _value_at(settings, path) != value}
 
@@ -274,7 +280,7 @@ def _value_at(data: Any, path: str) -> Any:
 
 
 def code_in(config: Config) -> dict[str, Any]:
-    """Return those settings of a configuration that name code, or may do so, with their values."""
+    """Return the settings that name code, or may name code, with their values."""
     found = {}
     for path, options in CODE.items():
         value = config.value_at(path)
@@ -287,7 +293,7 @@ def code_in(config: Config) -> dict[str, Any]:
 
 
 def _texts(value: Any) -> Iterator[str]:
-    """Yield all text in a value, but the names of what it maps."""
+    """Yield every string in a nested value, except mapping keys."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, Mapping | list):
@@ -296,12 +302,12 @@ def _texts(value: Any) -> Iterator[str]:
 
 
 def refuse_strange_code(config: Config, source: str, trust: Trust, known: Iterable[str]) -> None:
-    """Refuse a checkpoint's configuration that names code which the user has not named.
+    """Reject a checkpoint configuration that names code that the user has not trusted.
 
-    ``known`` are settings whose code is the user's, or is not imported.
+    ``known`` lists the settings to skip, because the user supplied their code or it is never imported.
 
     Raises:
-        CheckpointError: it says what would be imported, and how to allow it.
+        CheckpointError: untrusted code was found. The message lists it and explains how to allow it.
     """
     if trust is True:
         return

@@ -1,4 +1,4 @@
-"""The specification's actor-critic network, for a `Trainer`; runs make theirs in ``factory.py``."""
+"""A standalone actor-critic network for use with a `Trainer`. Configured runs use ``factory.py`` instead."""
 
 from __future__ import annotations
 
@@ -27,17 +27,17 @@ from camac_dra.utils.errors import CheckpointError, ConfigurationError
 
 
 class PolicyNetwork(BaseModel):
-    """Actor-critic architecture: logits of actions (or means of continuous ones), and values.
+    """An actor-critic network that outputs action logits (or means, for continuous actions) and values.
 
-    States are raw: with ``normalize_observations`` the frozen scaling is part of the network, and with
-    ``normalize_returns`` the critic works in normalised units, which `values` turns into returns.
+    The network takes raw states: with ``normalize_observations`` it includes a frozen observation scaler.
+    With ``normalize_returns`` the critic works in normalised units, which `values` converts to returns.
 
     Without ``action_space`` there are ``output_size`` discrete actions. MultiDiscrete spaces have a row of
-    logits per component, padded to the longest; Box spaces a mean per component.
+    logits per component, padded to the longest. Box spaces have a mean per component.
 
     Attributes:
-        actor: what acts.
-        value: the critic, in units of ``return_scaler`` where there is one.
+        actor: the network that selects actions.
+        value: the critic, in the units of ``return_scaler`` if there is one.
     """
 
     def __init__(
@@ -52,7 +52,7 @@ class PolicyNetwork(BaseModel):
         normalize_returns: bool = False,
         seed: Seed = None,
     ) -> None:
-        """``action_space`` may be what `describe_space` says of it."""
+        """``action_space`` is a Gymnasium space or its description from `describe_space`."""
         space = space_of(action_space) if isinstance(action_space, Mapping) else action_space
         space = spaces.Discrete(output_size) if space is None else space
         super().__init__(
@@ -82,7 +82,7 @@ class PolicyNetwork(BaseModel):
 
     @property
     def action_size(self) -> int | None:
-        """Number of actions; None where an action has several components or is continuous."""
+        """Number of actions, or None if actions have several components or are continuous."""
         head = self.actor.head
         return head.width if isinstance(head, CategoricalHead) and head.scalar else None
 
@@ -92,12 +92,12 @@ class PolicyNetwork(BaseModel):
         return outputs.reshape(*state.shape[:-1], self.output_size)
 
     def act_as(self, trained: TrainedPolicy) -> None:
-        """Take over a policy that was trained on fully connected layers, and its critic, or stay as it was.
+        """Load a trained MLP policy and its critic. On failure the model is unchanged.
 
-        Scaling and activation become those of the policy.
+        The policy's scaling and activation are loaded too.
 
         Raises:
-            CheckpointError: it was trained otherwise, or has other sizes.
+            CheckpointError: the policy has a different model type or different sizes.
         """
         model = trained.settings["model"]
         training = trained.settings["training"]

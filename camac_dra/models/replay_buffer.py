@@ -1,4 +1,4 @@
-"""``ExperienceBuffer``: what was experienced, to learn from it again."""
+"""A replay buffer for off-policy learning."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ COLUMNS = ("states", "actions", "rewards", "next_states", "discounts", "next_mas
 
 @dataclass(frozen=True, slots=True)
 class Transitions:
-    """Rows to learn from; the target is ``rewards + discounts * value of next_states``."""
+    """A batch of transitions. The TD target is ``rewards + discounts * V(next_states)``."""
 
     states: np.ndarray  # (rows, *shape) float32
-    actions: np.ndarray  # (rows, *action_shape) int64, or float32 where they are continuous
+    actions: np.ndarray  # (rows, *action_shape) int64, or float32 if continuous
     rewards: np.ndarray  # (rows,) or (rows, C) by component, float32; discounted sums over several steps
     next_states: np.ndarray  # (rows, *shape) float32
-    discounts: np.ndarray  # (rows,) float32: gamma to the number of steps, 0 where the episode terminated
+    discounts: np.ndarray  # (rows,) float32: gamma ** steps, or 0 if the episode terminated
     next_masks: np.ndarray | None = None  # (rows, A) bool: actions that are possible in next_states
 
     def __len__(self) -> int:
@@ -30,20 +30,20 @@ class Transitions:
 
 
 class ExperienceBuffer:
-    """Replay buffer: a ring of the latest ``max_size`` transitions, in arrays, drawn with replacement.
+    """A ring buffer of the latest ``max_size`` transitions, stored in arrays and sampled with replacement.
 
-    A transition of F features takes 8 F + 16 bytes; the room is taken when the first one comes, by the system
-    as it fills.
+    A transition with F features takes 8 F + 16 bytes. The arrays are allocated on the first insertion, and
+    the operating system commits the memory as they fill.
     """
 
     def __init__(self, max_size: int = 100_000, *, seed: int | np.random.Generator | None = None) -> None:
-        """``seed`` decides what is drawn, or is the generator itself."""
+        """``seed`` is the seed or the random generator used for sampling."""
         self.max_size = check_integer("max_size", max_size, 1, ConfigurationError)
         self._rng = np.random.default_rng(seed)
         self.clear()
 
     def clear(self) -> None:
-        """Forget everything; what comes next may have another shape."""
+        """Remove all transitions. New transitions may have a different shape."""
         self._columns: dict[str, np.ndarray] = {}
         self._added = 0
 
@@ -51,16 +51,16 @@ class ExperienceBuffer:
         return min(self._added, self.max_size)
 
     def is_ready(self, batch_size: int) -> bool:
-        """Return whether there are ``batch_size`` transitions."""
+        """Return whether the buffer holds at least ``batch_size`` transitions."""
         return len(self) >= batch_size
 
-    # Filling
+    # Adding
 
     def add(self, experience: tuple[Any, ...]) -> None:
         """Add ``(state, action, reward, next_state, done)``.
 
         Raises:
-            ExperienceError: it has another form or shape, or is not finite; then nothing has changed.
+            ExperienceError: the transition is malformed or not finite; the buffer is left unchanged.
         """
         if len(experience) != 5:
             raise ExperienceError(
@@ -81,12 +81,12 @@ class ExperienceBuffer:
         self.extend(Transitions(state[None], action[None], np.array([reward]), following[None], discount))
 
     def extend(self, new: Transitions) -> None:
-        """Add rows, the oldest ones giving way."""
+        """Add a batch of transitions, overwriting the oldest ones if the buffer is full."""
         rows = {name: column for name in COLUMNS if (column := getattr(new, name)) is not None}
         for name, column in rows.items():
             if name not in self._columns:
                 self._columns[name] = np.zeros((self.max_size, *column.shape[1:]), _stored_type(column))
-                if self._added:  # masks, which older checkpoints lack where all actions were possible
+                if self._added:  # masks, which older checkpoints omit if all actions were valid
                     self._columns[name][:] = True
         count = min(len(new), self.max_size)
         places = (self._added + np.arange(count)) % self.max_size
@@ -94,13 +94,13 @@ class ExperienceBuffer:
             self._columns[name][places] = column[len(new) - count :]
         self._added += count
 
-    # Drawing
+    # Sampling
 
     def sample(self, batch_size: int) -> list[tuple[np.ndarray, Any, float, np.ndarray, bool]]:
         """Return ``batch_size`` transitions ``(state, action, reward, next_state, done)``.
 
         Raises:
-            ExperienceError: there are fewer.
+            ExperienceError: the buffer holds fewer than ``batch_size`` transitions.
         """
         t = self.draw(batch_size)
         done = (t.discounts == 0.0).tolist()
@@ -110,7 +110,7 @@ class ExperienceBuffer:
         """Return ``batch_size`` transitions, drawn with replacement, as arrays.
 
         Raises:
-            ExperienceError: there are fewer.
+            ExperienceError: the buffer holds fewer than ``batch_size`` transitions.
         """
         if batch_size < 1 or not self.is_ready(batch_size):
             raise ExperienceError(
@@ -122,7 +122,7 @@ class ExperienceBuffer:
     # State
 
     def get_state(self) -> dict[str, Any]:
-        """Return copies of everything, as plain values and tensors."""
+        """Return a copy of the buffer's state as plain values and tensors."""
         kept = len(self)
         state = {
             "max_size": self.max_size,
@@ -133,7 +133,7 @@ class ExperienceBuffer:
         return plain(state)
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Have what `get_state` returned; raise `ExperienceError` where that is of another size."""
+        """Restore a state from `get_state`, or raise `ExperienceError` if its ``max_size`` differs."""
         columns = arrays_of(state["columns"])
         kept = min(state["added"], state["max_size"])
         if state["max_size"] != self.max_size:
@@ -149,5 +149,5 @@ class ExperienceBuffer:
 
 
 def _stored_type(column: np.ndarray) -> Any:
-    """Return float32 for numbers with a fraction, and the column's own type for others."""
+    """Return float32 for a floating-point column, and the column's dtype otherwise."""
     return np.float32 if np.issubdtype(column.dtype, np.floating) else column.dtype

@@ -1,8 +1,9 @@
-"""Running moments of observations that leave out outliers.
+"""Running moments of observations that exclude outliers.
 
-Values are summed by the magnitude of their distance from a typical one. Nothing is discarded, so what counts
-as an outlier is decided anew on all data so far: the first values after a lasting shift of level are
-outliers only until there are enough of them. Without outliers the result is the plain mean and variance.
+Values are binned by the order of magnitude of their distance from a typical value, the pivot. Nothing is
+discarded, so outliers are re-identified from all the data so far: after a lasting level shift, the new values
+count as outliers only until there are enough of them. Without outliers the result is the ordinary mean and
+variance.
 
 Axes: F features, K magnitudes.
 """
@@ -20,17 +21,17 @@ from camac_dra.utils.errors import TrainingDivergedError
 
 GAP = 3  # magnitudes between outliers and all other values: a factor of 16 to 64
 RARE_SHARE = 0.01  # rarer values are over 10 standard deviations out, and clipped, even if they are counted
-FEW = 32  # values that are rare whatever their share, if there are twice as many others
-_CHUNK = 2**18  # numbers that are summed at once, which bounds the memory of the float64 copy
-_MIN_ROWS = 256  # of a chunk, and of the sample from which pivots are taken
+FEW = 32  # up to this many values count as rare at any share, if there are twice as many other values
+_CHUNK = 2**18  # elements summed at once; bounds the memory of the float64 copy
+_MIN_ROWS = 256  # minimum size of a chunk, and of the sample used to choose the pivots
 
 
 @dataclass(frozen=True)
 class RobustMoments:
-    """Sums from which `without_outliers` takes moments; immutable, like `RunningMoments`.
+    """Binned sums from which `without_outliers` computes moments. Immutable, like `RunningMoments`.
 
-    Outliers are the values of a feature that lie `GAP` magnitudes beyond all its other values, and are rare
-    among those that differ from its pivot. So the ones of a sparse feature are no outliers, however rare.
+    A value is an outlier if it lies `GAP` magnitudes beyond all other values of its feature and is rare among
+    the values that differ from the pivot. The 1s of a sparse 0/1 feature are therefore never outliers.
     """
 
     count: float  # rows
@@ -40,12 +41,12 @@ class RobustMoments:
 
     @classmethod
     def empty(cls, size: int) -> RobustMoments:
-        """Return the sums of no rows, for ``size`` features."""
+        """Return empty sums for ``size`` features."""
         return cls(0.0, np.zeros(size), np.zeros(0, np.int64), np.zeros((3, 0, size)))
 
     @classmethod
     def continuing(cls, moments: RunningMoments) -> RobustMoments:
-        """Return the sums of rows without outliers of which only the moments are known."""
+        """Reconstruct the sums from plain moments, assuming that the data had no outliers."""
         size = len(moments.mean)
         varied = moments.count * (moments.squares > 0.0)
         reach = 4.0 * np.sqrt(moments.squares / max(moments.count, 1.0))  # a guess at the largest distance
@@ -67,7 +68,7 @@ class RobustMoments:
         return reduce(RobustMoments._add_chunk, rows.split(step), self)
 
     def merge(self, other: RobustMoments) -> RobustMoments:
-        """Return the sums of the rows of both."""
+        """Return the combined sums of both data sets."""
         if not self.count:
             return other
         if not other.count:
@@ -97,7 +98,7 @@ class RobustMoments:
 
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
-        """The number of values (K, F) of each magnitude, and of at least each; rounding errors are none."""
+        """The counts (K, F) of values at each magnitude, and at or above it, ignoring rounding errors."""
         varied = self.sums[0] * (4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING * np.abs(self.pivot))
         return varied, varied[::-1].cumsum(0)[::-1]
 
@@ -116,7 +117,7 @@ class RobustMoments:
         return started._add_chunk(sample).add(rows[~is_sampled])
 
     def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
-        """Add rows (n, F): possible outliers one by one, and the other values of a feature as one entry."""
+        """Add rows (n, F): potential outliers individually, and each feature's other values as one entry."""
         deviations = rows.to(torch.float64, copy=True).sub_(torch.from_numpy(self.pivot))
         near = _summary(deviations)  # (4, F)
         _check_finite(near[0])
@@ -145,7 +146,7 @@ class RobustMoments:
 
 
 def _summary(deviations: torch.Tensor) -> np.ndarray:
-    """Return the largest size, number of non-zeros, sum and sum of squares (4, F), overwriting the input."""
+    """Return max absolute value, non-zero count, sum and sum of squares (4, F), overwriting the input."""
     first = deviations.sum(0)
     squares = deviations.square_()
     farthest = squares.amax(0).sqrt()
@@ -171,12 +172,12 @@ def _magnitude(distances: np.ndarray) -> np.ndarray:
 
 
 def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
-    """Return the magnitude from which a gap separates values from these; infinite where there are none."""
+    """Return each magnitude plus `GAP`, the outlier threshold, or infinity for a missing magnitude."""
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
 def _typical(values: np.ndarray) -> np.ndarray:
-    """Return the value (F,) of median size among rows (n, F); a row of zeros outvotes a lone outlier."""
+    """Return each feature's median by absolute value (F,), adding a zero row to offset a lone outlier."""
     _check_finite(np.abs(values).max(0))
     sample = np.concatenate([np.zeros_like(values[:1]), values])
     middle = (len(sample) - 1) // 2

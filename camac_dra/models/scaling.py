@@ -1,9 +1,9 @@
-"""Scaling of observations and returns by running moments.
+"""Normalisation of observations and returns by running moments.
 
-Networks carry a frozen mean and scale of what they see, and of returns: they travel with the weights, are
-saved with the policy, and stay fixed while a fragment is sampled and learned from. Between fragments the
+Each network holds a frozen mean and scale for its observations and returns. These statistics are sent and
+saved with the weights, and stay fixed while a fragment is sampled and trained on. Between fragments the
 moments of all batches are merged (Chan, Golub and LeVeque 1983), so the order in which runners report does
-not matter. ``robust_moments.py`` keeps outliers out of the moments of observations.
+not matter. ``robust_moments.py`` keeps outliers out of the observation moments.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from torch import nn
 
 from camac_dra.utils.errors import TrainingDivergedError
 
-ROUNDING = 2.0**-22  # of the mean: a smaller standard deviation is float32's rounding error
+ROUNDING = 2.0**-22  # relative to the mean; a smaller standard deviation is float32's rounding error
 _MIN_STD = 2.0**-126  # the smallest normal float32, whose reciprocal is still finite
 _MAX_EXACT = 2.0**24  # beyond it, float32's rounding errors exceed 1
-TRUST = 10_000  # rows that the scaling of a network counts for which was trained elsewhere
+TRUST = 10_000  # pseudo-count, in rows, given to the scaling of a pretrained network
 
 
 @dataclass(frozen=True, slots=True)
 class RunningMoments:
-    """Count, mean and sum of squared deviations, per feature; immutable: a kept reference is a snapshot."""
+    """Per-feature count, mean and sum of squared deviations. Immutable, so a reference is a snapshot."""
 
     count: float
     mean: np.ndarray  # (F,) float64
@@ -34,7 +34,7 @@ class RunningMoments:
 
     @classmethod
     def empty(cls, size: int) -> RunningMoments:
-        """Return moments of nothing, for ``size`` features."""
+        """Return empty moments for ``size`` features."""
         return cls(0.0, np.zeros(size), np.zeros(size))
 
     @classmethod
@@ -49,17 +49,16 @@ class RunningMoments:
 
     @classmethod
     def trusted(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
-        """Return moments (F,) as if of 10,000 rows, of none where mean and deviation are 0 and 1."""
+        """Return moments (F,) with a pseudo-count of 10,000 rows, or empty ones for mean 0 and std 1."""
         if (mean == 0.0).all() and (std == 1.0).all():
             return cls.empty(len(mean))
         wide = mean.double().cpu().numpy(), std.double().cpu().numpy()
         return cls(float(TRUST), wide[0], TRUST * wide[1] ** 2)
 
     def merge(self, other: RunningMoments, max_count: float = np.inf) -> RunningMoments:
-        """Return the moments of both together (Chan et al. 1983).
+        """Return the combined moments of both data sets (Chan et al. 1983).
 
-        Beyond ``max_count`` rows older data is forgotten exponentially: this side is weighed as if it had at
-        most ``max_count`` rows.
+        ``self`` is weighted as at most ``max_count`` rows, so older data decays exponentially beyond that.
         """
         if other.count == 0.0:
             return self
@@ -73,10 +72,10 @@ class RunningMoments:
 
     @property
     def std(self) -> np.ndarray:
-        """(F,) standard deviation.
+        """The standard deviation (F,) of each feature.
 
-        Features that do not vary beyond rounding (padding, fixed weights) are centred, not blown up: they get
-        1, or their own size where their rounding errors exceed 1.
+        Features that are constant up to rounding (padding, fixed weights) must be centred but not amplified.
+        They get 1, or their absolute mean if their rounding errors exceed 1.
         """
         deviation = np.sqrt(self.squares / max(self.count, 1.0))
         size = np.abs(self.mean)
@@ -113,7 +112,7 @@ class ObservationScaler(nn.Module):
         return self.features(x)
 
     def rows(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the features (rows, F) in observations (..., F), of which moments are taken."""
+        """Return the feature rows (rows, F) of observations (..., F), for computing moments."""
         return x
 
     def moments(self) -> RunningMoments:
@@ -125,7 +124,7 @@ class ObservationScaler(nn.Module):
         """Freeze these moments until the next call.
 
         Raises:
-            TrainingDivergedError: they are not finite.
+            TrainingDivergedError: the moments are not finite.
         """
         moments.check_finite("observations")
         self.mean.copy_(torch.from_numpy(moments.mean))
@@ -133,9 +132,9 @@ class ObservationScaler(nn.Module):
 
 
 class EntityScaler(ObservationScaler):
-    """The same for rows of entities, (..., E, F + 1) with a mask in the last column, which stays as it is.
+    """An observation scaler for entity rows (..., E, F + 1) that leaves the final mask column unchanged.
 
-    All entities share one scaling; what padding holds becomes zero.
+    All entities share one scaling, and padding rows are set to zero.
     """
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
@@ -144,13 +143,13 @@ class EntityScaler(ObservationScaler):
         return torch.cat([self.features(x[..., :-1]) * (mask > 0.5), mask], dim=-1)
 
     def rows(self, x: torch.Tensor) -> torch.Tensor:
-        """Return the features (rows, F) of the entities (..., E, F + 1) that are real."""
+        """Return the features (rows, F) of the non-padding entities in observations (..., E, F + 1)."""
         entities = x.flatten(0, -2)
         return entities[entities[:, -1] > 0.5][:, :-1]
 
 
 def stacked(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
-    """Return one scaler for observations (..., N, *shape) of N agents, each with a scaler of its own."""
+    """Combine N per-agent scalers into one scaler for observations (..., N, *shape)."""
     joint = copy.deepcopy(scalers[0])
     shape = (len(scalers), 1, -1) if isinstance(joint, EntityScaler) else (len(scalers), -1)
     joint.mean = torch.stack([scaler.mean for scaler in scalers]).reshape(shape)
@@ -161,7 +160,7 @@ def stacked(scalers: Sequence[ObservationScaler]) -> ObservationScaler:
 class ReturnScaler(nn.Module):
     """Relate the value network's units to returns: ``return = value * std + mean``.
 
-    Changing the moments rescales the last layers so that predictions in real units stay what they were
+    Changing the moments rescales the last layers so that predictions in real units are preserved
     (PopArt, van Hasselt et al. 2016).
     """
 
@@ -187,10 +186,10 @@ class ReturnScaler(nn.Module):
 
     @torch.no_grad()
     def set_moments(self, moments: RunningMoments, values: Iterable[Sequence[nn.Linear]]) -> None:
-        """Adopt these moments (one feature).
+        """Set new moments (of one feature) and rescale the output layers to match.
 
-        ``values`` are the last layers of each network that predicts values in these units: where a value is
-        the sum of several layers' outputs, all of them.
+        ``values`` holds the output layers of each network that predicts values in these units. If a value is
+        the sum of several layers' outputs, all of those layers must be listed.
 
         Raises:
             TrainingDivergedError: the moments are not finite.
@@ -204,6 +203,6 @@ class ReturnScaler(nn.Module):
             for layer in layers:
                 layer.weight.mul_(factor)
                 layer.bias.mul_(factor)
-            layers[-1].bias.add_(shift)  # once, however many add up
+            layers[-1].bias.add_(shift)  # the outputs are summed, so shift only one layer
         self.mean.fill_(mean)
         self.std.fill_(std)

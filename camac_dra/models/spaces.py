@@ -29,9 +29,10 @@ def describe_space(space: spaces.Space[Any]) -> Description:
 
 
 def describe_observation_space(space: spaces.Space[Any]) -> Description:
-    """Return as much of a space as flattening its values needs; the bounds of an image would take megabytes.
+    """Return a description of an observation space with just enough detail to flatten its values.
 
-    A space of the user's own class, or a Dict whose keys JSON cannot hold, is described as its flat vector.
+    Bounds are omitted, since those of an image would take megabytes. A custom space class, or a Dict whose
+    keys JSON cannot represent, is described as its flat vector.
     """
     if isinstance(space, spaces.Discrete | spaces.MultiDiscrete):
         return describe_space(space)
@@ -52,7 +53,7 @@ def space_of(description: Mapping[str, Any]) -> spaces.Space[Any]:
     """Return the space that `describe_space` or `describe_observation_space` described.
 
     Raises:
-        ConfigurationError: it describes none.
+        ConfigurationError: the description is invalid.
     """
     try:
         space = _build(description)
@@ -87,14 +88,14 @@ def _build(description: Mapping[str, Any]) -> spaces.Space[Any] | None:
             return spaces.Tuple(map(space_of, description["parts"]))
         case "one_of":
             return spaces.OneOf(map(space_of, description["parts"]))
-        case "dict":  # pairs keep their order, and a mapping would be sorted
+        case "dict":  # pass pairs to keep the order; Gymnasium sorts a mapping
             parts = map(space_of, description["parts"])
             return spaces.Dict(list(zip(description["keys"], parts, strict=True)))
     return None
 
 
 def _unbounded(shape: tuple[int, ...], dtype: Any) -> spaces.Box:
-    """Return the Box of all arrays of a shape and type."""
+    """Return the widest Box with the given shape and dtype."""
     if dtype.kind == "f":
         return spaces.Box(-np.inf, np.inf, shape, dtype)
     if dtype.kind == "b":

@@ -1,7 +1,7 @@
 """A tanh that is fast on every processor.
 
-Torch leaves tanh to Intel's MKL, which takes seven times as long as NumPy on AMD processors: a fifth of a
-whole PPO iteration. The two differ by rounding only.
+Torch delegates tanh to Intel's MKL, which is seven times slower than NumPy on AMD processors and then takes a
+fifth of a whole PPO iteration. The results differ only by rounding.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ class Tanh(nn.Tanh):
 
     def forward(self, x: torch.Tensor) -> torch.Tensor:
         """Return tanh of each element."""
-        if torch.jit.is_scripting():  # which then does not compile the other branch
+        if torch.jit.is_scripting():  # TorchScript then skips compiling the other branch
             return x.tanh()
         else:
             return _NumPyTanh.apply(x) if _suits_numpy(x) else x.tanh()
@@ -27,7 +27,7 @@ class Tanh(nn.Tanh):
 def _suits_numpy(x: torch.Tensor) -> bool:
     recorded = torch.compiler.is_compiling() or torch.jit.is_tracing()
     if recorded or torch._C._are_functorch_transforms_active() or type(x) is not torch.Tensor:
-        return False  # graphs and transforms would miss what NumPy does
+        return False  # graphs and transforms cannot see NumPy operations
     large = x.numel() >= 2**14  # below that, calling NumPy costs more than it saves
     return large and x.is_cpu and x.dtype is torch.float32 and torch.get_num_threads() == 1
 

@@ -1,4 +1,4 @@
-"""Who acts, what everybody sees and does, and which policy decides for whom."""
+"""The agents, their observation and action spaces, and the mapping from agents to policies."""
 
 from __future__ import annotations
 
@@ -19,29 +19,29 @@ SHARED = "shared"  # name of the one policy of all agents
 
 @dataclass(frozen=True)
 class Team:
-    """N agents, and M policies that decide for them."""
+    """A mapping of N agents to the M policies that control them."""
 
     agent_ids: tuple[str, ...]  # N
     policies: tuple[str, ...]  # M names
     assignment: tuple[int, ...]  # (N,) indices into ``policies``
     observation_shape: tuple[int, ...]  # of one agent
     action_space: spaces.Space[Any]  # of one agent
-    resources: tuple[str, ...] = ()  # R names; of somebody else's environment none
-    rows: bool = True  # observations of two axes are rows with a mask in the last column, not images
-    # Of somebody else's environment; checkpoints before version 4 have none.
+    resources: tuple[str, ...] = ()  # R names; empty for a third-party environment
+    rows: bool = True  # 2-D observations are rows with a mask in the last column, not images
+    # Set only for third-party environments. Checkpoints before version 4 lack it.
     own_spaces: AgentSpaces | None = field(default=None, compare=False)
 
     @classmethod
     def of(cls, env: Any, sharing: str = SHARED) -> Team:
-        """Return the agents of an environment, and the policies that ``training.policies`` means.
+        """Map an environment's agents to policies according to ``training.policies``.
 
-        ``shared``: one for all. ``per_agent``: each its own, of its name. ``by_group``: one for each group of
-        agents, with the group's name; an agent in several capacity groups belongs to the smallest of them,
-        the first of equals, and whoever is in none to a policy ``ungrouped``. A foreign environment says by
-        its ``agent_groups`` (the name of a group for each agent) who belongs together.
+        ``shared`` gives one policy for all agents. ``per_agent`` gives one per agent, named after the agent.
+        ``by_group`` gives one per group, named after the group. An agent in several capacity groups joins the
+        smallest (the first, on a tie), and agents without a group share the policy ``ungrouped``. A
+        third-party environment defines its groups in ``agent_groups``, with one group name per agent.
 
         Raises:
-            ConfigurationError: the environment has no groups to go by.
+            ConfigurationError: ``by_group`` was requested, but there are fewer than two groups.
         """
         agent_ids = tuple(env.agent_ids)
         known = {SHARED: [SHARED] * len(agent_ids), "per_agent": list(agent_ids)}
@@ -66,21 +66,21 @@ class Team:
 
     @property
     def blind_while_absent(self) -> bool:
-        """Whether absent agents get no observations, so that their hidden state starts anew when they join.
+        """Whether absent agents get no observations, so that their hidden state is reset when they join.
 
-        That holds in somebody else's environment. Policies of checkpoints before version 4 were trained on
-        the stale rows of absent agents, and go on seeing them.
+        This holds in third-party environments. Policies from checkpoints before version 4 were trained on the
+        stale observations of absent agents, and still receive them.
         """
         return self.own_spaces is not None
 
     def members(self, policy: str) -> np.ndarray | slice:
-        """Return what picks a policy's agents out of an axis of all."""
+        """Return the indices, or a slice, that select a policy's agents along the agent axis."""
         if len(self.policies) == 1:
             return slice(None)
         return np.flatnonzero(np.asarray(self.assignment) == self.policies.index(policy))
 
     def differences(self, other: Team) -> dict[str, str]:
-        """Return in words how the agents of ``other`` differ from these, by what differs; policies may."""
+        """Return a message for each aspect in which ``other`` differs. Policies are not compared."""
         pairs = {
             "agents": (self.agent_ids, other.agent_ids),
             "resources": (self.resources, other.resources),
@@ -95,7 +95,7 @@ class Team:
         return found or self._space_differences(other)
 
     def _space_differences(self, other: Team) -> dict[str, str]:
-        """Return the first agent whose own spaces differ, which padding to common ones would hide."""
+        """Describe the first agent whose own spaces differ, which padding to common spaces would hide."""
         if self.own_spaces is None or other.own_spaces is None:
             return {}
         pairs = zip(self.agent_ids, self.own_spaces.descriptions, other.own_spaces.descriptions, strict=True)
@@ -108,7 +108,7 @@ class Team:
         return {}
 
     def described(self) -> dict[str, Any]:
-        """Return plain data, of which `from_description` makes the team again."""
+        """Return the team as plain data, which `from_description` reads."""
         return {
             "agents": list(self.agent_ids),
             "policies": [self.policies[number] for number in self.assignment],
@@ -121,7 +121,7 @@ class Team:
 
     @classmethod
     def from_description(cls, description: Mapping[str, Any]) -> Team:
-        """Return the team that `described` described; raise whatever comes where it is none."""
+        """Rebuild a team from the output of `described`. Errors from malformed data are not caught."""
         deciding = [str(name) for name in description["policies"]]
         policies = tuple(dict.fromkeys(deciding))
         agent_ids = tuple(map(str, description["agents"]))
@@ -139,7 +139,7 @@ class Team:
 
 
 def _short(value: Any) -> str:
-    """Return a value, and of names how many there are and the first ones."""
+    """Format a value, abbreviating a tuple of names to its length and first three entries."""
     if not isinstance(value, tuple) or not all(isinstance(entry, str) for entry in value):
         return str(value)
     return f"{len(value)} ({', '.join(value[:3])}{', ...' if len(value) > 3 else ''})"

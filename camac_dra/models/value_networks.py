@@ -1,4 +1,4 @@
-"""Networks that estimate returns: of states, and of the actions that can be taken in them."""
+"""State-value and action-value (Q) networks."""
 
 from __future__ import annotations
 
@@ -14,18 +14,18 @@ from camac_dra.utils.errors import ConfigurationError
 
 
 class _FullyConnected(BaseModel):
-    """What has a ``torso`` of fully connected layers."""
+    """Base class for models with a fully connected ``torso``."""
 
     torso: MLP | ResourceTorso
 
     def set_activation(self, name: str) -> None:
-        """Have another activation from now on."""
+        """Replace the activation function."""
         self.torso.set_activation(name)
         self._options["activation"] = name
 
 
 class ValueNetwork(_FullyConnected):
-    """Estimates ``output_size`` returns of a state (one: the state's value).
+    """Estimates ``output_size`` returns per state; by default just one, the state value.
 
     Fully connected layers of ``hidden_sizes`` with ``activation`` (relu, elu, tanh), and a linear output.
     """
@@ -39,7 +39,7 @@ class ValueNetwork(_FullyConnected):
         activation: str = "relu",
         seed: Seed = None,
     ) -> None:
-        """``seed``, or the generator itself, decides the initial weights; None: torch's global generator."""
+        """``seed`` is a seed or generator for the initial weights. None uses torch's global generator."""
         super().__init__(input_size, output_size, hidden_sizes=list(hidden_sizes), activation=activation)
         generator = generator_of(seed)
         self.torso = MLP(input_size, hidden_sizes, activation, generator)
@@ -51,14 +51,16 @@ class ValueNetwork(_FullyConnected):
 
 
 class QNetwork(_FullyConnected):
-    """Q-values of ``output_size`` discrete actions.
+    """Estimates the Q-values of ``output_size`` discrete actions.
 
-    With ``dueling`` they are the state's value plus the actions' advantages over their mean (Wang et al.
-    2016). With ``branches`` an action has so many components of equally many choices each, whose outputs
-    follow each other; every component has Q-values of its own on one torso (Tavakoli et al. 2018). Where the
-    action is rewarded as a whole, its value is the mean of the chosen ones (Seyde et al. 2023). Where each
-    branch is about a resource, and observations begin with so many ``columns`` of numbers for each, one
-    `ResourceTorso` values them one by one.
+    With ``dueling``, a Q-value is the state value plus the mean-centred advantage (Wang et al. 2016).
+
+    ``branches`` is the number of action components. All components have the same number of choices, and each
+    has its own block of Q-values on a shared torso (Tavakoli et al. 2018). If the action is rewarded as a
+    whole, its value is the mean of the chosen Q-values (Seyde et al. 2023).
+
+    With ``columns``, each branch corresponds to a resource, and observations start with ``columns`` values
+    per resource. A shared `ResourceTorso` then evaluates each resource separately.
     """
 
     def __init__(
@@ -73,9 +75,9 @@ class QNetwork(_FullyConnected):
         columns: int | None = None,
         seed: Seed = None,
     ) -> None:
-        """``seed`` decides the initial weights; ``output_size`` counts the choices of all branches."""
+        """``seed`` seeds the initial weights; ``output_size`` counts the choices of all branches."""
         sizes = {"hidden_sizes": list(hidden_sizes), "activation": activation}
-        shared = {} if columns is None else {"columns": columns}  # which earlier files do not know
+        shared = {} if columns is None else {"columns": columns}  # older model files lack this key
         super().__init__(input_size, output_size, **sizes, dueling=dueling, branches=branches, **shared)
         if output_size % branches:
             raise ConfigurationError(
@@ -104,10 +106,10 @@ class QNetwork(_FullyConnected):
 
 
 def best_values(next_target: torch.Tensor, next_online: torch.Tensor | None) -> torch.Tensor:
-    """Return the value (..., 1) of the best next action by the target network's Q-values (..., A).
+    """Return the target network's value (..., 1) of the best next action, given its Q-values (..., A).
 
-    With the online network's Q-values that network chooses the action which the target network values
-    (double Q-learning, van Hasselt et al. 2016); without, the target network does both.
+    If ``next_online`` is given, the online network selects the action and the target network evaluates it
+    (double Q-learning, van Hasselt et al. 2016). Otherwise the target network does both.
     """
     choosing = next_target if next_online is None else next_online
     return next_target.gather(-1, choosing.argmax(-1, keepdim=True))

@@ -1,5 +1,6 @@
-"""Checkpoints of version 1: what `camac_dra.migrations` has to know of their problem, found without making an
-environment, so that no code that a checkpoint names is imported.
+"""Collects the environment details that `camac_dra.migrations` needs to migrate a version 1 checkpoint.
+
+No environment is created, so no code named by the checkpoint is imported.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
 
 @contextmanager
 def exactly(name: str) -> Iterator[None]:
-    """Say which commit can do what today's code cannot, as ``CheckpointError``."""
+    """Convert ``InexactError`` to a ``CheckpointError`` that names the commit that can load the file."""
     try:
         yield
     except InexactError as error:
@@ -41,12 +42,12 @@ def exactly(name: str) -> Iterator[None]:
 def parts_of_today(
     then: Mapping[str, Any], settings: dict[str, Any], name: str, problem: EnvironmentConfig | None
 ) -> dict[str, Any]:
-    """Return the parts of a `Checkpoint` as today's code would have written them, see `read_checkpoint`.
+    """Migrate the parts of a version 1 `Checkpoint` to the current format (see `read_checkpoint`).
 
-    Where agents of one policy see in units that differ today, each kind of them has a copy of it.
+    If agents that shared a policy now observe in different units, each kind of agent gets its own copy of it.
 
     Raises:
-        CheckpointError: it is damaged, or today's code cannot do exactly what it did.
+        CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.
     """
     team: Team = then["team"]
     with fitting(name), exactly(name):
@@ -58,7 +59,7 @@ def parts_of_today(
             team = replace(team, observation_shape=_seen(own, own, settings).shape)
             here = own if problem is None or problem.resource_ids != own.resource_ids else problem
             if len(team.policies) > 1 and here.agent_ids != own.agent_ids:
-                here = own  # what is wrong is said where the agents are compared
+                here = own  # the mismatch is reported later, when the agents are compared
             seen = _seen(own, here, settings)
         kinds = earlier.kinds(team.policies, team.assignment, seen)
         policies = {
@@ -88,7 +89,7 @@ def parts_of_today(
 
 
 def _with_policies(team: Team, config: Config) -> Team:
-    """Return a team with the policies that ``training.policies`` means; no environment is made for it."""
+    """Return the team with policies assigned by ``training.policies``, without creating an environment."""
     groups: dict[str, Any] = {"agent_groups": [group_of(agent) for agent in team.agent_ids]}
     if config.environment.factory is None:
         groups = {"constraints": Constraints.from_config(config.environment)}
@@ -103,7 +104,7 @@ def _with_policies(team: Team, config: Config) -> Team:
 
 
 def _seen(trained: EnvironmentConfig, here: EnvironmentConfig, settings: dict[str, Any]) -> Problem:
-    """Return what decides how agents of a training see the problem ``here``; no code is imported for it."""
+    """Return the parameters that determine the trained agents' observations in ``here``; imports no code."""
     constraints = Constraints.from_config(here)
     topology = Topology.generate(here.topology, here.agent_ids, here.topology_options)
     days = False
