@@ -1,4 +1,4 @@
-"""The guards of the test suite work: each is shown a fault and must see it."""
+"""Each of the test suite's guards detects a deliberately injected fault."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def run_pytest(root: Path, folder: Path, source: str, *arguments: str) -> subpro
 
 
 @pytest.mark.slow
-def test_warnings_and_a_ray_left_running_fail_and_benchmarks_wait(root: Path, tmp_path: Path) -> None:
+def test_warnings_and_leaked_ray_fail_and_benchmarks_are_skipped(root: Path, tmp_path: Path) -> None:
     result = run_pytest(root, tmp_path, FAULTS)
     assert result.returncode == 1, result.stdout
     assert "1 failed, 2 passed, 1 skipped, 1 error" in result.stdout
@@ -61,13 +61,13 @@ def test_warnings_and_a_ray_left_running_fail_and_benchmarks_wait(root: Path, tm
 
 
 @pytest.mark.slow
-def test_benchmarks_run_when_asked_for(root: Path, tmp_path: Path) -> None:
+def test_benchmarks_run_when_requested(root: Path, tmp_path: Path) -> None:
     result = run_pytest(root, tmp_path, FAULTS, "--benchmark")
     assert "must not run unless asked for" in result.stdout
     assert "2 failed, 2 passed, 1 error" in result.stdout
 
 
-def test_a_configuration_that_does_not_exist_ends_the_run(
+def test_missing_config_file_aborts_the_test_run(
     pytestconfig: pytest.Config, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pytestconfig.option, "config", "nowhere.yaml")

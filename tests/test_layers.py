@@ -1,4 +1,4 @@
-"""Imports run one way, and the check of that sees a violation."""
+"""Imports follow the layer order, and the import linter detects violations."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def lint_imports(pyproject: Path, folder: Path) -> subprocess.CompletedProcess[s
 
 
 def make_package(folder: Path, imports: dict[str, str]) -> None:
-    """Write a package with a module for each layer, which imports what ``imports`` says."""
+    """Write a package with one module per layer, taking each module's source from ``imports``."""
     package = folder / "camac_dra"
     package.mkdir()
     (package / "__init__.py").touch()
@@ -46,7 +46,7 @@ def make_package(folder: Path, imports: dict[str, str]) -> None:
 
 
 @pytest.mark.slow
-def test_imports_of_the_package_run_one_way(root: Path) -> None:
+def test_package_imports_follow_the_layer_order(root: Path) -> None:
     result = lint_imports(root / "pyproject.toml", root)
     assert result.returncode == 0, result.stdout
     assert "2 kept, 0 broken" in result.stdout
@@ -95,9 +95,9 @@ def test_cycles_inside_a_folder_are_found_even_in_type_hints(root: Path, tmp_pat
     assert f"No cycles are allowed in camac_dra.{folder}" in result.stdout
 
 
-def test_few_folders_know_rllib(root: Path) -> None:
+def test_only_rllib_and_adapter_packages_import_rllib(root: Path) -> None:
     files = [path for path in (root / "camac_dra").rglob("*.py") if "from ray.rllib" in path.read_text()]
     assert {str(path.parent.relative_to(root)) for path in files} <= {
         "camac_dra/rllib",
-        "camac_dra/environment/adapters",  # RLlib's own kind of environment
+        "camac_dra/environment/adapters",  # the RLlib environment adapter
     }

@@ -1,4 +1,4 @@
-"""What the models module promises; each model's details are tested in ``tests/models``."""
+"""Public behaviour of the models package. Detailed tests are in ``tests/models``."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from camac_dra.models import (
 
 
 @pytest.mark.slow
-def test_a_dqn_agent_learns_which_action_pays() -> None:
+def test_dqn_agent_learns_the_rewarded_action() -> None:
     agent = DQNAgent(state_size=4, action_size=3, learning_rate=1e-2)
     state = np.ones(4, np.float32)
     random = np.random.default_rng(0)
@@ -44,7 +44,7 @@ def test_a_dqn_agent_learns_which_action_pays() -> None:
     ],
     ids=lambda model: type(model).__name__,
 )
-def test_every_model_is_a_base_model_and_comes_back_from_its_file(model: BaseModel, tmp_path: Path) -> None:
+def test_every_model_is_a_base_model_and_survives_save_and_load(model: BaseModel, tmp_path: Path) -> None:
     model.save(tmp_path / "model.pt")
     with torch.no_grad():
         for weight in model.parameters():
@@ -59,9 +59,9 @@ def test_every_model_is_a_base_model_and_comes_back_from_its_file(model: BaseMod
         assert not torch.equal(own, before)
 
 
-def test_attention_looks_at_everybody_in_shares() -> None:
+def test_attention_weights_cover_all_agents_and_sum_to_one() -> None:
     network = AttentionNetwork(input_dim=64, num_heads=8)
-    queries, others = torch.randn(2, 1, 64), torch.randn(2, 5, 64)  # (rows, who asks, features)
+    queries, others = torch.randn(2, 1, 64), torch.randn(2, 5, 64)  # (batch, agents, features)
     assert network(queries, others, others).shape[:2] == (2, 1)
     weights = network.get_attention_weights()
     assert weights.shape[-1] == 5

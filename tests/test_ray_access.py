@@ -1,4 +1,4 @@
-"""Who can use the Ray that we start: its own processes, and nobody who knows only where it listens."""
+"""A Ray instance started by the package accepts only clients that have its token."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from camac_dra.utils.cluster.ray_settings import start_ray
 
 pytestmark = [pytest.mark.ray, pytest.mark.timeout(300)]
 
-# Ray by itself turns 127.0.0.1 into the machine's address in the network: this one insists.
+# Ray normally rewrites 127.0.0.1 to the machine's network address. This client disables that.
 STRANGER = """
 import sys, ray
 from ray._private import ray_constants
@@ -29,7 +29,7 @@ print("the stranger ran", ray.get(ray.remote(lambda: "code").remote(), timeout=3
 
 
 def address_in_the_network() -> str | None:
-    """Return this machine's address as others see it, None where it has none; nothing is sent."""
+    """Return this machine's non-loopback address, or None if it has none. No packets are sent."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         try:
             probe.connect(("192.0.2.1", 9))
@@ -40,7 +40,7 @@ def address_in_the_network() -> str | None:
 
 
 def connect_as_stranger(address: str, home: Path, **variables: str) -> subprocess.CompletedProcess[str]:
-    """Try to run code at ``address`` from a process that has nothing else of ours."""
+    """Try to run code at ``address`` from a process that does not inherit the test's credentials."""
     return subprocess.run(
         [sys.executable, "-c", STRANGER, address],
         env={"PATH": os.environ["PATH"], "HOME": str(home), "RAY_NUM_REDIS_GET_RETRIES": "2", **variables},
@@ -51,7 +51,7 @@ def connect_as_stranger(address: str, home: Path, **variables: str) -> subproces
     )
 
 
-def test_a_stranger_cannot_run_code(ray_cluster: Any, tmp_path: Path) -> None:
+def test_unauthenticated_client_cannot_run_code(ray_cluster: Any, tmp_path: Path) -> None:
     address = ray_cluster.get_runtime_context().gcs_address
     assert address.startswith("127.0.0.1:")
     wrong = {"RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": "0" * 64}
@@ -84,9 +84,9 @@ with MessageBus() as bus:
 
 
 def test_no_port_is_open_to_the_network_and_doctor_finds_nothing(ray_cluster: Any) -> None:
-    psutil = importlib.import_module("psutil")  # which Ray brings along
+    psutil = importlib.import_module("psutil")  # bundled with Ray
     session = Path(ray_cluster._private.worker._global_node.get_session_dir_path()).name
-    processes = psutil.process_iter(["cmdline"])  # None for those that ended meanwhile
+    processes = psutil.process_iter(["cmdline"])  # cmdline is None if the process has exited
     servers = [one for one in processes if session in " ".join(one.info["cmdline"] or ())]
     connections = [found for one in servers for found in one.net_connections("tcp")]
     ports = {found.laddr.port for found in connections if found.status == psutil.CONN_LISTEN}
@@ -100,7 +100,7 @@ def test_no_port_is_open_to_the_network_and_doctor_finds_nothing(ray_cluster: An
 
 
 @pytest.mark.parametrize("own", [None, "f" * 64])
-def test_a_token_is_made_up_where_the_user_has_none(
+def test_token_is_generated_if_the_user_has_none(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, own: str | None
 ) -> None:
     if own is not None:

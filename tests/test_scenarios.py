@@ -1,4 +1,4 @@
-"""Every problem that comes with the package is listed, trains, and keeps the same promises."""
+"""Every built-in scenario is listed, trains, and satisfies the same invariants."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SHORT["smart_grid"]["environment.dynamics.sessions.slot_minutes"] = 60.0  # an e
 each = pytest.mark.parametrize("name", sorted(scenarios()))
 
 
-def test_they_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_scenarios_command_lists_the_built_in_scenarios(capsys: pytest.CaptureFixture[str]) -> None:
     assert set(scenarios()) == FIELDS | {"default"}
     assert main(["scenarios"]) == 0
     listed = capsys.readouterr().out
@@ -32,7 +32,7 @@ def test_they_are_listed(capsys: pytest.CaptureFixture[str]) -> None:
     assert "agents: 32, resources: 3, training: " in listed
 
 
-def test_the_page_has_them_and_a_whole_example(root: Path) -> None:
+def test_docs_list_every_scenario_and_a_complete_example(root: Path) -> None:
     page = (root / "docs" / "scenarios.md").read_text()
     for name, (about, _) in scenarios().items():
         assert re.search(
@@ -44,7 +44,7 @@ def test_the_page_has_them_and_a_whole_example(root: Path) -> None:
 
 @pytest.mark.slow
 @each
-def test_it_passes_pettingzoos_test(name: str) -> None:
+def test_scenario_passes_the_pettingzoo_api_test(name: str) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         parallel_api_test(parallel_env(build_config(name, SHORT[name]).environment), num_cycles=30)
@@ -70,7 +70,7 @@ def test_the_same_seed_gives_the_same_episodes(name: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", sorted({*SHORT} - {"manufacturing", "supply_chain"}))  # cost time and stock
-def test_what_is_demanded_is_served_waits_or_is_lost(name: str) -> None:
+def test_demand_equals_served_plus_lost_plus_backlog(name: str) -> None:
     env = VectorEnvironment(build_config(name, SHORT[name]).environment, 4, seed=1, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)
@@ -83,7 +83,9 @@ def test_what_is_demanded_is_served_waits_or_is_lost(name: str) -> None:
 
 @pytest.mark.slow
 @each
-def test_it_is_trained(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_scenario_trains_from_the_command_line(
+    name: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     settings = SHORT[name] | {
         "training.num_episodes": 8,
         "training.num_envs": 4,
@@ -98,7 +100,7 @@ def test_it_is_trained(name: str, tmp_path: Path, capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.slow
-def test_they_come_with_the_installed_package(root: Path, tmp_path: Path) -> None:
+def test_scenarios_ship_with_the_installed_package(root: Path, tmp_path: Path) -> None:
     source = tmp_path / "source"
     installed = tmp_path / "installed"
     for name in ("camac_dra", "rllib_configs"):

@@ -1,4 +1,4 @@
-"""The simulated GPU refuses what CUDA refuses, and allows what it allows."""
+"""The simulated GPU accepts and rejects the same operations as CUDA."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import torch
 
 from tests.simulated_cuda import SimulatedCuda
 
-Operation = Callable[[torch.Tensor, torch.Tensor], Any]  # of a vector on the GPU and one on the CPU
+Operation = Callable[[torch.Tensor, torch.Tensor], Any]  # takes a GPU vector and a CPU vector
 
 REFUSED: dict[str, tuple[Operation, str]] = {
     "sum": (lambda gpu, cpu: gpu + cpu, "same device"),
@@ -51,12 +51,12 @@ def test_mixing_devices_is_refused(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ALLOWED)
-def test_scalars_indices_and_copies_may_cross(name: str) -> None:
+def test_scalars_indices_and_copies_may_cross_devices(name: str) -> None:
     operation, device = ALLOWED[name]
     assert operation(torch.ones(3, device="cuda"), torch.ones(3)).device.type == device
 
 
-def test_an_optimiser_whose_state_stayed_behind_is_refused() -> None:
+def test_optimizer_state_on_the_wrong_device_is_rejected() -> None:
     layer = torch.nn.Linear(3, 1)
     optimizer = torch.optim.Adam(layer.parameters(), fused=True)
     layer(torch.ones(3)).backward()

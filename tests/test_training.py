@@ -1,4 +1,4 @@
-"""What the training module promises; each part's details are tested in ``tests/training``."""
+"""Public behaviour of the training package. Detailed tests are in ``tests/training``."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def trainer(root: Path) -> Trainer:
     return Trainer(Environment(config["environment"]), model, config)
 
 
-def test_a_trainer_trains_the_model_in_place_and_says_how_it_went(trainer: Trainer, tmp_path: Path) -> None:
+def test_trainer_updates_the_model_in_place_and_reports_metrics(trainer: Trainer, tmp_path: Path) -> None:
     before = [weight.clone() for weight in trainer.model.parameters()]
     metrics = trainer.train(num_episodes=4, num_steps=10)
     assert {"episode_rewards", "episode_losses", "success_rate"} <= metrics.keys()
@@ -46,7 +46,7 @@ def test_a_trainer_trains_the_model_in_place_and_says_how_it_went(trainer: Train
     assert len(record["training"]["episode_rewards"]) == 5
 
 
-def test_a_checkpoint_brings_the_weights_back(trainer: Trainer, tmp_path: Path) -> None:
+def test_checkpoint_restores_the_weights(trainer: Trainer, tmp_path: Path) -> None:
     trainer.train(num_episodes=2)
     trainer.save_checkpoint(tmp_path / "saved")
     saved = trainer.evaluate(num_episodes=2)
@@ -59,7 +59,7 @@ def test_a_checkpoint_brings_the_weights_back(trainer: Trainer, tmp_path: Path) 
     assert {"model_weights.pt", "optimizer_state.pt", "config.yaml", "metrics.json"} <= names
 
 
-def test_a_buffer_forgets_the_oldest() -> None:
+def test_full_buffer_evicts_the_oldest_transitions() -> None:
     buffer = ExperienceBuffer(max_size=3)
     for number in range(5):
         state = np.full(2, number, np.float32)
@@ -70,7 +70,7 @@ def test_a_buffer_forgets_the_oldest() -> None:
     assert not buffer.is_ready(1)
 
 
-def test_a_tracker_sums_up_what_was_recorded() -> None:
+def test_tracker_summarizes_recorded_metrics() -> None:
     tracker = MetricsTracker()
     for value in (1.0, 3.0):
         tracker.record("reward", value)
@@ -79,7 +79,7 @@ def test_a_tracker_sums_up_what_was_recorded() -> None:
     assert tracker.get_summary() == {}
 
 
-def test_an_optimizer_goes_downhill_at_a_rate_that_falls() -> None:
+def test_optimizer_reduces_the_loss_with_a_decaying_learning_rate() -> None:
     layer = nn.Linear(2, 1)
     rates = LearningScheduler("linear", 0.1, duration=50)
     optimizer = Optimizer(layer, "adam", rates.value(0))
@@ -93,7 +93,7 @@ def test_an_optimizer_goes_downhill_at_a_rate_that_falls() -> None:
     assert optimizer.learning_rate < 0.01
 
 
-def test_an_episode_manager_leads_episodes_to_their_end(trainer: Trainer) -> None:
+def test_episode_manager_runs_episodes_to_completion(trainer: Trainer) -> None:
     episodes = EpisodeManager(trainer.env.core)
     actions = np.zeros((1, trainer.env.core.num_agents), np.int64)
     episodes.begin()

@@ -1,4 +1,4 @@
-"""What is checked before work starts on a cluster, on a real Ray of one node."""
+"""Cluster preflight checks, tested on a real single-node Ray instance."""
 
 from pathlib import Path
 
@@ -18,7 +18,7 @@ def home(tmp_path, monkeypatch):
     return tmp_path
 
 
-def test_a_node_that_lacks_a_package_is_named(ray_cluster, tmp_path, monkeypatch):
+def test_node_with_a_missing_package_is_reported(ray_cluster, tmp_path, monkeypatch):
     (tmp_path / "only_here-1.0.dist-info").mkdir()
     (tmp_path / "only_here-1.0.dist-info" / "METADATA").write_text("Name: only_here\nVersion: 1.0\n")
     monkeypatch.syspath_prepend(tmp_path)
@@ -28,7 +28,7 @@ def test_a_node_that_lacks_a_package_is_named(ray_cluster, tmp_path, monkeypatch
 
 
 @pytest.mark.parametrize("launched", [False, True])
-def test_a_cluster_that_is_too_small_is_waited_for_if_it_can_grow(
+def test_job_waits_for_resources_only_if_the_cluster_can_autoscale(
     ray_cluster, home, monkeypatch, caplog, launched
 ):
     monkeypatch.setattr(cluster, "WAIT_SECONDS", 3.0)
@@ -39,7 +39,7 @@ def test_a_cluster_that_is_too_small_is_waited_for_if_it_can_grow(
     assert ("waiting up to 3 s" in caplog.text) == launched
 
 
-def test_data_above_the_limit_stays_behind_and_is_named(tmp_path, monkeypatch, caplog):
+def test_data_over_the_size_limit_is_skipped_with_a_warning(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(shipping, "MOST_BYTES", 100)
     small = tmp_path / "small.csv"
     large = tmp_path / "large.csv"

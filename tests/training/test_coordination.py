@@ -1,4 +1,4 @@
-"""Agents train, are judged and go on with the coordination that is configured."""
+"""Training, evaluation and resuming all use the configured coordination protocol."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ SEED = 7
 
 @pytest.fixture
 def agreed(small: Any) -> Config:
-    """The small problem under consensus with a price."""
+    """Return the small config with distributed consensus and the weighted objective."""
     return small(**{name.replace(".", "__"): value for name, value in CONSENSUS.items()})
 
 
@@ -45,27 +45,27 @@ def test_training_samples_under_the_protocol(agreed: Config) -> None:
     assert (result.info["load"] <= 1.0 + 1e-9).all()
 
 
-def test_under_a_protocol_the_highest_level_asks_for_all_that_waits() -> None:
-    """As greedy does: trained agents could not reach it where they may ask for a few fair shares only."""
+def test_highest_action_requests_all_pending_demand_under_a_protocol() -> None:
+    """Trained agents could not match greedy if their requests were capped at a few fair shares."""
     config = build_config({"coordination": {"protocol": "distributed_consensus"}})
     env = vector_environment(config, 2, SEED)
     env.reset()
-    env.step(np.zeros((2, env.num_agents), int))  # so that much waits
+    env.step(np.zeros((2, env.num_agents), int))  # build up a backlog
     most = np.full((2, env.num_agents), config.environment.action_size - 1)
     np.testing.assert_allclose(env.requests_from_actions(most), env.state.pending)
     assert build_config(None).environment.max_multiple == 3.0
 
 
-def test_under_a_protocol_dqn_decides_by_resource_unless_a_model_is_given(root: Path) -> None:
-    """One level for all resources learns to lose more than greedy does; a `DQNAgent` has no other."""
+def test_dqn_acts_per_resource_under_a_protocol_unless_given_a_model(root: Path) -> None:
+    """A single level for all resources loses more demand than greedy, but is all a `DQNAgent` supports."""
     path = root / "rllib_configs" / "specification.yaml"
     config = build_config(path)
     assert (config.environment.action_type, config.training.factored_credit) == ("multi_discrete", True)
     assert config.model.by_resource is True
-    before = {**as_dict(config), "model": {"type": "dqn"}}  # as runs have it that saw all resources at once
+    before = {**as_dict(config), "model": {"type": "dqn"}}  # as saved by runs without per-resource networks
     assert build_config(before).model.by_resource is False
     declined = build_config(path, {"training.factored_credit": False})
-    assert build_config(as_dict(declined)).environment.action_type == "discrete"  # as a run keeps it
+    assert build_config(as_dict(declined)).environment.action_type == "discrete"  # saved config round trip
     loaded = ConfigLoader.load_config(path)
     agent = DQNAgent(loaded["model"]["state_size"], loaded["model"]["action_size"])
     trainer = Trainer(Environment(loaded["environment"]), agent, loaded)
@@ -73,7 +73,7 @@ def test_under_a_protocol_dqn_decides_by_resource_unless_a_model_is_given(root: 
 
 
 @pytest.mark.slow
-def test_runs_are_chosen_judged_and_resumed_under_the_protocol(agreed: Config) -> None:
+def test_validation_evaluation_and_resume_use_the_protocol(agreed: Config) -> None:
     with Experiment.start(agreed) as experiment:
         agreement: Any = experiment.algorithm.env_runner.env.agreement
         assert isinstance(agreement, ProtocolAgreement)
@@ -100,7 +100,7 @@ def test_runs_are_chosen_judged_and_resumed_under_the_protocol(agreed: Config) -
 
 
 @pytest.mark.slow
-def test_a_run_that_goes_on_agrees_as_before(small: Any) -> None:
+def test_resumed_gossip_run_matches_an_uninterrupted_run(small: Any) -> None:
     settings = {"coordination__protocol": "gossip", "training__name": "whole", "training__num_episodes": 16}
     _, whole = train(small(**settings))
     _, cut = train(small(**settings | {"training__name": "cut"}), SignalAfter(2))
@@ -108,7 +108,7 @@ def test_a_run_that_goes_on_agrees_as_before(small: Any) -> None:
     assert_same_training(whole, cut)
 
 
-def test_evaluation_takes_the_coordination_of_a_whole_configuration(agreed: Config) -> None:
+def test_evaluation_uses_the_protocol_when_given_a_full_config(agreed: Config) -> None:
     greedy = HEURISTICS["greedy"]()
     together = evaluate(greedy, agreed, 2, SEED)
     assert (together.decides, together.episodes["conflict_rate"].tolist()) == ("together", [0.0, 0.0])
@@ -120,7 +120,7 @@ def test_evaluation_takes_the_coordination_of_a_whole_configuration(agreed: Conf
     assert (alone.rounds, alone.messages, alone.bytes) == (0, 0, 0)
 
 
-def test_who_does_not_bid_agrees_beside_a_market_as_well(agreed: Config) -> None:
+def test_non_bidding_policy_uses_the_protocol_in_a_market_config(agreed: Config) -> None:
     greedy = HEURISTICS["greedy"]()
     market = agreed.with_value("environment.action_type", "bids")
     beside = evaluate(greedy, market, 2, SEED)
@@ -128,12 +128,12 @@ def test_who_does_not_bid_agrees_beside_a_market_as_well(agreed: Config) -> None
     assert beside.episodes["conflict_rate"].tolist() == [0.0, 0.0]
 
 
-def test_policies_keep_an_agreement_of_their_own(agreed: Config) -> None:
+def test_policy_with_its_own_agreement_ignores_the_configured_protocol(agreed: Config) -> None:
     result = evaluate(HEURISTICS["greedy_agreed"](), agreed, 2, SEED)
     assert (result.rounds, result.messages) == (PerfectAgreement.rounds, PerfectAgreement.messages)
 
 
-def test_references_of_a_comparison_are_the_problems_own(agreed: Config) -> None:
+def test_reference_optimum_is_independent_of_the_protocol(agreed: Config) -> None:
     policies = [HEURISTICS["greedy"]()]
     together = compare(policies, agreed, 2, SEED)
     alone = compare(policies, agreed.environment, 2, SEED)
@@ -144,7 +144,7 @@ def test_references_of_a_comparison_are_the_problems_own(agreed: Config) -> None
 @pytest.mark.slow
 @pytest.mark.parametrize("protocol", ["centralized", "distributed_consensus", "gossip"])
 @pytest.mark.parametrize("objective", ["proportional", "weighted", "max_weight"])
-def test_every_protocol_serves_greed_as_the_perfect_agreement_does(protocol: str, objective: str) -> None:
+def test_greedy_nearly_matches_perfect_agreement_under_every_protocol(protocol: str, objective: str) -> None:
     config = build_config(
         None,
         {
@@ -163,7 +163,7 @@ def deferring_at(price: float | None, environment: EnvironmentConfig, copies: in
     return vector_environment(config, copies, SEED)
 
 
-def test_deferring_moves_rewards_but_no_measure(small: Any) -> None:
+def test_deferral_price_changes_rewards_but_not_metrics(small: Any) -> None:
     environment = small(environment__credit="individual").environment
     plain, deferring = (deferring_at(price, environment) for price in (None, 0.9))
     for env in (plain, deferring):
@@ -181,8 +181,8 @@ def test_deferring_moves_rewards_but_no_measure(small: Any) -> None:
 
 
 @pytest.mark.parametrize("gamma", [1.0, 0.95])
-def test_deferring_pays_interest_on_what_waits_where_rewards_are_discounted(small: Any, gamma: float) -> None:
-    """And nothing else that depends on what agents do, but for what still waits at the end."""
+def test_deferral_price_pays_interest_on_the_backlog_under_discounting(small: Any, gamma: float) -> None:
+    """Apart from this interest, only the final backlog makes the reward shaping depend on the actions."""
     environment = small(environment__credit="individual").environment
     rest = []
     for part in (0.1, 0.5, 0.9):
@@ -200,8 +200,8 @@ def test_deferring_pays_interest_on_what_waits_where_rewards_are_discounted(smal
     np.testing.assert_allclose(rest[1:], [rest[0]] * 2, atol=1e-9)
 
 
-def test_deferring_counts_what_waits_as_served_where_fairness_is_rewarded_too(small: Any) -> None:
-    """So that agents gain nothing by being served in a dear hour instead of a cheap one."""
+def test_fairness_reward_counts_deferred_demand_as_served(small: Any) -> None:
+    """Agents must gain nothing from being served in an expensive hour instead of a cheap one."""
     environment = small(environment__credit="individual", environment__reward_function="hybrid").environment
     fairness = []
     for part in (0.0, 1.0):
@@ -213,8 +213,8 @@ def test_deferring_counts_what_waits_as_served_where_fairness_is_rewarded_too(sm
     np.testing.assert_allclose(fairness, 0.0, atol=1e-12)
 
 
-def test_deferring_gives_marginal_credit_of_what_it_rewards(small: Any) -> None:
-    """What the others gain without an agent is counted as they are rewarded for it."""
+def test_marginal_credit_includes_the_deferral_price(small: Any) -> None:
+    """The other agents' gain from removing an agent is measured with the same shaped reward."""
     environment = small(environment__credit="marginal", environment__contention=0.0).environment
     env = deferring_at(0.9, environment, 1)
     alone = VectorEnvironment(environment.model_copy(update={"credit": "individual"}), 1, SEED)
@@ -242,12 +242,12 @@ def test_deferring_gives_marginal_credit_of_what_it_rewards(small: Any) -> None:
         ({"protocol": "concensus"}, r"coordination\.protocol: .* Did you mean 'distributed_consensus'"),
     ],
 )
-def test_settings_without_effect_or_sense_are_refused(settings: dict[str, Any], message: str) -> None:
+def test_invalid_coordination_settings_are_rejected(settings: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         build_config(None, {f"coordination.{name}": value for name, value in settings.items()})
 
 
-def test_the_file_of_the_trained_policy_means_what_it_says(root: Any) -> None:
+def test_consensus_config_enables_consensus_on_the_default_problem(root: Any) -> None:
     config = build_config(root / "rllib_configs" / "consensus.yaml", {})
     assert config.coordination.protocol == "distributed_consensus"
     assert config.training.deferral_price is not None

@@ -1,4 +1,4 @@
-"""Dropout, batch statistics and their relatives in a user's network do not distort learning."""
+"""Dropout, batch normalization and similar layers in a custom network do not distort learning."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def divergence(algorithm: ArrayAlgorithm) -> float:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("layer", IN_TRAINING_MODE)
-def test_ppo_learns_with_the_probabilities_of_sampling_and_names_the_layer_once(
+def test_ppo_matches_sampling_probabilities_and_warns_once_about_the_layer(
     make: Make, layer: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     algorithm = with_layer(make, layer)
@@ -49,20 +49,20 @@ def test_ppo_learns_with_the_probabilities_of_sampling_and_names_the_layer_once(
 
 
 @pytest.mark.parametrize("layer", IN_EVERY_MODE)
-def test_what_evaluation_mode_cannot_switch_off_is_warned_of(
+def test_layers_that_ignore_evaluation_mode_trigger_a_warning(
     make: Make, layer: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     with_layer(make, layer).train()
     assert "even in evaluation mode" in caplog.text
 
 
-def test_other_layers_and_mere_acting_bring_no_warning(make: Make, caplog: pytest.LogCaptureFixture) -> None:
+def test_no_warning_for_layer_norm_or_for_sampling_only(make: Make, caplog: pytest.LogCaptureFixture) -> None:
     with_layer(make, "LayerNorm").train()
     with_layer(make, "Dropout").env_runner.sample()
     assert not caplog.messages
 
 
-def test_a_model_keeps_its_running_statistics_though_its_owner_switches_modes() -> None:
+def test_running_statistics_stay_frozen_after_switching_to_training_mode() -> None:
     model = ModeDependent(4, 3, "BatchNorm1d")
     model(torch.randn(20, 4))
     before = model.layers[1].running_mean.clone()
@@ -72,7 +72,7 @@ def test_a_model_keeps_its_running_statistics_though_its_owner_switches_modes() 
     assert torch.equal(model.layers[1].running_mean, before)
 
 
-def test_the_body_of_a_market_has_dropout_off(root: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_dropout_is_disabled_in_the_market_body_network(root: Path, caplog: pytest.LogCaptureFixture) -> None:
     config = build_config(root / "rllib_configs" / "market.yaml", {"model.body": NETWORK})
     env = vector_factory(config)(1, 0)
     body = make_actor(config, Team.of(env, "shared")).train().torso.body

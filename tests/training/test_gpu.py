@@ -46,7 +46,7 @@ UNEQUAL = {"environment.factory": "tests.training.foreign_environments.Signals"}
 PADDED_MASKS = {**MASKS, "environment.factory_options": {"several": True, "in_infos": True}}
 REPLAY = {"training.batch_size": 8, "training.num_epochs": 1}
 
-# The shipped configuration to start from, and what differs from it.
+# Each entry is a built-in configuration and its overrides.
 RUNS: dict[str, tuple[str, dict[str, Any]]] = {
     "actor_critic": ("default", QUEUES),
     "kept_tensors": ("default", {**QUEUES, "model.type": "tests.models.test_devices.Keeping"}),
@@ -84,7 +84,7 @@ def test_the_runs_cover_every_model_type(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", RUNS)
-def test_a_run_learns_resumes_and_hands_out_nothing_of_the_gpu(
+def test_run_trains_resumes_and_exposes_no_gpu_tensors(
     name: str, cuda: SimulatedCuda, tmp_path: Path
 ) -> None:
     config = config_of(name, tmp_path)
@@ -157,7 +157,7 @@ def test_a_trainer_on_the_cpu_returns_a_model_to_its_gpu(cuda: SimulatedCuda) ->
 # Models that the user moves
 
 
-def test_a_dqn_agent_acts_and_learns_alike_wherever_it_is(cuda: SimulatedCuda, tmp_path: Path) -> None:
+def test_dqn_agent_behaves_identically_on_cpu_and_gpu(cuda: SimulatedCuda, tmp_path: Path) -> None:
     moving, staying = (DQNAgent(3, 2, hidden_sizes=(4,), seed=0) for _ in range(2))
     state = np.arange(3.0)
     for device in ("cpu", "cuda", "cpu", "cuda"):
@@ -172,7 +172,7 @@ def test_a_dqn_agent_acts_and_learns_alike_wherever_it_is(cuda: SimulatedCuda, t
     assert np.isfinite(moving.update(state, 1, 1.0, state, False))
 
 
-def test_a_dqn_agent_on_the_gpu_takes_over_the_scaler_of_a_run(cuda: SimulatedCuda, tmp_path: Path) -> None:
+def test_dqn_agent_on_the_gpu_loads_the_scaler_from_a_checkpoint(cuda: SimulatedCuda, tmp_path: Path) -> None:
     trained = MODELS["dqn"]()
     trainer = Trainer(Environment(PROBLEM), trained, ON_GPU)
     trainer.train(1)

@@ -1,4 +1,4 @@
-"""Every kind of network, critic and assignment of policies trains, resumes to the bit, acts as saved."""
+"""Every network, critic and policy mapping trains, resumes bit-exactly and acts the same after loading."""
 
 from __future__ import annotations
 
@@ -102,16 +102,16 @@ def config_of(kind: str, folder: Path, **training: Any) -> Config:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", list(KINDS))
-def test_it_learns_from_what_was_sampled_goes_on_and_acts_as_saved(kind: str, tmp_path: Path) -> None:
+def test_network_trains_resumes_and_acts_the_same_after_loading(kind: str, tmp_path: Path) -> None:
     with Experiment.start(config_of(kind, tmp_path / "runs", name="whole")) as experiment:
         algorithm = experiment.algorithm
         untrained = algorithm.joint_policy()
         before = untrained.actors[0].acting_weights()
         assert experiment.train() is Status.COMPLETE
         trained = algorithm.joint_policy()
-        assert same(untrained.actors[0].acting_weights(), before)  # a policy taken before is left alone
+        assert same(untrained.actors[0].acting_weights(), before)  # the earlier snapshot is unchanged
         assert not same(trained.actors[0].acting_weights(), before)
-        # The second fragment begins in mid-episode, with something remembered.
+        # The second fragment begins mid-episode, with a non-zero hidden state.
         assert_learning_sees_what_sampling_saw(algorithm, algorithm.env_runner.sample())
     whole = experiment.run.path
     assert_alike(trained, load_policy(whole), experiment.config)
@@ -120,7 +120,7 @@ def test_it_learns_from_what_was_sampled_goes_on_and_acts_as_saved(kind: str, tm
 
 
 def assert_alike(one: JointPolicy, other: JointPolicy, config: Config) -> None:
-    """Let both act for some steps, in which what is remembered grows."""
+    """Assert that both policies act identically over several steps, as their hidden states evolve."""
     env = vector_environment(config, 2, 5)
     observations = env.reset(5)
     one.action_mode = other.action_mode = "most_likely"
@@ -147,7 +147,7 @@ def test_absent_agents_stay_out_of_batches(kind: str, tmp_path: Path) -> None:
 
 
 def batches_of(algorithm: Any, fragment: Any) -> dict[str, Any]:
-    """Return what each policy learns from, before returns are normalised."""
+    """Return each policy's training batch, before returns are normalised."""
     learner = algorithm.learner
     return {name: learner.build_batch(name, [fragment]) for name in learner.policies}
 
@@ -162,7 +162,7 @@ def assert_learning_sees_what_sampling_saw(algorithm: Any, fragment: Any) -> Non
 
 
 def naive_values(module: Any, fragment: Any) -> np.ndarray:
-    """Values (T + 1, B, N) by stepping every agent of every copy by itself."""
+    """Compute values (T + 1, B, N) by stepping each agent of each environment separately."""
     steps, copies, agents = fragment.observations.shape[:3]
     values = np.zeros((steps, copies, agents), np.float32)
     for copy in range(copies):
@@ -185,7 +185,7 @@ def test_one_sequence_is_enough_to_learn_from(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_values_of_what_is_remembered_are_those_of_stepping(tmp_path: Path) -> None:
+def test_recurrent_values_match_step_by_step_evaluation(tmp_path: Path) -> None:
     with Experiment.start(config_of("gru", tmp_path, num_episodes=8)) as experiment:
         assert experiment.train() is Status.COMPLETE
         algorithm = experiment.algorithm
@@ -228,7 +228,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("name", list(WRONG))
-def test_a_model_that_does_not_work_is_refused_before_anything_is_written(name: str, tmp_path: Path) -> None:
+def test_broken_model_is_rejected_before_writing_files(name: str, tmp_path: Path) -> None:
     config = config_of("policy_gradient", tmp_path)
     model = config.model.model_copy(update={"type": f"tests.training.custom_model.{name}"})
     with pytest.raises(ModelError, match=WRONG[name]):
@@ -236,7 +236,7 @@ def test_a_model_that_does_not_work_is_refused_before_anything_is_written(name: 
     assert not list(tmp_path.iterdir())
 
 
-def test_options_that_a_model_does_not_take_are_refused(tmp_path: Path) -> None:
+def test_unknown_model_options_are_rejected(tmp_path: Path) -> None:
     config = config_of("custom", tmp_path)
     model = config.model.model_copy(update={"options": {"width": 3}})
     with pytest.raises(ModelError, match=r"must take .* model\.options .*'width': 3.* but raised TypeError"):
@@ -252,7 +252,7 @@ def test_a_model_may_have_layers_that_it_does_not_use(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_whose_memory_it_is_must_be_said(tmp_path: Path) -> None:
+def test_recurrent_policy_requires_an_agent_id(tmp_path: Path) -> None:
     config = config_of("gru", tmp_path, num_episodes=4)
     _, run = train(config)
     policy = load_policy(run)
@@ -264,7 +264,7 @@ def test_whose_memory_it_is_must_be_said(tmp_path: Path) -> None:
     assert policy.act(observation, "agent_1") in range(4)
 
 
-def test_a_model_that_is_not_there_is_refused_before_anything_is_written(tmp_path: Path) -> None:
+def test_missing_model_class_is_rejected_before_writing_files(tmp_path: Path) -> None:
     config = config_of("custom", tmp_path)
     wrong = config.model.model_copy(update={"type": "tests.training.custom_model.Missing"})
     with pytest.raises(

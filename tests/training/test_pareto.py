@@ -1,4 +1,4 @@
-"""Studies of trade-offs: what is trained, evaluated, kept, taken up again and written."""
+"""Pareto studies: training, evaluation, caching, resuming and output files."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def config(root: Path, **changes: Any) -> Config:
 
 @pytest.fixture
 def trained(monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """Return the names of the runs that are begun from now on."""
+    """Return a list that records the name of every run started during the test."""
     names: list[str] = []
     start = Experiment.start
 
@@ -70,7 +70,7 @@ def test_a_sweep_trains_a_policy_for_each_weight(root: Path, tmp_path: Path, tra
 
 
 @pytest.mark.slow
-def test_a_conditioned_policy_is_trained_once_and_told_each_weight(
+def test_conditioned_policy_is_trained_once_and_evaluated_per_weight(
     root: Path, tmp_path: Path, trained: list[str]
 ) -> None:
     settings = config(root)
@@ -95,7 +95,7 @@ def test_a_conditioned_policy_is_trained_once_and_told_each_weight(
 
 
 @pytest.mark.slow
-def test_an_interrupted_training_goes_on(root: Path, tmp_path: Path, trained: list[str]) -> None:
+def test_interrupted_training_is_resumed(root: Path, tmp_path: Path, trained: list[str]) -> None:
     study = ParetoStudy(config(root), tmp_path / "whole")
     study.sweep(WEIGHTS[:1], [0])
     cut = ParetoStudy(config(root), tmp_path / "cut")
@@ -118,7 +118,7 @@ def test_an_interrupted_training_goes_on(root: Path, tmp_path: Path, trained: li
     assert (last[0].iteration, last[0].score) == (last[1].iteration, last[1].score)
 
 
-def test_heuristics_meet_the_episodes_of_all_the_others(root: Path, tmp_path: Path) -> None:
+def test_heuristic_points_are_reproducible_and_inside_the_reference_box(root: Path, tmp_path: Path) -> None:
     study = ParetoStudy(config(root), tmp_path)
     points = study.heuristics(["greedy", "fair_share"])
     assert [point.method for point in points] == ["greedy", "fair_share"]
@@ -132,20 +132,20 @@ def test_heuristics_meet_the_episodes_of_all_the_others(root: Path, tmp_path: Pa
     assert box.ideal[1] == 0.0
 
 
-def test_a_folder_has_one_study(root: Path, tmp_path: Path) -> None:
+def test_study_folder_rejects_a_different_config(root: Path, tmp_path: Path) -> None:
     ParetoStudy(config(root), tmp_path)
     ParetoStudy(config(root, **{"training.seed": 7}), tmp_path)  # seeds are given to each run
     with pytest.raises(ConfigurationError, match=r"which differ in model.gamma: give"):
         ParetoStudy(config(root, **{"model.gamma": 0.5}), tmp_path)
 
 
-def test_a_problem_without_weights_to_vary_has_no_trade_offs(root: Path, tmp_path: Path) -> None:
+def test_study_requires_sampled_objective_weights(root: Path, tmp_path: Path) -> None:
     plain = build_config(str(root / "rllib_configs" / "test.yaml"))
     with pytest.raises(ConfigurationError, match=r"objective_weights: must be 'sampled' for a study"):
         ParetoStudy(plain, tmp_path)
 
 
-def test_evaluation_refuses_a_preference_that_nobody_sees(root: Path) -> None:
+def test_evaluation_rejects_a_preference_that_agents_cannot_observe(root: Path) -> None:
     from camac_dra.models.heuristics import HEURISTICS
 
     with pytest.raises(ConfigurationError, match=r"preference: requires environment"):
@@ -194,7 +194,7 @@ def test_the_script_writes_the_front_and_its_hypervolume(
     assert "Training" not in capsys.readouterr().out, "what is there is not done again"
 
 
-def test_the_script_explains_what_is_wrong(
+def test_script_reports_invalid_arguments(
     root: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     arguments = ["--output", str(tmp_path), "--weight", "-1", "0", "2"]

@@ -1,4 +1,4 @@
-"""A policy that was saved acts exactly as the one that was trained."""
+"""A saved policy acts exactly like the trained policy."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ KINDS: list[dict[str, Any]] = [
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS, ids=str)
-def test_a_saved_policy_acts_as_the_trained_one(config: Any, kind: dict[str, Any]) -> None:
+def test_saved_policy_matches_the_trained_policy(config: Any, kind: dict[str, Any]) -> None:
     setup = config(**kind)
     with Experiment.start(setup) as experiment:
         experiment.train()
@@ -65,7 +65,7 @@ def live_shape(setup: Config) -> tuple[int, ...]:
     return (setup.environment.num_agents, *env.single_observation_space.shape)
 
 
-def test_requests_are_what_the_actions_mean(config: Any) -> None:
+def test_requests_match_the_decoded_actions(config: Any) -> None:
     setup = config()
     with Experiment.start(setup) as experiment:
         policy = experiment.algorithm.joint_policy()
@@ -78,7 +78,7 @@ def test_requests_are_what_the_actions_mean(config: Any) -> None:
 
 
 @pytest.mark.slow
-def test_a_run_gives_its_best_policy_and_a_checkpoint_its_own(config: Any) -> None:
+def test_loading_a_run_returns_its_best_policy(config: Any) -> None:
     setup = config(training__evaluation_interval=1, training__checkpoint_interval=1)
     with Experiment.start(setup) as experiment:
         experiment.train()
@@ -102,7 +102,7 @@ def test_policies_of_other_environments_and_networks_are_refused(config: Any) ->
     load_policy_for(run, config(environment__contention=0.0).environment)
 
 
-def test_environments_travel_with_a_reward_function_of_any_kind(config: Any) -> None:
+def test_environment_factory_with_a_lambda_reward_can_be_pickled(config: Any) -> None:
     setup = config(environment__credit="team")
     factory = vector_factory(setup.with_value("environment.reward_fn", lambda *arguments: 0.25))
     copy = cloudpickle.loads(cloudpickle.dumps(factory))

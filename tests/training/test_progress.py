@@ -1,4 +1,4 @@
-"""What is shown while a training runs, and how signals reach it."""
+"""Progress displays, signal handling and TensorBoard events during training."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ from camac_dra.utils.reporting.progress import (
         (2.5e6, "2.5M agent steps/s"),
     ],
 )
-def test_rates_are_short(rate: float, text: str) -> None:
+def test_rates_are_formatted_compactly(rate: float, text: str) -> None:
     assert rate_text(rate) == text
 
 
 @pytest.mark.parametrize(
     ("seconds", "text"), [(-3.0, "0:00"), (59.6, "1:00"), (3599.0, "59:59"), (7384.0, "2:03:04")]
 )
-def test_times_are_short(seconds: float, text: str) -> None:
+def test_durations_are_formatted_compactly(seconds: float, text: str) -> None:
     assert time_text(seconds) == text
 
 
-def test_plain_lines_come_from_time_to_time_and_at_the_end() -> None:
+def test_progress_lines_are_printed_periodically_and_at_the_end() -> None:
     stream = io.StringIO()
     display = Display(stream, seconds=3600.0)
     display.begin("Training", 0, 100)
@@ -62,7 +62,7 @@ def test_plain_lines_come_from_time_to_time_and_at_the_end() -> None:
     assert stream.getvalue().splitlines()[1] == " 10.0%  reward 1  50 agent steps/s  0:09 left"
 
 
-def test_the_bar_shows_share_rate_and_time_left_and_takes_text_as_it_is() -> None:
+def test_bar_shows_percentage_rate_and_time_left_and_ignores_markup() -> None:
     stream = io.StringIO()
     display = BarDisplay(Console(file=stream, force_terminal=True, width=120, color_system=None))
     display.begin("Training [bold]", 0, 100)
@@ -83,9 +83,9 @@ def test_without_a_terminal_there_is_no_bar(capsys: pytest.CaptureFixture[str]) 
 # Signals
 
 
-def test_the_first_signal_asks_and_the_second_one_interrupts() -> None:
+def test_first_signal_requests_a_stop_and_second_interrupts() -> None:
     asked: list[int] = []
-    before = signal.getsignal(signal.SIGINT)  # jobs in the background are started with it ignored
+    before = signal.getsignal(signal.SIGINT)  # background jobs start with SIGINT ignored
     with pytest.raises(KeyboardInterrupt, match=r"^$"), StopRequest(lambda: asked.append(1)) as stop:
         assert not stop
         os.kill(os.getpid(), signal.SIGTERM)
@@ -97,7 +97,7 @@ def test_the_first_signal_asks_and_the_second_one_interrupts() -> None:
 
 @pytest.mark.usefixtures("hangup_not_ignored")
 @pytest.mark.parametrize("names", ["HUP HUP", "INT HUP HUP", "TERM HUP", "HUP TERM HUP"])
-def test_a_hangup_asks_to_stop_and_never_hurries(names: str) -> None:
+def test_sighup_requests_a_stop_but_never_interrupts(names: str) -> None:
     numbers = [signal.Signals[f"SIG{name}"] for name in names.split()]
     with StopRequest() as stop:
         for number in numbers:
@@ -127,7 +127,7 @@ def test_under_nohup_a_hangup_stays_ignored() -> None:
     assert run_command(command) == 0
 
 
-def test_other_threads_are_left_alone() -> None:
+def test_stop_request_is_a_no_op_outside_the_main_thread() -> None:
     seen: list[bool] = []
 
     def enter() -> None:
@@ -151,7 +151,7 @@ def steps(folder: Path) -> dict[str, list[tuple[int, float]]]:
     }
 
 
-def test_steps_written_again_count_once(tmp_path: Path) -> None:
+def test_purge_step_removes_duplicate_steps(tmp_path: Path) -> None:
     first = EventWriter(tmp_path)
     for step in (10, 20, 30):
         first.add_scalars({"loss": float(step), "early": 0.0}, step)
@@ -184,8 +184,8 @@ def test_tensorboard_shows_settings_and_texts(tmp_path: Path) -> None:
     }
 
 
-def test_events_survive_a_kill_between_two_of_them(tmp_path: Path) -> None:
-    """Each is handed to the system at once, so the file is whole without being closed."""
+def test_events_are_readable_after_an_interrupted_write(tmp_path: Path) -> None:
+    """Each event is flushed immediately, so the file is readable without being closed."""
     writer = EventWriter(tmp_path)
     writer.add_scalars({"loss": 1.0}, 10)
     assert steps(tmp_path) == {"loss": [(10, 1.0)]}
@@ -195,7 +195,7 @@ def test_events_survive_a_kill_between_two_of_them(tmp_path: Path) -> None:
     writer.close()
 
 
-def test_events_that_cannot_be_written_are_an_error_not_a_traceback_in_a_thread(tmp_path: Path) -> None:
+def test_failed_event_write_raises_output_error(tmp_path: Path) -> None:
     with pytest.raises(OutputError, match=r"nowhere/events.*cannot be written: No such file"):
         EventWriter(tmp_path / "nowhere")
     writer = EventWriter(tmp_path)

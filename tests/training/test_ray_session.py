@@ -1,4 +1,4 @@
-"""Ray is started where sampling needs it, and is not where it does not; failures are said plainly."""
+"""Ray is started only if sampling needs it, and failures produce clear errors."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from camac_dra.utils.errors import ConfigurationError
 
 @pytest.fixture
 def started(monkeypatch: pytest.MonkeyPatch) -> list[dict[str, Any]]:
-    """Pretend that Ray does not run; return what it is started with."""
+    """Mock Ray as not running, and return a list that records its init and shutdown calls."""
     calls: list[dict[str, Any]] = []
     monkeypatch.setattr(ray, "is_initialized", lambda: False)
     monkeypatch.setattr(ray, "init", lambda **options: calls.append(options))
@@ -34,7 +34,7 @@ def test_without_workers_ray_is_not_started(started: list[dict[str, Any]]) -> No
     assert started == []
 
 
-def test_workers_get_a_ray_with_room_for_each_of_them(started: list[dict[str, Any]]) -> None:
+def test_ray_starts_with_a_cpu_for_each_worker(started: list[dict[str, Any]]) -> None:
     with ray_session(64):
         assert len(started) == 1
     assert (started[0]["address"], started[0]["num_cpus"]) == ("local", 65)
@@ -43,7 +43,7 @@ def test_workers_get_a_ray_with_room_for_each_of_them(started: list[dict[str, An
     assert all(os.environ[name] for name in SURROUNDINGS)
 
 
-def test_a_ray_that_runs_already_is_used_and_left(
+def test_running_ray_is_reused_and_not_shut_down(
     started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ray, "is_initialized", lambda: True)
@@ -52,15 +52,15 @@ def test_a_ray_that_runs_already_is_used_and_left(
     assert started == []
 
 
-def test_ray_is_left_when_something_fails(started: list[dict[str, Any]]) -> None:
+def test_ray_is_shut_down_after_an_exception(started: list[dict[str, Any]]) -> None:
     with pytest.raises(KeyError, match="broken"), ray_session(1):
         raise KeyError("broken")
     assert started[-1] == {"shutdown": True}
 
 
 @pytest.mark.parametrize("ctrl_c", [signal.default_int_handler, signal.SIG_IGN])
-def test_sigterm_interrupts_what_runs_on_ray(started: list[dict[str, Any]], ctrl_c: Any) -> None:
-    """Also in the background of a script, where Ctrl-C is ignored."""
+def test_sigterm_interrupts_a_ray_session(started: list[dict[str, Any]], ctrl_c: Any) -> None:
+    """This also holds in background jobs, where Ctrl-C is ignored."""
     before = signal.getsignal(signal.SIGTERM)
     usual = signal.signal(signal.SIGINT, ctrl_c)
     try:
@@ -86,7 +86,7 @@ def test_a_command_on_ray_exits_with_the_code_of_its_signal(started: list[Any], 
 
 @pytest.mark.ray
 @pytest.mark.skipif(sys.platform != "linux", reason="elsewhere Ray needs them in the group")
-def test_signals_to_our_process_group_miss_the_processes_of_ray(ray_cluster: Any) -> None:
+def test_ray_processes_run_in_a_separate_process_group(ray_cluster: Any) -> None:
     processes = ray._private.worker._global_node.all_processes
     groups = {os.getpgid(processes[name][0].process.pid) for name in ("raylet", "gcs_server")}
     assert os.getpgrp() not in groups
@@ -94,13 +94,13 @@ def test_signals_to_our_process_group_miss_the_processes_of_ray(ray_cluster: Any
 
 @pytest.mark.ray
 @pytest.mark.skipif(sys.platform == "win32", reason="Windows has no niceness")
-def test_the_processes_of_ray_have_the_priority_of_ours(ray_cluster: Any) -> None:
-    """With a lower one, agents miss their deadlines whenever another program is busy."""
+def test_ray_workers_have_the_same_priority_as_the_driver(ray_cluster: Any) -> None:
+    """At a lower priority, agents miss their deadlines whenever another program is busy."""
     niceness = ray.remote(lambda: os.nice(0))
     assert ray.get(niceness.remote(), timeout=120) == os.nice(0)
 
 
-def test_a_ray_that_does_not_start_is_a_message(
+def test_ray_startup_failure_raises_configuration_error(
     started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def fail(**options: Any) -> None:
@@ -119,7 +119,7 @@ def test_a_ray_that_does_not_start_is_a_message(
 @pytest.mark.parametrize(
     "address", ["127.0.0.1:1", "nonsense", "http://127.0.0.1:1", "127.0.0.1:" + "9" * 30]
 )
-def test_an_address_where_nobody_answers_is_a_message(
+def test_unreachable_address_raises_configuration_error(
     started: list[dict[str, Any]], monkeypatch: pytest.MonkeyPatch, address: str
 ) -> None:
     def fail(**options: Any) -> None:
@@ -145,7 +145,7 @@ def test_an_address_where_nobody_answers_is_a_message(
     ],
     ids=["a web server", "silence", "no node here"],
 )
-def test_what_cannot_be_joined_is_refused_before_ray_tries(started, monkeypatch, answer, message):
+def test_unusable_address_is_rejected_before_ray_init(started, monkeypatch, answer, message):
     monkeypatch.setattr("camac_dra.utils.cluster.ray_session.CONNECT_SECONDS", 1.0)
     monkeypatch.setattr("ray._private.services.find_node_ids", set)
 

@@ -1,4 +1,4 @@
-"""Learners scale each policy's observations by its own moments, and learn alike in all units."""
+"""Each policy normalizes observations with its own moments, and learning is insensitive to units."""
 
 from __future__ import annotations
 
@@ -83,13 +83,13 @@ def final_distance(make: Make, kind: str, reward_unit: float) -> float:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["actor_critic", "dqn"])
-def test_rewards_are_learned_from_about_as_well_in_all_units(make: Make, kind: str) -> None:
+def test_learning_is_insensitive_to_the_reward_scale(make: Make, kind: str) -> None:
     ordinary = final_distance(make, kind, 1.0)
     for unit in (1e-9, 0.01, 1e20):
         assert final_distance(make, kind, unit) < 1.5 * ordinary, unit
 
 
-def test_observations_that_are_not_finite_leave_the_scaler_as_it_was(make: Make) -> None:
+def test_non_finite_observations_leave_the_scaler_unchanged(make: Make) -> None:
     algorithm = make(**EVERYTHING)
     algorithm.train()
     before = weights(algorithm)
@@ -101,7 +101,7 @@ def test_observations_that_are_not_finite_leave_the_scaler_as_it_was(make: Make)
 
 
 @pytest.mark.slow
-def test_moments_by_policy_resume_exactly(make: Make) -> None:
+def test_per_policy_moments_resume_exactly(make: Make) -> None:
     whole, resumed = (make(**PER_AGENT) for _ in range(2))
     curve(whole, 2)
     resumed.set_training_state(whole.get_training_state())
@@ -124,7 +124,7 @@ def test_every_policy_continues_from_the_shared_moments_of_old_checkpoints(make:
         np.testing.assert_allclose(scaler.scale, 1.0 / expected.std, rtol=1e-6)
 
 
-def test_the_rounding_errors_of_an_agreement_are_not_blown_up(root: Path) -> None:
+def test_scaler_does_not_amplify_consensus_rounding_errors(root: Path) -> None:
     small = {"training.num_envs": 2, "training.fragment_length": 10, "training.num_workers": 0}
     config = build_config(root / "rllib_configs" / "consensus.yaml", small)
     algorithm = build_algorithm(config, vector_factory(config))

@@ -1,4 +1,4 @@
-"""A game that is won by talking only: name the colour that your neighbour sees."""
+"""A signalling game that requires communication: each agent must name its neighbour's colour."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ from camac_dra.training.algorithm import build_algorithm
 from tests.training.small_algorithms import config_of
 
 COLOURS = 4
-ITERATIONS = 45  # five of five seeds have learned it all by then, whatever the rounding of products
-AGENTS = 3  # agent i is to name what agent i + 1 sees; agent i - 1 is heard too, and is of no use
+ITERATIONS = 45  # enough for five of five seeds to converge, regardless of floating-point rounding
+AGENTS = 3  # agent i must name the colour of agent i + 1; messages from agent i - 1 are a distractor
 
 
 class Signalling:
-    """B copies; a step is a round with new colours; observations are ``graph`` rows (B, N, 3, COLOURS + 3).
+    """B parallel games with new colours at each step, and ``graph`` observations (B, N, 3, features).
 
-    A row is the colour that its agent sees and the agent's number, both one of so many.
+    Each row holds an agent's one-hot colour, its one-hot index and a presence flag.
     """
 
     def __init__(self, num_envs: int, seed: int) -> None:
@@ -82,7 +82,7 @@ class Signalling:
 
 @pytest.fixture(scope="module")
 def policy() -> JointPolicy:
-    """What was learned: messages are four numbers."""
+    """Return a policy trained with messages of size four."""
     settings: dict[str, Any] = {
         "message_size": 4,
         "attention_width": 32,
@@ -111,12 +111,12 @@ def share_won(policy: JointPolicy, change: Any = None) -> float:
 
 
 @pytest.mark.slow
-def test_agents_learn_to_say_what_they_see(policy: JointPolicy) -> None:
+def test_agents_learn_to_communicate_their_colour(policy: JointPolicy) -> None:
     assert share_won(policy) > 0.95  # by chance 0.25
 
 
 @pytest.mark.slow
-def test_without_messages_they_guess(policy: JointPolicy) -> None:
+def test_accuracy_drops_without_messages(policy: JointPolicy) -> None:
     def cut(shown: np.ndarray) -> None:
         shown[:, :, 1:, -1] = 0.0
 
@@ -124,13 +124,13 @@ def test_without_messages_they_guess(policy: JointPolicy) -> None:
 
 
 @pytest.mark.slow
-def test_what_neighbours_say_is_all_they_need(policy: JointPolicy) -> None:
+def test_decentralized_message_passing_matches_the_joint_policy(policy: JointPolicy) -> None:
     listener = Listener.of(policy)
     assert listener is not None
     env = Signalling(1, 11)
     won = []
     for _ in range(100):
-        rows = env.observations[0, :, 0]  # (N, F + 1): what each sees itself
+        rows = env.observations[0, :, 0]  # (N, F + 1): each agent's own observation
         said = listener.speak(rows)
         around = np.stack([np.roll(said, -1, axis=0), np.roll(said, 1, axis=0)], axis=1)  # (N, 2, C)
         actions = listener.act(rows, around, np.ones((AGENTS, 2), bool))[None]

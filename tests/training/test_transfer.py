@@ -1,4 +1,4 @@
-"""Policies that decide for other agents than they were trained with, and those that must not."""
+"""Transferring policies to a different set of agents, and rejecting incompatible transfers."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ KINDS = ["attention", "gnn", "gnn_mean", "attention_centralized", "gru_centraliz
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", KINDS)
-def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_path: Path) -> None:
+def test_policy_trained_on_few_agents_transfers_to_more(kind: str, tmp_path: Path) -> None:
     config, run = trained(kind, tmp_path)
     topology = "grid" if config.environment.observation_type == "graph" else "fully_connected"
     problem = changed(config, num_agents=9, topology=topology, dynamics=SECOND)
@@ -60,7 +60,7 @@ def test_trained_on_few_it_decides_for_many_as_the_network_says(kind: str, tmp_p
 
 
 @pytest.mark.slow
-def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> None:
+def test_padded_neighbour_rows_do_not_change_actions(tmp_path: Path) -> None:
     config, run = trained("gnn", tmp_path)
     wider = changed(config, max_neighbors=6)
     own = load_policy(run)
@@ -83,7 +83,7 @@ def test_rows_for_neighbours_that_nobody_has_change_nothing(tmp_path: Path) -> N
         ("custom", {}, {"observation_size": 60}, r"got \(27,\) in training and \(60,\) here for tests\."),
     ],
 )
-def test_what_does_not_fit_is_refused(
+def test_incompatible_environment_is_rejected(
     kind: str, sections: dict[str, Any], changes: dict[str, Any], message: str, tmp_path: Path
 ) -> None:
     config, run = trained(kind, tmp_path, **sections)
@@ -92,8 +92,8 @@ def test_what_does_not_fit_is_refused(
 
 
 @pytest.mark.slow
-def test_whoever_sees_everybody_in_order_is_refused(tmp_path: Path) -> None:
-    """Padding may make the sizes equal; what stands where is another matter."""
+def test_full_observation_policy_rejects_a_different_agent_count(tmp_path: Path) -> None:
+    """Padding may make the observation sizes equal, but the feature layout still differs."""
     config = config_of("policy_gradient", tmp_path, num_episodes=8)
     seen = {"environment.observation_type": "full", "environment.observation_size": 200}
     config = build_config(config, seen)

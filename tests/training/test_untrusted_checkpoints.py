@@ -1,4 +1,4 @@
-"""A checkpoint from anybody: the code that it names does not run, and what is damaged is refused at once."""
+"""Untrusted checkpoints cannot run code, and corrupt ones are rejected immediately."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def trained(root: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def run(trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A copy of it, beside a module that leaves the file ``ran`` when it is imported."""
+    """Return a copy of the trained run, next to a module that creates the file ``ran`` on import."""
     (tmp_path / f"{MODULE}.py").write_text(SOURCE)
     monkeypatch.syspath_prepend(str(tmp_path))
     monkeypatch.delitem(sys.modules, MODULE, raising=False)
@@ -56,7 +56,7 @@ def run(trained: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def forge(run: Path, name: str, data: bytes) -> Path:
-    """Put other content into the run's latest checkpoint, and a manifest that fits."""
+    """Replace a file in the run's latest checkpoint and update the manifest to match."""
     checkpoint = sorted((run / "checkpoints").glob("iteration_*"))[-1]
     (checkpoint / name).write_bytes(data)
     record = json.loads((checkpoint / MANIFEST).read_text())
@@ -66,7 +66,7 @@ def forge(run: Path, name: str, data: bytes) -> Path:
 
 
 def with_settings(run: Path, **sections: dict[str, Any]) -> Path:
-    """Change the configuration in the run's latest checkpoint; a section with a factory has nothing else."""
+    """Update the config of the latest checkpoint. A section with a factory is replaced instead of merged."""
     config = yaml.safe_load((run / "config.yaml").read_text())
     for name, settings in sections.items():
         config[name] = settings if "factory" in settings else {**config[name], **settings}
@@ -102,7 +102,7 @@ ATTACKS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("setting", ATTACKS)
-def test_code_that_a_checkpoint_names_is_refused_by_every_command(
+def test_every_command_rejects_code_referenced_by_a_checkpoint(
     run: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], setting: str
 ) -> None:
     monkeypatch.chdir(run.parent)
@@ -117,7 +117,7 @@ def test_code_that_a_checkpoint_names_is_refused_by_every_command(
 
 
 @pytest.mark.slow
-def test_a_policy_is_loaded_without_the_code_that_acting_does_not_need(run: Path) -> None:
+def test_load_policy_skips_code_not_needed_for_inference(run: Path) -> None:
     checkpoint = with_settings(run, **ATTACKS["environment.reward_fn"])
     policy = load_policy(checkpoint)
     policy.act(torch.zeros(policy.team.observation_shape).numpy())  # type: ignore[union-attr]
@@ -129,7 +129,7 @@ def test_a_policy_is_loaded_without_the_code_that_acting_does_not_need(run: Path
 
 @pytest.mark.slow
 @pytest.mark.parametrize("allowed", [["--trust"], ["--environment.reward_fn", f"{MODULE}.reward"]])
-def test_code_runs_where_the_user_trusts_the_checkpoint_or_names_the_same(
+def test_checkpoint_code_runs_if_trusted_or_named_on_the_command_line(
     run: Path, capsys: pytest.CaptureFixture[str], allowed: list[str]
 ) -> None:
     checkpoint = with_settings(run, **ATTACKS["environment.reward_fn"])
@@ -140,7 +140,7 @@ def test_code_runs_where_the_user_trusts_the_checkpoint_or_names_the_same(
 
 
 @pytest.mark.slow
-def test_code_of_a_model_may_be_named_again_but_not_replaced(
+def test_model_class_can_be_confirmed_but_not_overridden(
     run: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     checkpoint = with_settings(run, **ATTACKS["model.type"])
@@ -149,11 +149,11 @@ def test_code_of_a_model_may_be_named_again_but_not_replaced(
     assert "--model.type: is a training setting and has no effect" in capsys.readouterr().err
     assert not (run.parent / "ran").exists()
     assert main([*evaluate, "--model.type", f"{MODULE}.Network"]) == 2
-    assert "module 'somebodys_code' has no attribute 'Network'" in capsys.readouterr().err  # it was tried
+    assert "module 'somebodys_code' has no attribute 'Network'" in capsys.readouterr().err  # imported
     assert (run.parent / "ran").exists()
 
 
-# Damage
+# Corrupt checkpoints
 
 
 def packed(value: Any) -> bytes:
@@ -163,7 +163,7 @@ def packed(value: Any) -> bytes:
 
 
 def bomb() -> bytes:
-    """Zeros that take a thousandth of their size."""
+    """Return a zip bomb of zeros, compressed to a thousandth of their size."""
     buffer = io.BytesIO()
     with (
         zipfile.ZipFile(io.BytesIO(packed({"x": torch.zeros(2**22)}))) as honest,
@@ -175,7 +175,7 @@ def bomb() -> bytes:
 
 
 def laughs() -> Any:
-    """2^60 entries in a few bytes."""
+    """Return nested lists that pickle to a few bytes but expand to 2^60 entries."""
     value: Any = [0]
     for _ in range(60):
         value = [value, value]
@@ -183,7 +183,7 @@ def laughs() -> Any:
 
 
 def pickled(pickle: bytes) -> bytes:
-    """A file of tensors with another pickle in it."""
+    """Return a torch archive whose pickle is replaced with the given bytes."""
     buffer = io.BytesIO()
     with zipfile.ZipFile(io.BytesIO(packed({}))) as honest, zipfile.ZipFile(buffer, "w") as forged:
         for part in honest.infolist():
@@ -193,7 +193,7 @@ def pickled(pickle: bytes) -> bytes:
 
 
 def years_of_hashing() -> bytes:
-    """A mapping whose key is a pair of the same pairs, 60 deep."""
+    """Return an archive with a dict key of shared tuples nested 60 deep, which takes years to hash."""
     pairs = b"".join(b"h%ch%c\x86q%c" % (i, i, i + 1) for i in range(60))
     return pickled(b"\x80\x02)q\x00" + pairs + b"}h\x3cK\x01s.")
 
@@ -219,7 +219,7 @@ DAMAGES: dict[str, tuple[str, Callable[[], bytes], str]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", DAMAGES)
-def test_damaged_states_are_refused_with_a_sentence(run: Path, damage: str) -> None:
+def test_corrupt_state_is_rejected_with_a_clear_error(run: Path, damage: str) -> None:
     name, content, sentence = DAMAGES[damage]
     checkpoint = forge(run, name, content())
     before = sorted(run.rglob("*"))
@@ -244,7 +244,7 @@ def test_weights_that_are_not_finite_are_refused(run: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.skipif(not Path("/dev/zero").exists(), reason="needs an endless device")
-def test_files_that_never_end_are_not_read(run: Path) -> None:
+def test_device_files_and_fifos_are_rejected(run: Path) -> None:
     checkpoint = sorted((run / "checkpoints").glob("iteration_*"))[-1]
     (checkpoint / STATE).unlink()
     (checkpoint / STATE).symlink_to("/dev/zero")
