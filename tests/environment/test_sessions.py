@@ -1,4 +1,4 @@
-"""Days of sessions: hand-made tables, prices with forecasts, clocks that change, malformed files."""
+"""Tests of the sessions scenario: small tables, prices and forecasts, clock changes and malformed files."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def write(path: Path, rows: list[str], header: str = HEADER) -> str:
 
 
 def problem(sessions: str, **settings: Any) -> dict[str, Any]:
-    """Return an ``environment`` section: two stations, slots of an hour, episodes of eight."""
+    """Return an ``environment`` section with two stations, one-hour slots and eight-slot episodes."""
     own = {"sessions": sessions, "slot_minutes": 60.0, "order": "sequential"}
     own |= {name: settings.pop(name) for name in list(settings) if name in SESSION_SETTINGS}
     return {
@@ -70,7 +70,7 @@ def sessions(tmp_path: Path) -> str:
 
 
 def dynamics_of(config: dict[str, Any], num_envs: int = 1) -> SessionsDynamics:
-    """Return the dynamics of a problem whose first episodes were begun."""
+    """Return a problem's dynamics after the first reset."""
     env = VectorEnvironment(config, num_envs=num_envs, seed=0)
     env.reset()
     assert isinstance(env.dynamics, SessionsDynamics)
@@ -90,7 +90,7 @@ def test_table_holds_whole_slots_within_each_stay(sessions: str) -> None:
     assert table.arrival.tolist() == [pytest.approx(4 / 3), 6.0, 2.0, 0.0]
 
 
-def test_episode_by_hand(sessions: str) -> None:
+def test_episode_matches_a_manual_calculation(sessions: str) -> None:
     env = VectorEnvironment(problem(sessions), seed=0, autoreset=False)
     env.reset()
     arrivals = []
@@ -117,7 +117,7 @@ def test_episode_by_hand(sessions: str) -> None:
     assert result.episodes[0]["served"] == pytest.approx(12.0 / 2.0)
 
 
-def test_what_is_left_on_leaving_is_lost_and_paid_for(sessions: str) -> None:
+def test_unserved_demand_is_lost_and_penalised_at_departure(sessions: str) -> None:
     env = VectorEnvironment(problem(sessions), seed=0, autoreset=False)
     env.reset()
     rewards = np.zeros(2)
@@ -133,7 +133,7 @@ def test_what_is_left_on_leaving_is_lost_and_paid_for(sessions: str) -> None:
     assert rewards.tolist() == pytest.approx([(2.0 - 5.0 * 2.0) / fair_share, (2.0 - 5.0 * 6.0) / fair_share])
 
 
-def test_a_session_that_ended_has_terminated(sessions: str) -> None:
+def test_agent_terminates_when_its_session_ends(sessions: str) -> None:
     config = problem(sessions)
     env = VectorEnvironment(config)
     loop = Environment(config)
@@ -149,7 +149,7 @@ def test_a_session_that_ended_has_terminated(sessions: str) -> None:
     assert ended == [(3, 0), (7, 0), (7, 1)]
 
 
-def test_nobody_is_left_after_the_last_slot(sessions: str) -> None:
+def test_stations_are_empty_after_the_last_slot(sessions: str) -> None:
     dynamics = dynamics_of(problem(sessions))
     last = dynamics.draw(np.random.default_rng(0), 8)
     assert last.present is not None
@@ -157,7 +157,7 @@ def test_nobody_is_left_after_the_last_slot(sessions: str) -> None:
     assert not last.arrivals.any()
 
 
-def test_features_show_what_may_be_known(sessions: str) -> None:
+def test_features_use_only_observable_information(sessions: str) -> None:
     dynamics = dynamics_of(problem(sessions))
     draw = dynamics.draw(np.random.default_rng(0), 3)
     pending = np.array([[[1.0], [6.0]]])
@@ -174,13 +174,13 @@ def test_observations_end_with_the_features(sessions: str) -> None:
         env.step_requests(np.zeros((1, 2, 1)))
     observed = env.observations[0]  # (N, F)
     features = env.state.offer.features[0]  # (N, X)
-    own = 11 + 5  # after all that belongs to the resource, and the scalars
+    own = 11 + 5  # offset past the per-resource and scalar observations
     assert observed[:, own : own + 7] == pytest.approx(features.astype(np.float32))
 
 
 def test_amounts_are_unit_hours(sessions: str) -> None:
     table = dynamics_of(problem(sessions, slot_minutes=30.0, max_episode_length=16)).table
-    assert table.amount[:, 0].tolist() == [6.0, 2.0, 16.0, 4.0]  # kW and half hours
+    assert table.amount[:, 0].tolist() == [6.0, 2.0, 16.0, 4.0]  # in kW times half-hour slots
     assert table.first.tolist() == [3, 12, 4, 0]
     assert table.last.tolist() == [9, 16, 16, 2]
 
@@ -194,11 +194,11 @@ def test_several_resources_have_a_column_each(tmp_path: Path) -> None:
     assert draw.arrivals[0].tolist() == [[1.0, 0.0], [2.0, 2.0]]
 
 
-# Which days are played
+# Day selection
 
 
 def played(config: dict[str, Any], num_envs: int, episodes: int, seed: int = 0) -> list[list[int]]:
-    """Return the days of each copy in the first episodes after seeding."""
+    """Return each environment's day in the first episodes after seeding."""
     env = VectorEnvironment(config, num_envs=num_envs)
     env.reset(seed)
     days = [env.dynamics.days.tolist()]
@@ -215,12 +215,12 @@ def week(tmp_path: Path) -> str:
     return write(tmp_path / "week.csv", rows, "station_id,arrival,departure,amount")
 
 
-def test_days_in_order_go_copy_by_copy_and_begin_again(week: str) -> None:
+def test_sequential_days_cycle_across_environments(week: str) -> None:
     config = problem(week, max_episode_length=24)
     assert played(config, 3, 3) == [[0, 1, 2], [3, 4, 5], [6, 0, 1]]
 
 
-def test_seeding_begins_with_the_first_day_again(week: str) -> None:
+def test_seeding_restarts_from_the_first_day(week: str) -> None:
     env = VectorEnvironment(problem(week, max_episode_length=24), num_envs=3)
     env.reset(5)
     env.reset()
@@ -228,7 +228,7 @@ def test_seeding_begins_with_the_first_day_again(week: str) -> None:
     assert env.dynamics.days.tolist() == [0, 1, 2]
 
 
-def test_days_at_random_are_all_played_and_follow_the_seed(week: str) -> None:
+def test_random_order_covers_all_days_and_depends_on_the_seed(week: str) -> None:
     config = problem(week, max_episode_length=24, order="random")
     days = played(config, 4, 30)
     assert set(np.ravel(days)) == set(range(7))
@@ -236,13 +236,13 @@ def test_days_at_random_are_all_played_and_follow_the_seed(week: str) -> None:
     assert days != played(config, 4, 30, seed=1)
 
 
-def test_range_of_days(week: str) -> None:
+def test_start_and_end_select_the_days(week: str) -> None:
     table = dynamics_of(problem(week, max_episode_length=24, start="2019-07-03", end="2019-07-05")).table
     assert table.amount[:, 0].tolist() == [3, 3, 4, 4, 5, 5]
     assert [str(day.date()) for day in table.midnights] == ["2019-07-03", "2019-07-04", "2019-07-05"]
 
 
-def test_evaluation_plays_its_own_days(week: str) -> None:
+def test_evaluation_uses_the_held_out_days(week: str) -> None:
     own = {"start": "2019-07-06", "capacity_range": [0.5, 0.5]}
     section = problem(week, max_episode_length=24, end="2019-07-05", order="random", evaluation=own)
     config = EnvironmentConfig.model_validate(section)
@@ -265,7 +265,7 @@ def test_capacity_is_drawn_per_episode_within_its_range(week: str) -> None:
     assert (env.state.capacity[:, 0, 0] / 4.0 == factor).all()
 
 
-def test_agents_can_name_their_stations(week: str) -> None:
+def test_agent_names_select_the_stations(week: str) -> None:
     config = problem(week, max_episode_length=24, agent_names=["b", "elsewhere"])
     table = dynamics_of(config).table
     assert table.stations == ["b", "elsewhere"]
@@ -276,7 +276,7 @@ def test_agents_can_name_their_stations(week: str) -> None:
 # Overlaps, stays too short, long episodes
 
 
-def test_a_session_waits_for_the_plug(tmp_path: Path) -> None:
+def test_overlapping_session_waits_for_the_station(tmp_path: Path) -> None:
     rows = [f"a,{DAY}0{a}:00Z,{DAY}0{d}:00Z,1" for a, d in ((0, 4), (1, 3), (2, 6), (5, 7))] + [
         f"b,{DAY}01:00Z,{DAY}02:00Z,1"
     ]
@@ -299,7 +299,7 @@ CALIFORNIA = "America/Los_Angeles"
 
 
 def clock_change(tmp_path: Path, rows: list[str], **settings: Any) -> SessionsDynamics:
-    """Return the dynamics of sessions around a change of clocks, in slots of an hour."""
+    """Return the dynamics for sessions around a daylight saving change, with one-hour slots."""
     path = write(tmp_path / "clocks.csv", rows, "station_id,arrival,departure,amount")
     return dynamics_of(problem(path, max_episode_length=24, **settings))
 
@@ -325,7 +325,7 @@ def test_slots_are_elapsed_hours_when_clocks_go_back(tmp_path: Path) -> None:
     assert table.last.tolist() == [5]
 
 
-def test_zones_do_not_matter_only_instants_do(tmp_path: Path) -> None:
+def test_same_instants_in_different_zones_give_the_same_slots(tmp_path: Path) -> None:
     local = [
         "a,2019-07-01T20:00:00-07:00,2019-07-01T22:00:00-07:00,1",
         "b,2019-07-02T08:00:00-07:00,2019-07-02T10:00:00-07:00,1",
@@ -347,7 +347,7 @@ def test_zones_do_not_matter_only_instants_do(tmp_path: Path) -> None:
         clock_change(tmp_path, [*other, naive[0]][1:], timezone=CALIFORNIA)
 
 
-def test_a_local_time_that_clocks_skip_is_refused(tmp_path: Path) -> None:
+def test_nonexistent_local_time_is_rejected(tmp_path: Path) -> None:
     rows = ["a,2019-03-10T01:00:00,2019-03-10T02:30:00,1"]
     message = rf"clocks\.csv, line 2: departure must occur exactly once in {CALIFORNIA}"
     with pytest.raises(TraceError, match=message):
@@ -365,8 +365,8 @@ def test_offsets_that_differ_need_a_time_zone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("timezone", [CALIFORNIA, None])
-def test_offsets_of_whole_hours_are_offsets(tmp_path: Path, timezone: str | None) -> None:
-    # As PostgreSQL writes them.
+def test_utc_offsets_without_minutes_are_accepted(tmp_path: Path, timezone: str | None) -> None:
+    # PostgreSQL writes offsets in this format.
     rows = [f"{station},2019-03-10 08:00:00-07,2019-03-10 10:00:00-07,1" for station in "ab"]
     same = [row.replace("-07,", "-07:00,") for row in rows]
     short, full = (clock_change(tmp_path, given, timezone=timezone).table for given in (rows, same))
@@ -374,7 +374,7 @@ def test_offsets_of_whole_hours_are_offsets(tmp_path: Path, timezone: str | None
     assert (short.first.tolist(), short.last.tolist()) == (full.first.tolist(), full.last.tolist())
 
 
-def test_unknown_time_zone(sessions: str) -> None:
+def test_unknown_time_zone_is_rejected(sessions: str) -> None:
     with pytest.raises(ConfigurationError, match=r"timezone: must be a time zone .* got 'Mars/Olympus'"):
         dynamics_of(problem(sessions, timezone="Mars/Olympus"))
 
@@ -389,7 +389,7 @@ def priced(tmp_path: Path, sessions: str, rows: list[str], header: str, **settin
 
 @pytest.fixture
 def half_hours() -> list[str]:
-    """Return prices 0, 1, 2, ... of half hours from 23:00 the day before; forecasts add 100 and 200."""
+    """Return half-hourly prices 0, 1, 2, ... from 23:00 the day before; forecasts add 100 and 200."""
     first = np.datetime64("2019-07-01T06:00")
     return [f"{first + np.timedelta64(30 * i, 'm')}Z,{i},{200 + i},{100 + i}" for i in range(80)]
 
@@ -398,7 +398,7 @@ FORECASTS = "time,price,forecast_120min,forecast_60min"
 
 
 def seen(dynamics: SessionsDynamics, draw: Any) -> np.ndarray:
-    """Return the features (B, N, X) where a unit is pending everywhere."""
+    """Return the features (B, N, X) with one unit pending at every station."""
     features = dynamics.offer({"waiting": 1.0 - draw.arrivals}, draw).features
     assert features is not None
     return features
@@ -431,7 +431,9 @@ def test_a_tariff_is_known_in_advance(tmp_path: Path, sessions: str, half_hours:
     assert more[0] == pytest.approx([1.0, 20.0, 20.0, 1.0, 1.0, 1.0, 1.0, 1.0])
 
 
-def test_prices_can_be_those_of_another_day(tmp_path: Path, sessions: str, half_hours: list[str]) -> None:
+def test_shuffle_prices_draws_prices_from_other_days(
+    tmp_path: Path, sessions: str, half_hours: list[str]
+) -> None:
     prices = write(tmp_path / "prices.csv", half_hours, FORECASTS)
     played = set()
     for shuffle in (False, True):
@@ -445,7 +447,7 @@ def test_prices_can_be_those_of_another_day(tmp_path: Path, sessions: str, half_
     assert played == {2, 4}
 
 
-def test_evaluation_plays_days_as_they_were(sessions: str) -> None:
+def test_evaluation_does_not_shuffle_prices(sessions: str) -> None:
     for evaluation in (None, {"start": "2019-07-02"}):
         section = problem(sessions, shuffle_prices=True, evaluation=evaluation)
         config = EnvironmentConfig.model_validate(section)
@@ -453,7 +455,7 @@ def test_evaluation_plays_days_as_they_were(sessions: str) -> None:
         assert not config.held_out().dynamics.sessions.shuffle_prices
 
 
-def test_what_is_known_in_a_slot_does_not_depend_on_later_rows(
+def test_prices_and_features_do_not_depend_on_later_rows(
     tmp_path: Path, sessions: str, half_hours: list[str]
 ) -> None:
     known = 2 + 2 * 3 + 1  # rows up to 3:00
@@ -484,7 +486,7 @@ def test_prices_have_to_cover_the_days(tmp_path: Path, sessions: str, half_hours
         ("yesterday,1,1,1", "time must be a date and time as in 2019-05-01T08:15:00-07:00, got 'yesterday'"),
     ],
 )
-def test_malformed_prices(
+def test_malformed_prices_are_rejected(
     tmp_path: Path, sessions: str, half_hours: list[str], row: str, message: str
 ) -> None:
     half_hours[1] = row
@@ -506,13 +508,13 @@ def test_malformed_prices(
         ("a,2019-07-01T04:00Z", "departure must be a date and time as in .*, got ''"),
     ],
 )
-def test_malformed_sessions(tmp_path: Path, row: str, message: str) -> None:
+def test_malformed_sessions_are_rejected(tmp_path: Path, row: str, message: str) -> None:
     good = "a,2019-07-01T00:00Z,2019-07-01T01:00Z,1,"
     with pytest.raises(TraceError, match=r"s\.csv, line 3: " + message):
         dynamics_of(problem(write(tmp_path / "s.csv", [good, row, good])))
 
 
-def test_lines_are_those_of_the_file(tmp_path: Path) -> None:
+def test_error_line_numbers_count_blank_lines(tmp_path: Path) -> None:
     good = "a,2019-07-01T00:00Z,2019-07-01T01:00Z,1,"
     with pytest.raises(TraceError, match=r"line 5: amount"):
         dynamics_of(problem(write(tmp_path / "s.csv", [good, "", "", good.replace(",1,", ",x,")])))
@@ -537,20 +539,20 @@ def test_missing_columns_are_named(tmp_path: Path) -> None:
         (b"\xff\xfe\x00", "line 1: must have the columns"),
     ],
 )
-def test_files_that_are_no_tables(tmp_path: Path, content: bytes, message: str) -> None:
+def test_files_without_a_valid_table_are_rejected(tmp_path: Path, content: bytes, message: str) -> None:
     (tmp_path / "s.csv").write_bytes(content)
     with pytest.raises(TraceError, match=message):
         dynamics_of(problem(str(tmp_path / "s.csv")))
 
 
-def test_a_truncated_archive(tmp_path: Path) -> None:
+def test_truncated_archive_is_rejected(tmp_path: Path) -> None:
     whole = gzip.compress(("\n".join([HEADER, *SESSIONS * 50])).encode())
     (tmp_path / "s.csv.gz").write_bytes(whole[: len(whole) // 2])
     with pytest.raises(TraceError, match=r"s\.csv\.gz: must be a whole \.gz file"):
         dynamics_of(problem(str(tmp_path / "s.csv.gz")))
 
 
-def test_a_missing_file_and_an_unknown_builtin() -> None:
+def test_missing_file_and_unknown_builtin_are_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"must be a file, got 'nowhere\.csv', which is not"):
         dynamics_of(problem("nowhere.csv"))
     with pytest.raises(TraceError, match=r"Did you mean 'builtin:ev_acn/sessions_2021\.csv\.gz'\?"):
@@ -559,13 +561,13 @@ def test_a_missing_file_and_an_unknown_builtin() -> None:
         dynamics_of(problem("builtin:../measures.py"))
 
 
-def test_agents_and_stations_must_be_as_many(sessions: str) -> None:
+def test_agent_count_must_match_station_count(sessions: str) -> None:
     message = r"num_agents: must be 2, the number of stations in .*, got 3"
     with pytest.raises(ConfigurationError, match=message):
         dynamics_of(problem(sessions, num_agents=3, weights=None))
 
 
-def test_a_range_without_sessions(sessions: str) -> None:
+def test_date_range_without_sessions_is_rejected(sessions: str) -> None:
     message = r"must have a session of at least one slot .* from 2020-01-01 to its last day"
     with pytest.raises(TraceError, match=message):
         dynamics_of(problem(sessions, start="2020-01-01"))
@@ -580,7 +582,7 @@ def test_a_range_without_sessions(sessions: str) -> None:
         ({"evaluation": {"end": "soon"}}, r"evaluation\.end: must be a day"),
     ],
 )
-def test_contradictory_settings(sessions: str, settings: dict[str, Any], message: str) -> None:
+def test_contradictory_settings_are_rejected(sessions: str, settings: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         VectorEnvironment(problem(sessions, **settings))
 
@@ -588,7 +590,7 @@ def test_contradictory_settings(sessions: str, settings: dict[str, Any], message
 # State
 
 
-def test_state_restores_the_days_being_played(week: str, tmp_path: Path) -> None:
+def test_set_state_restores_the_current_days(week: str, tmp_path: Path) -> None:
     start = np.datetime64("2019-06-30T06:00")
     rows = [f"{start + np.timedelta64(hour, 'h')}Z,{hour % 7}" for hour in range(24 * 10)]
     prices = write(tmp_path / "hours.csv", rows, "time,price")
@@ -613,14 +615,16 @@ def test_state_restores_the_days_being_played(week: str, tmp_path: Path) -> None
         assert np.array_equal(got.rewards, expected.rewards)
 
 
-# The data that come with the package
+# Bundled data
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("year", "sessions", "stations", "amount"), [(2019, 3523, 52, 354363.236), (2021, 1813, 40, 272170.717)]
 )
-def test_builtin_sessions(year: int, sessions: int, stations: int, amount: float) -> None:
+def test_builtin_sessions_have_the_expected_totals(
+    year: int, sessions: int, stations: int, amount: float
+) -> None:
     config = problem(f"builtin:ev_acn/sessions_{year}.csv.gz", max_episode_length=288, slot_minutes=5.0)
     config |= {"num_agents": stations, "weights": None}
     config["dynamics"]["sessions"]["price"] = f"builtin:ev_acn/emissions_{year}.csv.gz"

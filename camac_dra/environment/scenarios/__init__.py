@@ -1,1 +1,1 @@
-"""Real fields, one class each: their physics, their heuristics, and the best plan where it is known."""
+"""Application scenarios, one class each: dynamics, baselines and, if known, the optimal plan."""

@@ -1,11 +1,12 @@
-"""A cluster that shares its GPUs: hosts bid for the pod that arrives, and the highest bid that fits gets it.
+"""GPU-sharing cluster: hosts bid for each arriving pod, and the highest bidder with room gets it.
 
-A pod needs cores, memory, and a part of one GPU card or several whole cards; it stays until the episode ends,
-or for a while. Hosts run out of cores before they run out of GPUs, and what is left of a card may fit nobody:
-such fragments are what schedulers fight. Hosts, pods and rules are those of Weng et al., "Beware of
-Fragmentation: Scheduling GPU-Sharing Workloads with Fragmentation Gradient Descent", USENIX ATC 2023.
+A pod needs cores, memory, and either a fraction of one GPU card or several whole cards. It runs for a limited
+time or until the episode ends. Hosts run out of cores before GPUs, and the remainder of a card may be too
+small for any pod. Schedulers try to minimise this fragmentation. Hosts, pods and baselines follow Weng et
+al., "Beware of Fragmentation: Scheduling GPU-Sharing Workloads with Fragmentation Gradient Descent", USENIX
+ATC 2023.
 
-Axes, always in this order: B parallel copies, G cards, N agents (hosts), T steps (a pod arrives in each).
+Axes, always in this order: B parallel environments, G cards, N agents (hosts), T steps (one pod per step).
 """
 
 from __future__ import annotations
@@ -40,31 +41,32 @@ from camac_dra.utils.errors import TraceError
 from camac_dra.utils.schema.base import Count, File, NonNegative, Positive, Probability, Section
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-CORES, CARDS = 128.0, 8.0  # of the largest host of the published cluster: the scale of scores
-GPUS = np.array([0.0, 0.0, 1.0])  # what counts of cores, GiB and GPUs
-FEATURES = (  # of the host as the pod would leave it
-    "usable",  # GPUs that usual pods could use, more than now and than the pod has
-    "cores",  # that are left, over those of the largest host
-    "gpus",  # the same
-    "starved",  # idle GPUs without the cores that usually go with them, more than now
-    "supply",  # cores per idle GPU, over what usually goes with one
-    "use",  # share of the idle GPUs that usual pods could use
+CORES, CARDS = 128.0, 8.0  # size of the largest host in the published cluster; scales the scores
+GPUS = np.array([0.0, 0.0, 1.0])  # mask over (cores, GiB, GPUs): only GPUs count
+FEATURES = (  # state of the host after placing the pod
+    "usable",  # change in the GPUs usable by typical pods, plus the pod's own GPUs
+    "cores",  # remaining cores, relative to the largest host
+    "gpus",  # remaining GPUs, relative to the largest host
+    "starved",  # increase in idle GPUs that lack the typical number of cores
+    "supply",  # cores per idle GPU, relative to the typical ratio
+    "use",  # share of the idle GPUs usable by typical pods
 )
 USABLE, CORES_LEFT, GPUS_LEFT, STARVED, SUPPLY, USE = range(len(FEATURES))
-PLENTY = 4.0  # times the usual cores per GPU, from which more make no difference
+PLENTY = 4.0  # cap on the supply feature, as a multiple of the typical cores per GPU
 
 
 class _Scored(Heuristic):
-    """Every host bids its score in whole points of 100, as Kubernetes counts; of equal bids the first host in
-    line wins, and that decides much.
+    """Base class for schedulers in which each host bids an integer score from 0 to 100, as in Kubernetes.
+
+    Ties go to the host with the lowest index, which strongly affects the results.
     """
 
     @abstractmethod
     def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
-        """Return scores (B, N) in [0, 1] for the pod on offer, by what hosts see (B, N, X)."""
+        """Return scores (B, N) in [0, 1] for the offered pod, given the host features (B, N, X)."""
 
     def points(self, offer: Offer) -> np.ndarray:
-        """Return whole points (B, N) from 0 to 100."""
+        """Return integer scores (B, N) from 0 to 100."""
         assert offer.features is not None
         return np.floor(100.0 * self.score(offer, offer.features) + 1e-9)  # 50, not 49.999
 
@@ -76,44 +78,46 @@ class _Scored(Heuristic):
 
 
 class FirstFit(_Scored):
-    """All hosts are alike."""
+    """Picks the first host with room."""
 
     name = "first_fit"
     description = "the first host in line that has room"
 
     def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
-        """Return the same for all."""
+        """Return the same score for every host."""
         return np.zeros(seen.shape[:2])
 
 
 class BestFit(_Scored):
-    """Who has least left afterwards, cores and GPUs counting alike."""
+    """Picks the host with the least remaining capacity, weighting cores and GPUs equally."""
 
     name = "best_fit"
     description = "the host that has least left afterwards"
 
     def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
-        """Return one less the mean of what is left."""
+        """Return one minus the mean remaining share of cores and GPUs."""
         return 1.0 - (seen[..., CORES_LEFT] + seen[..., GPUS_LEFT]) / 2.0
 
 
 class DotProduct(_Scored):
-    """Who has least of what the pod asks for most (Grandl et al., "Multi-resource packing for cluster
-    schedulers", SIGCOMM 2014, as the published simulator has it).
+    """Picks the host whose free resources have the smallest dot product with the pod's demand.
+
+    From Grandl et al., "Multi-resource packing for cluster schedulers", SIGCOMM 2014, as implemented in the
+    published simulator.
     """
 
     name = "dot_product"
     description = "the host whose free resources are least like the pod's demand"
 
     def score(self, offer: Offer, seen: np.ndarray) -> np.ndarray:
-        """Return one less half of the product of demand and of what is free."""
+        """Return one minus half the dot product of demand and free resources."""
         assert offer.capacity is not None
         cores, gpus = offer.capacity[..., 0] / CORES, offer.capacity[..., 2] / CARDS  # (B, 1) of the pod
         return 1.0 - ((seen[..., CORES_LEFT] + cores) * cores + (seen[..., GPUS_LEFT] + gpus) * gpus) / 2.0
 
 
 class FragmentationGradient(_Scored):
-    """Fragmentation gradient descent (Weng et al. 2023): whose fragments grow least."""
+    """Fragmentation gradient descent (Weng et al. 2023): picks the host whose fragmentation grows least."""
 
     name = "fgd"
     description = "the host on which fragments that the usual pods cannot use grow least"
@@ -124,7 +128,7 @@ class FragmentationGradient(_Scored):
 
 
 class Cloud(Dynamics):
-    """N hosts; in every step one pod arrives, until all together ask for ``demand`` of the GPUs."""
+    """Cluster of N hosts. One pod arrives per step until the pods request a share ``demand`` of the GPUs."""
 
     class Settings(Section):
         """What ``environment.dynamics.options`` may say."""
@@ -164,7 +168,7 @@ class Cloud(Dynamics):
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
         """Read hosts and pods."""
         super().__init__(problem, constraints, num_envs)
-        # Zeros follow, so that models of a certain size fit.
+        # Features are zero-padded to match models with a fixed input size.
         self.num_features = max(len(FEATURES), problem.observation_size)
         options = self.settings
         self._workload = Workload.read(options.hosts, options.pods)
@@ -172,12 +176,12 @@ class Cloud(Dynamics):
             raise TraceError(f"{options.pods}: must have creation_time and deletion_time with stay 'trace'")
         self._usual = Usual(self._workload)
         self._alike = self._usual.tables(np.ones((1, len(self._workload.pods))))
-        self._pods: np.ndarray  # (B, T + 1, 5) in the order of their arrival, zeros where none comes
-        self._start: World  # of the episodes that began last
+        self._pods: np.ndarray  # (B, T + 1, 5) in arrival order; zeros for steps without a pod
+        self._start: World  # initial state of the current episodes
         self._away: np.ndarray  # (B, N) steps until a host that failed is back
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Set up empty hosts, and who comes."""
+        """Sample empty hosts and the sequence of arriving pods."""
         (copies, agents, _), known, options = self.cells, self._workload, self.settings
         chosen = in_line(rng, copies, len(known.hosts), agents)  # (B, N)
         cpu, memory, number, model = known.hosts[chosen].transpose(2, 0, 1)  # (B, N) each
@@ -185,7 +189,7 @@ class Cloud(Dynamics):
         tables = self._alike
         length = self.episode_length + 1
         line = in_line(rng, copies, len(known.pods), length)  # (B, T + 1)
-        if options.stay == "trace":  # as it was, from some pod on
+        if options.stay == "trace":  # keep the recorded order, starting at a random pod
             line = (line[:, :1] + np.arange(length)) % len(known.pods)
         elif options.variety:
             weights = self._usual.varied(rng, copies, options.variety)  # (B, J)
@@ -205,17 +209,17 @@ class Cloud(Dynamics):
             }
         self._away = np.zeros((copies, agents), int)
         rows = self._usual.rows(world, np.arange(copies)[:, None], model, cpu)
-        usable, pods = self._usual.gpus(world, rows, cards), np.zeros((copies, 2))  # that came, were placed
+        usable, pods = self._usual.gpus(world, rows, cards), np.zeros((copies, 2))  # arrived, placed
         self._start = {**world, "usable": usable, "gpus": cards.sum(axis=(1, 2)), "pods": pods}
         return self._start
 
     def _stay(self, rng: np.random.Generator, line: np.ndarray) -> np.ndarray:
-        """Return for how many arrivals the pods in ``line`` (B, T + 1) stay."""
+        """Return the lifetimes of the pods in ``line`` (B, T + 1), measured in arrivals."""
         stay = self.settings.stay
         if stay is None:
             return np.full(line.shape, line.shape[1])
         if stay == "trace":
-            return self._workload.stay[line]  # type: ignore[index]  # which __init__ made sure of
+            return self._workload.stay[line]  # type: ignore[index]  # checked in __init__
         return rng.geometric(1.0 / max(stay, 1.0), line.shape)
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
@@ -231,7 +235,7 @@ class Cloud(Dynamics):
         return happens
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Every host with room may have the whole pod, and cannot refuse it: the lowest level is a bid."""
+        """Offer the whole pod to every host with room. Hosts cannot decline: the lowest level is a bid."""
         cpu, memory, number, part, models = draw["pod"].T[..., None]  # (B, 1) each
         cards, left = world["cards"], world["cpu"] - cpu  # (B, G, N), (B, N)
         able = cards >= part[..., None]  # (B, G, N)
@@ -248,7 +252,7 @@ class Cloud(Dynamics):
         return Offer(bundle * fits[..., None], capacity=bundle, present=present, menu=menu, features=features)
 
     def _features(self, world: World, pod: np.ndarray, left: np.ndarray, able: np.ndarray) -> np.ndarray:
-        """Return what hosts see (B, N, X), see `FEATURES`."""
+        """Return the host features (B, N, X); see `FEATURES`."""
         cards, usual, (number, part) = world["cards"], self._usual, pod.T[[NUMBER, PART], :, None]
         rows = usual.rows(world, np.arange(len(left))[:, None], world["model"], left)  # (B, N)
         fullest = np.where(able, cards, PARTS).min(axis=1)  # (B, N)
@@ -262,14 +266,14 @@ class Cloud(Dynamics):
         wanted = need * (idle - gpus)  # (B, N)
         lacking = np.maximum(need * idle - world["cpu"] / 1000.0, 0.0)  # cores, now
         seen[..., STARVED] = (np.maximum(wanted - cores, 0.0) - lacking) / need
-        # Hosts without room for the pod would have less than nothing left.
+        # Hosts without room for the pod would get negative values, so clip.
         seen[..., SUPPLY] = np.clip(cores / np.maximum(wanted, 1e-9), 0.0, PLENTY) / PLENTY
         seen[..., USE] = np.clip(usable / np.maximum(idle - gpus, 1e-9), 0.0, 1.0)
         return seen
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
-        """Put the pod on the host that won it; a pod that nobody takes is lost to all hosts alike."""
-        copy, host = np.nonzero(grants[..., 0] > 0.0)  # (W,) at most one of a copy
+        """Place the pod on the winning host. The loss of an unplaced pod is split equally among all hosts."""
+        copy, host = np.nonzero(grants[..., 0] > 0.0)  # (W,) at most one winner per environment
         pod, lot = draw["pod"][copy], draw.get("lot")  # (W, 5), (B, G)
         taken = _taken(world["cards"][copy, :, host], pod, None if lot is None else lot[copy])  # (W, G)
         placed = np.isin(np.arange(len(grants)), copy)  # (B,)
@@ -288,7 +292,7 @@ class Cloud(Dynamics):
     def _changed(
         self, world: World, copy: np.ndarray, host: np.ndarray, pod: np.ndarray, taken: np.ndarray
     ) -> World:
-        """Return the world after W hosts gave what pods (W, 5) need, and so much of their cards (W, G)."""
+        """Return the state after W hosts allocate the pods' resources (W, 5) and card shares (W, G)."""
         world = {**world, **{name: world[name].copy() for name in ("cpu", "memory", "cards", "usable")}}
         np.subtract.at(world["cpu"], (copy, host), pod[:, CPU])
         np.subtract.at(world["memory"], (copy, host), pod[:, MEMORY])
@@ -300,8 +304,10 @@ class Cloud(Dynamics):
     def _left(
         self, world: World, draw: dict[str, np.ndarray], copy: np.ndarray, host: np.ndarray, taken: np.ndarray
     ) -> tuple[World, np.ndarray]:
-        """Return the world without pods that end before the next step or whose host failed, and what the
-        latter had (B, N, R); first the pods that were taken now are taken down.
+        """Record new placements, then remove pods that finish before the next step or whose host failed.
+
+        Returns:
+            The new state, and the resources (B, N, R) of the pods killed by failures.
         """
         time = int(draw["time"])
         world = {**world, "host": world["host"].copy(), "held": world["held"].copy()}
@@ -321,9 +327,9 @@ class Cloud(Dynamics):
         return world, killed
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan | None:
-        """Return what `FragmentationGradient` does, and what no host could earn: all cards filled perfectly.
+        """Return the grants of `FragmentationGradient`, and an upper bound that assumes perfect packing.
 
-        Nobody knows where pods leave.
+        Returns None if pods can leave or hosts can fail, since no bound is known for those cases.
         """
         if self.settings.stay is not None or self.settings.failures:
             return None
@@ -342,14 +348,14 @@ class Cloud(Dynamics):
         return Plan(np.stack(grants), bound)
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return the share of all GPUs that pods have, and of all pods that found a host."""
+        """Return the share of GPUs allocated and the share of pods placed."""
         came, placed = world["pods"].T
         used = 1.0 - world["cards"].sum(axis=(1, 2)) / world["gpus"]
         return {"gpu_allocation": used, "pods_placed": placed / np.maximum(came, 1.0)}
 
 
 def _taken(cards: np.ndarray, pod: np.ndarray, lot: np.ndarray | None) -> np.ndarray:
-    """Return what pods (W, 5) take of the cards (W, G) of their hosts: the fullest with room, or by lot."""
+    """Return the card shares (W, G) that pods (W, 5) take, on the fullest or random cards with room."""
     part = pod[:, PART, None]
     key = np.where(cards >= part, cards / PARTS if lot is None else lot, 2.0)
     rank = np.argsort(np.argsort(key, axis=1, kind="stable"), axis=1)

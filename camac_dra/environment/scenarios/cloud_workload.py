@@ -1,9 +1,9 @@
-"""Hosts and pods of a cluster as files list them, and what the usual pods could use of a host.
+"""Reading a cluster's hosts and pods, and computing the GPU capacity usable by typical pods.
 
 Files have the columns of the published traces of Alibaba's GPU cluster (``openb_node_list_gpu_node.csv`` and
 ``openb_pod_list_*.csv`` in https://github.com/hkust-adsl/kubernetes-scheduler-simulator, ``data/csv``).
 
-Axes, always in this order: B parallel copies, G cards, N hosts. J pods, M models of GPUs, L levels of cores.
+Axes, always in this order: B parallel environments, G cards, N hosts; J pods, M GPU models, L core levels.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from camac_dra.utils.errors import did_you_mean
 
 PARTS = 100  # a GPU card is shared in hundredths
 CPU, MEMORY, NUMBER, PART, MODELS = range(5)  # columns of pods
-USUAL = 0.95  # of all pods are of the usual kinds
+USUAL = 0.95  # the typical pod kinds cover this share of all pods
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """What may be drawn for an episode."""
+    """The hosts and pods from which episodes are sampled."""
 
-    hosts: np.ndarray  # (H, 4) milli-cores, MiB, cards, number of the model
-    pods: np.ndarray  # (J, 5) milli-cores, MiB, cards, hundredths of each card, models that will do as bits
-    stay: np.ndarray | None  # (J,) arrivals of others until the pod left; None: the file does not say
+    hosts: np.ndarray  # (H, 4) milli-cores, MiB, cards, model index
+    pods: np.ndarray  # (J, 5) milli-cores, MiB, cards, hundredths of each card, bitmask of accepted models
+    stay: np.ndarray | None  # (J,) lifetimes, measured in arrivals; None if the file has no times
 
     @classmethod
     def read(cls, hosts: str, pods: str) -> Workload:
         """Read both files.
 
         Raises:
-            TraceError: a column is missing, or a number in it makes no sense; with file and line.
+            TraceError: a column is missing, or a value is invalid. The message names the file and line.
         """
         trace = Trace(hosts, ("cpu_milli", "memory_mib", "gpu", "model"), ["count"])
         model = trace.text("model")
@@ -46,7 +46,7 @@ class Workload:
         trace.refuse(memory < 1024, "memory_mib", "must be in MiB, at least 1024")
         rows = np.stack([cpu, memory, _whole(trace, "gpu"), model.codes], axis=1)
         found, stay = _read_pods(pods, names)
-        if (found[:, MODELS] == 2 ** len(names) - 1).all():  # no pod minds the model: tables need not know it
+        if (found[:, MODELS] == 2 ** len(names) - 1).all():  # all pods accept all models, so merge the models
             rows[:, 3] = 0
             found[:, MODELS] = 1
         return cls(_listed(trace, rows), found, stay)
@@ -60,7 +60,7 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
     trace.refuse(milli > 1000, "gpu_milli", "must be at most 1000, a whole card")
     trace.refuse((number > 1) & (milli < 1000), "gpu_milli", "must be 1000 where num_gpu is above 1")
     trace.refuse((number > 0) & (milli == 0), "gpu_milli", "must be above 0 where num_gpu is")
-    part = np.where(number > 0, -(-milli * PARTS // 1000), 0)  # rounded up to what can be shared
+    part = np.where(number > 0, -(-milli * PARTS // 1000), 0)  # round up to hundredths of a card
     will_do = np.full(len(number), 2 ** len(models) - 1)
     if "gpu_spec" in trace.columns:
         will_do = _accepted_models(trace, models)
@@ -81,7 +81,7 @@ def _read_pods(path: str, models: list[str]) -> tuple[np.ndarray, np.ndarray | N
 
 
 def _accepted_models(trace: Trace, models: list[str]) -> np.ndarray:
-    """Return the models that each pod accepts (J,), as bits; an empty ``gpu_spec`` accepts all."""
+    """Return a bitmask (J,) of the models that each pod accepts; an empty ``gpu_spec`` accepts all."""
     specs = trace.text("gpu_spec", optional=True)
     named = [{name.strip() for name in spec.split("|")} - {""} for spec in specs.categories]
     bit_of = {model: 1 << index for index, model in enumerate(models)}
@@ -106,37 +106,37 @@ def _whole(trace: Trace, column: str) -> np.ndarray:
 
 
 def _listed(trace: Trace, rows: np.ndarray) -> np.ndarray:
-    """Return each of the ``rows`` (J, ...) as often as the file counts it."""
+    """Repeat each of the ``rows`` (J, ...) by the file's ``count`` column, if it has one."""
     return np.repeat(rows, _whole(trace, "count"), axis=0) if "count" in trace.columns else rows
 
 
 def amounts(pod: np.ndarray) -> np.ndarray:
-    """Return what pods (B, 5) ask for, in cores, GiB and GPUs (B, 3)."""
+    """Return the requests of pods (B, 5) in cores, GiB and GPUs (B, 3)."""
     return np.stack(
         [pod[:, CPU] / 1000.0, pod[:, MEMORY] / 1024.0, pod[:, NUMBER] * pod[:, PART] / PARTS], axis=1
     )
 
 
 def in_line(rng: np.random.Generator, copies: int, rows: int, length: int) -> np.ndarray:
-    """Return numbers (B, length) of so many rows in random order: each comes once before any comes again."""
+    """Return shuffled row indices (B, length). Every row appears once before any row repeats."""
     rounds = -(-length // rows)
     lines = [np.argsort(rng.random((copies, rows)), axis=1) for _ in range(rounds)]
     return np.concatenate(lines, axis=1)[:, :length]
 
 
 def drawn(rng: np.random.Generator, weights: np.ndarray, length: int) -> np.ndarray:
-    """Return numbers (B, length) of rows, each drawn with odds as its ``weights`` (B, J)."""
+    """Sample row indices (B, length) with probabilities proportional to ``weights`` (B, J)."""
     upto = np.cumsum(weights, axis=1)
     tickets = rng.random((len(weights), length)) * upto[:, -1:]
     return np.stack([np.searchsorted(*pair, side="right") for pair in zip(upto, tickets, strict=True)])
 
 
 def most_gpus(cards: int, pods: np.ndarray) -> float:
-    """Return a bound on the GPUs that ``pods`` (J, 5) can have of so many ``cards``, whatever else they need.
+    """Return an upper bound on the GPUs that ``pods`` (J, 5) can use on ``cards`` cards.
 
-    Cards are filled part by part, as a flow from 0 to 100 hundredths (Valério de Carvalho 1999, "Exact
-    solution of bin-packing problems using column generation and branch-and-bound"); fractions of cards may be
-    filled.
+    Other resources are ignored. Packing a card is modelled as a flow from 0 to 100 hundredths (Valério de
+    Carvalho 1999, "Exact solution of bin-packing problems using column generation and branch-and-bound"),
+    relaxed to allow fractional numbers of cards.
 
     Raises:
         OracleError: the linear programme cannot be solved.
@@ -162,25 +162,24 @@ def most_gpus(cards: int, pods: np.ndarray) -> float:
 
 
 def counted(which: np.ndarray) -> np.ndarray:
-    """Return how many of (., G, ...) are true, (., ...): faster than `np.count_nonzero`."""
+    """Count the true values along axis 1 of (., G, ...); faster than `np.count_nonzero`."""
     return np.add.reduce(which.view(np.int8), axis=1, dtype=np.int8)
 
 
 class Usual:
-    """What the usual pods could use of the GPUs that a host has left, in GPUs: all that is left, less what
-    Weng et al. call its fragments.
+    """Computes a host's GPU capacity usable by typical pods: idle GPUs minus the fragments of Weng et al.
 
-    A kind of pod can use the cards that have room for it, if there are enough of them and the cores suffice.
-    Summed over kinds by how often they come, that is a sum over cards for pods that take one or a part of it,
-    and else depends on how many cards are free. Both are looked up.
+    A pod kind can use the cards that have room for it, provided the host has enough such cards and enough
+    cores. The frequency-weighted sum over kinds has two terms: a sum over cards for pods that need at most
+    one card, and a function of the number of free cards for larger pods. Both come from lookup tables.
     """
 
     def __init__(self, workload: Workload) -> None:
-        """Find the kinds of pods."""
+        """Group the pods into kinds."""
         self._pods = workload.pods
         asked = workload.pods[:, [CPU, PART, NUMBER, MODELS]]
         kinds, kind = np.unique(asked, axis=0, return_inverse=True)
-        # From the largest to the smallest: of kinds that come equally often, the larger is rather usual.
+        # Sort in descending order, so that the larger of two equally frequent kinds counts as typical first.
         kinds, self._kind = kinds[::-1], len(kinds) - 1 - kind
         self._levels = np.unique(kinds[:, 0])  # (L - 1,) milli-cores that some kind needs
         self._level = np.searchsorted(self._levels, kinds[:, 0]) + 1  # (C,)
@@ -191,8 +190,9 @@ class Usual:
         self._most = int(workload.hosts[:, 2].max())  # cards
 
     def tables(self, weights: np.ndarray) -> dict[str, np.ndarray]:
-        """Return what is looked up, and ``need`` (B, 1), the cores that go with a GPU on average, where pods
-        come as often as their ``weights`` (B, J) say.
+        """Return the lookup tables for pods that arrive with relative frequencies ``weights`` (B, J).
+
+        The entry ``need`` (B, 1) is the mean number of cores requested per GPU.
         """
         copies = len(weights)
         kinds = len(self._number)
@@ -220,21 +220,22 @@ class Usual:
         return {"single": single, "several": several, "need": (cores / np.maximum(gpus, 1e-9))[:, None]}
 
     def varied(self, rng: np.random.Generator, copies: int, spread: float) -> np.ndarray:
-        """Return weights (B, J) of the pods, where every kind comes more or less often than usual."""
+        """Return pod weights (B, J) that scale the frequency of each kind by a random factor."""
         factors = np.exp(spread * rng.normal(size=(copies, len(self._number))))
         return factors[:, self._kind]
 
     def rows(
         self, tables: dict[str, np.ndarray], copy: np.ndarray, model: np.ndarray, cpu: np.ndarray
     ) -> np.ndarray:
-        """Return where in the flattened tables hosts are, by their copy, model, and milli-cores left."""
+        """Return the hosts' rows in the flattened tables, by environment, model and free milli-cores."""
         copies, models, levels = tables["single"].shape[:3]
         level = np.searchsorted(self._levels, cpu, side="right")
         return ((copy % copies) * models + model) * levels + level
 
     def gpus(self, tables: dict[str, np.ndarray], rows: np.ndarray, cards: np.ndarray) -> np.ndarray:
-        """Return the usable GPUs (...) of hosts in these ``rows``, whose ``cards`` (., G, ...) have so many
-        hundredths left.
+        """Return the usable GPUs (...) of the hosts in ``rows``.
+
+        ``cards`` (., G, ...) holds the free hundredths of each card.
         """
         single = tables["single"].ravel().take(rows[:, None] * (PARTS + 1) + cards).sum(axis=1)
         free = counted(cards == PARTS)
@@ -249,7 +250,7 @@ class Usual:
         fullest: np.ndarray,
         part: np.ndarray,
     ) -> np.ndarray:
-        """Return what would be usable if ``part`` were taken from ``number`` cards, the fullest with room."""
+        """Return the usable GPUs after taking ``part`` from the ``number`` fullest cards with room."""
         single = tables["single"].ravel()
         at = rows * (PARTS + 1)
         total = single.take(at[:, None] + cards).sum(axis=1)

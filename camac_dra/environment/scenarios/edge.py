@@ -1,14 +1,14 @@
-"""Edge computing: users in a city send their tasks to one of the servers in reach.
+"""Edge computing: users in a city offload their tasks to one of the servers in range.
 
-Servers stand at radio sites. In every slot each user has work to hand over, and chooses who gets it. A server
-that is sent more than it can do loses time by switching, and what is not done within the slot is lost. The
-further away a server, the longer the upload. Users move, and what they need rises and falls.
+Servers are located at radio sites. In every slot, each user chooses a server for its work. An overloaded
+server loses time to context switching, and work not finished within the slot is lost. Upload time grows with
+distance. Users move, and their demand fluctuates.
 
-The city is drawn as Melbourne's centre is (125 sites and 816 users, the EUA data set of Lai et al., "Optimal
-edge user allocation in edge computing with variable sized vector bin packing", ICSOC 2018), or read from
-those files.
+The city is either generated to resemble central Melbourne or read from the files of that data set (EUA, with
+125 sites and 816 users: Lai et al., "Optimal edge user allocation in edge computing with variable sized
+vector bin packing", ICSOC 2018).
 
-Axes, always in this order: B parallel copies, N agents (users), L choices, R resources (servers).
+Axes, always in this order: B parallel environments, N agents (users), L choices, R resources (servers).
 """
 
 from __future__ import annotations
@@ -34,15 +34,15 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
 AREA = 14_000.0  # square metres for each server, in a city twice as wide as it is deep
-TURNING = 0.95  # what is left of a user's speed and direction a slot later (Gauss-Markov mobility)
-HABIT, SPREAD = 0.95, 0.5  # the same of its demand, whose logarithm has this standard deviation
+TURNING = 0.95  # autocorrelation of a user's velocity between slots (Gauss-Markov mobility)
+HABIT, SPREAD = 0.95, 0.5  # autocorrelation and standard deviation of a user's log demand
 UNEVEN = 0.5  # servers have from 1 - UNEVEN to 1 + UNEVEN of the nominal capacity
-APART = 1e7  # metres between cities, which are smaller
+APART = 1e7  # metres between the cities of parallel environments; larger than any city
 EARTH = 6_371_000.0  # metres
 
 
 class _Rule(Heuristic):
-    """Every user by itself chooses the server with the lowest score."""
+    """Base class for baselines in which each user independently picks the server with the lowest score."""
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
@@ -52,11 +52,11 @@ class _Rule(Heuristic):
 
     @abstractmethod
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return (B, N, L); it does not matter for servers out of reach."""
+        """Return scores (B, N, L). Scores of servers out of range are ignored."""
 
 
 class Nearest(_Rule):
-    """The shortest upload, whoever else is there."""
+    """Picks the nearest server, regardless of its load."""
 
     name = "nearest"
     description = "the nearest server"
@@ -67,10 +67,10 @@ class Nearest(_Rule):
 
 
 class LeastLoaded(_Rule):
-    """The server that was sent least in the last slot, for its size.
+    """Picks the server with the lowest load, relative to its capacity, in the previous slot.
 
-    If all did so in every slot, they would meet at the same server again and again. So users stay where they
-    are while there is room, and else move with probability `MOVE`, the best one on episodes of the training.
+    If all users did this in every slot, they would keep herding onto the same server. A user therefore stays
+    while its server has room, and otherwise moves with probability `MOVE`, tuned on training episodes.
     """
 
     name = "least_loaded"
@@ -78,19 +78,19 @@ class LeastLoaded(_Rule):
     MOVE = 0.15
 
     def score(self, state: EnvironmentState) -> np.ndarray:
-        """Return the loads, and less than any load for who stays."""
+        """Return the loads, with -1 for the current server of each user that stays."""
         load = last_load(state)
         own = is_own(state)
         stays = own & ((load <= 1.0) | (self._rng.random((*own.shape[:2], 1)) > self.MOVE))
         return np.where(stays, -1.0, self.compared(load, state.draw["possible"]))
 
     def compared(self, load: np.ndarray, possible: np.ndarray) -> np.ndarray:
-        """Return the loads (B, N, L), infinity for servers that are not looked at."""
+        """Return the loads (B, N, L), with infinity for servers that are not candidates."""
         return load
 
 
 class PowerOfTwo(LeastLoaded):
-    """The less loaded of two servers in reach, drawn at random (Mitzenmacher 2001)."""
+    """Picks the less loaded of two random servers in range (Mitzenmacher 2001)."""
 
     name = "power_of_two"
     description = "the same with the less loaded of two servers drawn at random"
@@ -102,10 +102,10 @@ class PowerOfTwo(LeastLoaded):
 
 
 class Edge(Dynamics):
-    """N users, R servers; a choice is one of the L nearest servers, and asks it for all that a user needs.
+    """N users and R servers. An action sends a user's whole demand to one of its L nearest servers.
 
     Attributes:
-        sites, users: where they are now, (B, R, 2) and (B, N, 2), in metres.
+        sites, users: current positions in metres, (B, R, 2) and (B, N, 2).
     """
 
     class Settings(Section):
@@ -128,7 +128,7 @@ class Edge(Dynamics):
         )
 
         def contradictions(self) -> Iterator[tuple[str, str]]:
-            """Users stand on a map."""
+            """Report ``users`` given without ``sites``."""
             if self.users is not None and self.sites is None:
                 yield "sites", "is needed with users, got null"
 
@@ -137,7 +137,7 @@ class Edge(Dynamics):
     num_choices = 6
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the map, where one is given."""
+        """Read the map, if one is given."""
         super().__init__(problem, constraints, num_envs)
         self.num_choices = problem.action_size
         if self.num_choices > self.num_resources:
@@ -151,9 +151,9 @@ class Edge(Dynamics):
                 f"same on each, got {problem.resource_limits}"
             )
         self._size = np.sqrt(self.num_resources * AREA / 2.0) * np.array([2.0, 1.0])  # metres
-        # One search finds the servers next to everybody in all copies: their cities lie side by side.
+        # Place the cities side by side, so that one query finds the nearest servers in all environments.
         self._apart = np.arange(num_envs)[:, None, None] * [APART, 0.0]  # (B, 1, 2)
-        self._map: dict[str, np.ndarray] = {}  # positions (., 2) of sites and users, where given
+        self._map: dict[str, np.ndarray] = {}  # positions (., 2) of sites and users, if given
         if self.settings.sites is not None:
             self._map = read_map(self.settings.sites, self.settings.users)
             self._size = np.max([places.max(axis=0) for places in self._map.values()], axis=0)
@@ -177,7 +177,7 @@ class Edge(Dynamics):
         return {}
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
-        """Return by user the nearest servers and what it needs, and what servers can do."""
+        """Return each user's nearest servers and demand, and the servers' capacities."""
         if time:
             self._move(rng)
             noise = np.sqrt(1.0 - HABIT**2) * rng.normal(size=self._habit.shape)
@@ -196,7 +196,7 @@ class Edge(Dynamics):
         }
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """All that a user needs may be asked of each server in reach."""
+        """Let each user request up to its whole demand from each server in range."""
         server = draw["server"]
         needed = draw["demand"][..., None] * draw["possible"]
         return Offer(
@@ -207,9 +207,11 @@ class Edge(Dynamics):
         )
 
     def features(self, state: EnvironmentState) -> np.ndarray:
-        """Return by user and server (B, N, L, 8): the distance, how loaded the server was, whether the user
-        was there, how loaded it was there, what the user needs of it, how loaded it would be with the user, a
-        random number, which lets equal users choose differently, and whether the server is in reach.
+        """Return the features of each user and candidate server (B, N, L, 8).
+
+        In order: the distance; the server's previous load; whether the user was on that server; the product
+        of those two; the user's demand as a share of the server's capacity; the load including the user; a
+        random number that breaks symmetry between identical users; and whether the server is in range.
         """
         draw = state.draw
         load = last_load(state)
@@ -220,23 +222,23 @@ class Edge(Dynamics):
         return np.stack(rows, axis=3)
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
-        """What is not done in this slot is lost, at the server that was asked."""
+        """Serve the granted work. Unfinished work is lost, and attributed to the requested server."""
         demand, done = draw["demand"], grants.sum(axis=2)  # (B, N)
         asked = done > 0.0
         part = np.divide(demand, done, out=np.zeros_like(done), where=asked)
         demanded = grants * part[..., None]
-        demanded[..., 0] += demand * ~asked  # nobody was asked, or all were busy
+        demanded[..., 0] += demand * ~asked  # no server was requested, or all were busy
         served = grants
-        if (done > demand).any():  # somebody asked several servers for everything
+        if (done > demand).any():  # a user requested its whole demand from several servers
             served = np.minimum(grants, demanded)
         return world, Outcome(demanded, served, np.broadcast_to(0.0, grants.shape), demanded - served)
 
     def useful(self, draw: dict[str, np.ndarray], requests: np.ndarray) -> np.ndarray:
-        """All that is granted serves."""
+        """Return the requests unchanged, since every granted unit serves demand."""
         return requests
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan:
-        """Return the optimum where tasks may be split among servers: a linear programme in every slot."""
+        """Return the optimum if tasks can be split among servers, using one linear programme per slot."""
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(len(weights))
         unit = self.constraints.unit[0] * self.num_resources
@@ -253,13 +255,13 @@ class Edge(Dynamics):
         return Plan(grants, bound)
 
     def _places(self, name: str, rng: np.random.Generator, number: int) -> np.ndarray:
-        """Return positions (B, number, 2) in metres: those of the map, or drawn all over the city."""
+        """Return positions (B, number, 2) in metres, from the map or sampled uniformly over the city."""
         if name in self._map:
             return np.tile(self._map[name], (self.num_envs, 1, 1))
         return rng.random((self.num_envs, number, 2)) * self._size
 
     def _move(self, rng: np.random.Generator) -> None:
-        """Move all users; who comes to the end of the city turns round."""
+        """Move all users, reflecting them at the city boundary."""
         noise = np.sqrt(1.0 - TURNING**2) * self.settings.speed * rng.normal(size=self._step.shape)
         self._step = TURNING * self._step + noise
         there = self.users + self._step
@@ -267,33 +269,34 @@ class Edge(Dynamics):
         self._step = np.where(there == self.users, self._step, -self._step)
 
     def _by_server(self, server: np.ndarray, values: np.ndarray) -> np.ndarray:
-        """Return values (B, N, L) of the servers (B, N, L) as (B, N, R), 0 elsewhere."""
+        """Scatter ``values`` (B, N, L) by server index (B, N, L) into a zero array (B, N, R)."""
         out = np.zeros((*server.shape[:2], self.num_resources))
         np.put_along_axis(out, server, values, axis=2)
         return out
 
 
 def last_load(state: EnvironmentState) -> np.ndarray:
-    """Return how loaded each choice (B, N, L) was in the last slot, 1 where it was just full."""
+    """Return the load of each candidate server (B, N, L) in the previous slot; 1 means exactly full."""
     return _of_server(state.last_load[:, 0], state.draw["server"])
 
 
 def is_own(state: EnvironmentState) -> np.ndarray:
-    """Return whether the user asked this server (B, N, L) in the last slot."""
+    """Return whether the user requested each candidate server (B, N, L) in the previous slot."""
     return np.take_along_axis(state.last_request, state.draw["server"], axis=2) > 0.0
 
 
 def _of_server(values: np.ndarray, server: np.ndarray) -> np.ndarray:
-    """Return the values (B, R) of servers (B, N, L)."""
+    """Gather per-server ``values`` (B, R) at the indices ``server`` (B, N, L)."""
     return np.take_along_axis(values, server.reshape(len(server), -1), axis=1).reshape(server.shape)
 
 
 def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarray, float]:
-    """Return the amounts (N, R) that gain most, and what they gain, where a unit of a user's tasks gains
-    ``gain`` (N, L) at each server in reach.
+    """Return the allocation (N, R) that maximises the total gain, and that gain.
+
+    ``gain`` (N, L) is the gain per unit of a user's work at each server in range.
 
     Raises:
-        OracleError: the solver gave up.
+        OracleError: the solver failed.
     """
     user, choice = np.nonzero(city["possible"])
     server = city["server"][user, choice]
@@ -309,10 +312,10 @@ def best_split(city: dict[str, np.ndarray], gain: np.ndarray) -> tuple[np.ndarra
 
 
 def read_map(sites: str, users: str | None) -> dict[str, np.ndarray]:
-    """Return where sites and users are (., 2), in metres from the south-west corner of the map.
+    """Return the positions (., 2) of sites and users, in metres from the south-west corner of the map.
 
     Raises:
-        TraceError: a file cannot be read, or a position is no number.
+        TraceError: a file cannot be read, or a position is not a number.
     """
     degrees = {"sites": _positions(sites, "LONGITUDE", "LATITUDE")}
     if users is not None:

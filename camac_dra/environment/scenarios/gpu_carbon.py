@@ -1,4 +1,4 @@
-"""Real GPU teams whose work costs the marginal carbon of the hour in which it runs.
+"""Recorded GPU demand of several teams, priced at the hourly marginal carbon emission rate.
 
 The demand (three weeks of May 2020) is shorter than the carbon trace (May to August), so an episode draws
 whole days of demand at random, while carbon comes in its recorded order. Training draws from the even days
@@ -127,7 +127,7 @@ class GpuCarbon(Queues):
         )
 
     def _assumed(self) -> str:
-        """Return the sentence about the settings that no data support."""
+        """Return the sentence about the assumptions that are not backed by data."""
         deadlines = "jobs have no deadlines"
         if self.patience is not None:
             sizes = np.array([name.partition(" / ")[2] for name in self.problem.agent_ids])
@@ -137,7 +137,7 @@ class GpuCarbon(Queues):
 
 
 def _deadline(hours: np.ndarray) -> str:
-    """Return the range of some agents' patience in words."""
+    """Format the range of the given deadlines as text."""
     if hours.max() == 1:
         return "at once"
     return f"within {' to '.join(map(str, sorted({hours.min(), hours.max()})))} hours"

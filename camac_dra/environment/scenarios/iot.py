@@ -1,14 +1,14 @@
 """Radio channels: battery-powered nodes share the channels of IEEE 802.15.4.
 
-In every quarter of an hour each node chooses a channel, and whether to ask for up to a quarter or half of its
-time. Where nodes ask for more time than a channel has, packets collide. Every link loses packets, on each
-channel another share of them; these are sent again, which takes time and charge. What does not fit into a
-node's buffer is lost. Solar cells charge the batteries by day.
+Every 15 minutes, each node chooses a channel and requests up to a quarter or half of its airtime. Packets
+collide if a channel is oversubscribed. Every link also loses a channel-dependent share of its packets, and
+retransmitting them costs airtime and charge. Packets that overflow a node's buffer are lost. Solar cells
+charge the batteries during the day.
 
-Links are drawn like those between 50 nodes of a testbed in Grenoble (docs/scenarios/iot.md), or read from a
-trace of delivery ratios.
+Links are either generated to resemble those of a 50-node testbed in Grenoble (docs/scenarios/iot.md) or read
+from a trace of delivery ratios.
 
-Axes, always in this order: B parallel copies, N agents (nodes), L choices, R resources (channels).
+Axes, always in this order: B parallel environments, N agents (nodes), L choices, R resources (channels).
 """
 
 from __future__ import annotations
@@ -32,15 +32,18 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
 CHANNELS = np.arange(11, 27)
-PARTS = (0.25, 0.5)  # of a channel's time that a node may ask for
+PARTS = (0.25, 0.5)  # shares of a channel's airtime that a node may request
 WIFI = (2412.0, 2437.0, 2462.0)  # MHz, channels 1, 6 and 11, which most access points use
-DAY = 96  # quarters of an hour
-HABIT, SPREAD = 0.8, 0.5  # of the logarithm of a node's packets: correlation from step to step, deviation
-USABLE = 0.5  # mean delivery ratio below which routing uses no link
+DAY = 96  # steps of 15 minutes
+HABIT, SPREAD = 0.8, 0.5  # autocorrelation and standard deviation of a node's log traffic
+USABLE = 0.5  # routing ignores links with a lower mean delivery ratio
 
 
 class _Rule(Heuristic):
-    """Every node by itself chooses a channel, and asks for up to a quarter of it: more is worse for all."""
+    """Base class for baselines in which each node independently picks a channel.
+
+    Nodes request at most a quarter of the airtime, since larger requests make all nodes worse off.
+    """
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
@@ -49,11 +52,11 @@ class _Rule(Heuristic):
 
     @abstractmethod
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return (B, N): 0 to keep silent, c + 1 for a quarter of channel c."""
+        """Return actions (B, N): 0 to stay silent, c + 1 for a quarter of channel c."""
 
 
 class RoundRobin(_Rule):
-    """Channel hopping as in TSCH: all nodes hop through all channels, each from a place of its own."""
+    """Channel hopping as in TSCH: every node cycles through all channels from its own offset."""
 
     name = "round_robin"
     description = "hops to the next channel in every step, evenly spread"
@@ -65,7 +68,7 @@ class RoundRobin(_Rule):
 
 
 class BestChannel(_Rule):
-    """The channel on which most packets arrive, whoever else is there."""
+    """Picks the channel with the highest delivery ratio, regardless of its load."""
 
     name = "best_channel"
     description = "the channel on which the node's link loses least"
@@ -76,21 +79,21 @@ class BestChannel(_Rule):
 
 
 class SlottedAloha(_Rule):
-    """A random channel, with the probability of sending that delivered most on episodes of the training."""
+    """Sends on a random channel, with a transmission probability tuned on training episodes."""
 
     name = "slotted_aloha"
     description = "sends on a random channel, or keeps silent, at the best rate"
     RATE = 1.0
 
     def choices(self, state: EnvironmentState) -> np.ndarray:
-        """Return channels drawn anew."""
+        """Sample new channels."""
         copies, nodes, channels = state.pending.shape
         sends = self._rng.random((copies, nodes)) < self.RATE
         return self._rng.integers(1, channels + 1, (copies, nodes)) * sends
 
 
 class MaxWeight(Heuristic):
-    """A central schedule: time goes first to where most packets wait, times the share that would arrive.
+    """Central scheduler that allocates airtime in descending order of queue length times delivery ratio.
 
     Greedy maximal scheduling, after Tassiulas and Ephremides 1992.
     """
@@ -100,7 +103,7 @@ class MaxWeight(Heuristic):
     central = True
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
-        """Return requests (B, N, R) that fit."""
+        """Return requests (B, N, R) within the channels' capacities."""
         self.field(env)
         most = env.state.offer.most
         delivery = env.state.draw["delivery"]
@@ -121,10 +124,10 @@ class MaxWeight(Heuristic):
 
 
 class Iot(Dynamics):
-    """N nodes, R channels; a choice is silence, or a quarter of a channel's time, or half of one.
+    """N nodes and R channels. An action is silence, or a request for a quarter or half of one channel.
 
-    A packet takes a unit of time and of charge. The world has the packets that wait, ``queue``, and the
-    ``charge``, (B, N) each.
+    A packet takes one unit of airtime and one of charge. The state holds the waiting packets, ``queue``, and
+    the battery ``charge``, (B, N) each.
     """
 
     class Settings(Section):
@@ -146,7 +149,7 @@ class Iot(Dynamics):
     num_choices = 1 + len(PARTS) * len(CHANNELS)
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the links, where a trace is given."""
+        """Read the links, if a trace is given."""
         super().__init__(problem, constraints, num_envs)
         channels = self.num_resources
         self.num_choices = 1 + len(PARTS) * channels
@@ -159,7 +162,7 @@ class Iot(Dynamics):
         self._links = None if self.settings.links is None else read_links(self.settings.links)  # (J, 16)
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Draw links, channels, and how much sun falls where."""
+        """Sample the links, the channels and each node's sun exposure."""
         copies, nodes, channels = self.cells
         if self._links is None:
             ratios = draw_links(rng, copies * nodes)
@@ -175,7 +178,7 @@ class Iot(Dynamics):
         return {"queue": np.zeros((copies, nodes)), "charge": charge}
 
     def draw(self, rng: np.random.Generator, time: int) -> dict[str, np.ndarray]:
-        """Return the links' delivery ratios, new packets, and what the sun brings."""
+        """Return the links' delivery ratios, the new packets and the solar charge."""
         if time:
             noise = np.sqrt(1.0 - HABIT**2) * rng.normal(size=self._habit.shape)
             self._habit = HABIT * self._habit + noise
@@ -188,15 +191,16 @@ class Iot(Dynamics):
         }
 
     def offer(self, world: World, draw: dict[str, np.ndarray]) -> Offer:
-        """Nodes may ask each channel for the time that all their packets take, as far as the charge lasts."""
+        """Let nodes request airtime for all their packets on each channel, limited by their charge."""
         most = np.repeat(self._sendable(world, draw)[..., None], self.num_resources, axis=2)
         return Offer(most, menu=np.broadcast_to(self._menu, (*most.shape[:2], *self._menu.shape)))
 
     def features(self, state: EnvironmentState) -> np.ndarray:
-        """Return by node and choice (B, N, L, 10): the time asked for, the share that arrives, how loaded the
-        channel was, whether the node was there, how loaded it was there, how loaded it would be now, what
-        waits, the charge, a random number, which lets equal nodes choose differently, and that all are
-        possible.
+        """Return the features of each node and action (B, N, L, 10).
+
+        In order: the requested airtime; the delivery ratio; the channel's previous load; whether the node
+        used that channel; the product of those two; the load including this request; the queue length; the
+        charge; a random number that breaks symmetry between identical nodes; and an action mask of all ones.
         """
         draw = state.draw
         world = state.world
@@ -217,17 +221,17 @@ class Iot(Dynamics):
         return out
 
     def settle(self, world: World, draw: dict[str, np.ndarray], grants: np.ndarray) -> tuple[World, Outcome]:
-        """Send what was granted; what did not arrive waits, with all else, as far as there is room."""
+        """Transmit in the granted airtime. Undelivered packets stay queued, up to the buffer size."""
         sent = grants.sum(axis=2)  # (B, N)
         most = self._sendable(world, draw)
-        if (sent > most).any():  # somebody asked several channels for everything
+        if (sent > most).any():  # a node requested its whole backlog on several channels
             grants = grants * np.divide(most, sent, out=np.ones_like(sent), where=sent > most)[..., None]
             sent = np.minimum(sent, most)
         served = grants * draw["delivery"]
         rest = np.maximum(world["queue"] + draw["new"] - served.sum(axis=2), 0.0)
         queue = np.minimum(rest, self.settings.buffer * self._mean)
         charge = np.minimum(world["charge"] - sent + draw["sun"], self.settings.battery * self._mean)
-        channel = grants.argmax(axis=2)[..., None]  # where packets count that have none
+        channel = grants.argmax(axis=2)[..., None]  # unsent packets are attributed to this channel
 
         def there(amounts: np.ndarray) -> np.ndarray:
             out = np.zeros_like(grants)
@@ -238,16 +242,16 @@ class Iot(Dynamics):
         return {"queue": queue, "charge": charge}, outcome
 
     def useful(self, draw: dict[str, np.ndarray], requests: np.ndarray) -> np.ndarray:
-        """Packets that arrive need not be sent again."""
+        """Return the delivered part of the requests, which needs no retransmission."""
         return requests * draw["delivery"]
 
     def _sendable(self, world: World, draw: dict[str, np.ndarray]) -> np.ndarray:
-        """Return the packets (B, N) that wait and for which the charge lasts, at most a channel's time."""
+        """Return the packets (B, N) that each node can send, capped by charge and channel capacity."""
         most = np.minimum(world["queue"] + draw["new"], world["charge"])
         return np.minimum(most, self.constraints.capacity[0, 0])
 
     def plan(self, weights: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> Plan:
-        """Return the best schedule of a planner who knows packets and sun in advance, a linear programme."""
+        """Return the optimal schedule given all future traffic and sunlight, by linear programming."""
         grants = np.zeros((len(draws), *self.cells))
         bound = np.zeros(len(weights))
         pace = StepBudget(len(weights))
@@ -260,11 +264,10 @@ class Iot(Dynamics):
         return Plan(grants, bound)
 
     def schedule(self, worth: np.ndarray, draws: Sequence[dict[str, np.ndarray]]) -> tuple[np.ndarray, float]:
-        """Return the best grants (T, N, R) for nodes whose packets are ``worth`` (N,) so much, and their
-        value.
+        """Return the optimal grants (T, N, R) and their value, given packet values ``worth`` (N,).
 
         Raises:
-            OracleError: the solver gave up.
+            OracleError: the solver failed.
         """
         delivery, new, sun = (np.stack([draw[name] for draw in draws]) for name in ("delivery", "new", "sun"))
         (steps, nodes, channels), cells = delivery.shape, new.size
@@ -277,11 +280,10 @@ class Iot(Dynamics):
         arrived = by_node @ sparse.diags_array(delivery.ravel())
         first = np.zeros((steps, nodes))
         first[0] = 0.5 * settings.battery * mean
-        # Variables: time on the channels (T, N, R), then what waits, what is lost and the charge, (T, N)
-        # each.
+        # Variables: airtime (T, N, R), then queue, lost packets and charge, (T, N) each.
         left_and_right = (
             ([by_node, none, none, now - before], sun + first),  # charge
-            ([by_node, None, None, -before], first),  # what is sent needs charge,
+            ([by_node, None, None, -before], first),  # transmissions are limited by charge,
             ([by_node, -before, None, None], new),  # packets,
             ([by_node, None, None, None], np.full(cells, limit)),  # the radio's time
             ([by_channel, None, None, None], np.full(steps * channels, limit)),  # and the channel's
@@ -307,10 +309,10 @@ class Iot(Dynamics):
 
 
 def draw_links(rng: np.random.Generator, number: int) -> np.ndarray:
-    """Return delivery ratios (number, 16) of links as they were measured in Grenoble.
+    """Sample link delivery ratios (number, 16) that resemble the Grenoble measurements.
 
-    A link's signal is strong or weak, and differs from channel to channel by fading. Below -87 dBm packets
-    are lost, above nearly none are, unless WiFi is on the air: then some links lose part of them.
+    Each link has a random signal strength, which varies across channels due to fading. Packets are lost below
+    -87 dBm and almost never above it, except that WiFi interference makes some links lose a share of them.
     """
     signal = np.clip(rng.normal(-72.0, 10.0, (number, 1)), -86.0, -30.0) + rng.normal(0.0, 3.2, (number, 16))
     away = np.abs(2405.0 + 5.0 * (CHANNELS - 11)[:, None] - WIFI).min(axis=1)  # MHz
@@ -322,7 +324,7 @@ def draw_links(rng: np.random.Generator, number: int) -> np.ndarray:
 def read_links(path: str) -> np.ndarray:
     """Return the mean delivery ratios (J, 16) of all links in a trace that routing would use.
 
-    On a channel without a row nothing arrived.
+    A channel without a row has a delivery ratio of zero.
 
     Raises:
         TraceError: the file cannot be read, or a value is out of range.

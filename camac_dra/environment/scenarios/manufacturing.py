@@ -1,11 +1,11 @@
-"""A job shop: every order bids for the next machine on its route, and a machine works on one order at a time.
+"""Job shop: every order bids for the next machine on its route, and a machine processes one order at a time.
 
-A step is a moment at which some machine is free and an order waits for it, and every copy of the shop has a
-clock of its own. Orders that are still on another machine bid too: if one of them wins, the machine is kept
-free until the next step, so that bids also say when it pays to wait. An order that has not begun all its
-operations in the last step counts as done after all others, one operation after another.
+A step occurs whenever a machine is free and an order is waiting for it, so each environment has its own
+clock. Orders that are still on another machine also bid. If one of them wins, the machine stays idle until
+the next step, so bids also decide when to wait. Operations not started by the last step are assumed to run
+sequentially after all others.
 
-Axes, always in this order: B parallel copies, N orders, L operations of an order, M machines, X features.
+Axes, always in this order: B parallel environments, N orders, L operations per order, M machines, X features.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.base import Place, Positive, Section, Text
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-LONGEST = 99  # time units that a drawn operation takes; the shortest takes 1 (Taillard 1993)
-LOOK_AHEAD = 3.0  # operations of slack that make an order a third as urgent
-NEAR = 2.0  # operations away that make a machine a third as near to the agents
-FAILING = 5.0  # times the least makespan, after which machines fail no more
-WHOLE = 1.0 - 1e-9  # of a machine: with less an order cannot begin
+LONGEST = 99  # maximum duration of a sampled operation; the minimum is 1 (Taillard 1993)
+LOOK_AHEAD = 3.0  # slack, in mean operation times, over which urgency decays by a factor of e
+NEAR = 2.0  # distance, in mean operation times, over which a machine's proximity decays by a factor of e
+FAILING = 5.0  # failures are sampled up to this multiple of the best makespan
+WHOLE = 1.0 - 1e-9  # share of a machine that an order needs in order to start
 
 
 class Settings(Section):
@@ -52,18 +52,19 @@ class Settings(Section):
     time_to_repair: Positive = Field(50.0, description="mean time that a failure interrupts an operation")
 
     def contradictions(self) -> Iterator[tuple[str, str]]:
-        """An instance is named once."""
+        """Report duplicate instance names."""
         names = self.instances or []
         if twice := [name for name in names if names.count(name) > 1]:
             yield "instances", f"must be different, got {twice[0]!r} {names.count(twice[0])} times"
 
 
 class DispatchingRule(Heuristic):
-    """Every free machine begins the waiting order of the highest priority, of equal ones that of the lowest
-    number, and never waits for one that is still on its way.
+    """Base class for dispatching rules: each free machine starts its highest-priority waiting order.
+
+    Ties go to the lowest index. A machine never waits for an order that has not arrived yet.
     """
 
-    priority: Callable[[World], np.ndarray]  # from the shop's floor to any numbers (B, N)
+    priority: Callable[[World], np.ndarray]  # maps the floor to priorities (B, N) on any scale
 
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return bids (B, N, M)."""
@@ -78,7 +79,7 @@ class DispatchingRule(Heuristic):
 
 
 class ShortestTime(DispatchingRule):
-    """SPT."""
+    """Shortest processing time (SPT)."""
 
     name = "spt"
     description = "the shortest operation first"
@@ -86,7 +87,7 @@ class ShortestTime(DispatchingRule):
 
 
 class MostWork(DispatchingRule):
-    """MWKR."""
+    """Most work remaining (MWKR)."""
 
     name = "mwkr"
     description = "the order with the most work remaining first"
@@ -94,7 +95,7 @@ class MostWork(DispatchingRule):
 
 
 class FirstCome(DispatchingRule):
-    """FIFO."""
+    """First in, first out (FIFO)."""
 
     name = "fifo"
     description = "the order that came to the machine first"
@@ -102,7 +103,7 @@ class FirstCome(DispatchingRule):
 
 
 class EarliestDue(DispatchingRule):
-    """EDD."""
+    """Earliest due date (EDD)."""
 
     name = "edd"
     description = "the order that is due first"
@@ -110,7 +111,7 @@ class EarliestDue(DispatchingRule):
 
 
 class TardinessCost(DispatchingRule):
-    """ATC, the apparent tardiness cost of Vepsalainen and Morton (1987); its logarithm."""
+    """Apparent tardiness cost (ATC) of Vepsalainen and Morton (1987), computed in log space."""
 
     name = "atc"
     description = "the shortest operation first, the less so the more slack its order has"
@@ -123,14 +124,14 @@ class TardinessCost(DispatchingRule):
 
 
 class Manufacturing(Dynamics):
-    """N orders on M machines; see the module, and `shop_floor` for what is kept of them."""
+    """N orders on M machines. See the module docstring for the dynamics and `shop_floor` for the state."""
 
     Settings: ClassVar[type[Section]] = Settings
     heuristics = (ShortestTime, MostWork, FirstCome, EarliestDue, TardinessCost)
     num_features = 10
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Read the orders, where they come from a file.
+        """Read the orders, if a file is given.
 
         Raises:
             ConfigurationError: a machine can work on more than one order; or see `shop_floor.read_orders`.
@@ -148,11 +149,11 @@ class Manufacturing(Dynamics):
         if path is None and names:
             warn_once("environment.dynamics.options.instances: has no effect without a file of orders")
         self._orders = None if path is None else shop_floor.read_orders(path, names, problem)
-        self._first: World  # the floor in the beginning
-        self._starts: np.ndarray | None = None  # (B, N, L + 1) of all operations in an optimal schedule
+        self._first: World  # the initial floor
+        self._starts: np.ndarray | None = None  # (B, N, L + 1) start times in an optimal schedule
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Draw times, and routes over all machines, or take the next instances of the file."""
+        """Sample durations and routes that visit every machine, or take the file's next instances."""
         settings = self.settings
         copies = self.cells[0]
         if self._orders is None:
@@ -174,12 +175,11 @@ class Manufacturing(Dynamics):
         return floor
 
     def opened(self, times: np.ndarray, route: np.ndarray) -> World:
-        """Return the floor in the beginning, for operations' times and machines (B, N, L); times are 0 where
-        an order has no more operations.
+        """Return the initial floor for the operations' zero-padded durations and machines (B, N, L).
 
-        Besides what `shop_floor` keeps, it has when orders are ``due`` (B, N), the ``best`` makespan, a lower
-        bound (B,), the ``mean`` time of an operation (B,), the ``rate`` at which `settle` counts delays
-        (B, N), and how ``near`` the machines after the next one are (B, N, M).
+        In addition to the entries of `shop_floor`, it holds the ``due`` dates (B, N), a lower bound ``best``
+        on the makespan (B,), the ``mean`` operation time (B,), the ``rate`` at which `settle` charges delays
+        (B, N), and ``near``, the proximity of the machines after the next one on each route (B, N, M).
         """
         floor = shop_floor.opened(times, route, self.num_resources)
         number, whole = (times > 0.0).sum(axis=2), floor["left"]  # (B, N)
@@ -200,10 +200,10 @@ class Manufacturing(Dynamics):
         }
 
     def draw(self, rng: np.random.Generator, time: int) -> None:
-        """Return nothing: all that happens was drawn in the beginning."""
+        """Return None: all random events are sampled at reset."""
 
     def offer(self, world: World, draw: None) -> Offer:
-        """Let orders ask for their next machine if it is free; who is there goes before who is on its way."""
+        """Let orders request their next machine if it is free. Waiting orders rank first."""
         clock = world["clock"][:, None]
         left = world["left"] > 0.0
         idle = entries(world["free"], world["machine"]) <= clock  # (B, N)
@@ -216,11 +216,12 @@ class Manufacturing(Dynamics):
         )
 
     def settle(self, world: World, draw: None, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Begin the operations of orders that are there, and go on to the next moment at which one can begin.
+        """Start the granted operations of waiting orders, and advance to the next event.
 
-        Amounts are operations. What is lost are those that the shop could have done in the time by which all
-        orders will now at least end later than ``best``, or each one than it is due. Over an episode, the
-        share lost of what was demanded is the gap to ``best``, or the mean tardiness in shares of it.
+        Amounts are measured in operations. The loss is the number of operations that the shop could have run
+        during the newly unavoidable delay, either of the makespan beyond ``best`` or of each order beyond its
+        due date. Over an episode, the lost share of demand equals the relative gap to ``best``, or the mean
+        tardiness divided by ``best``.
         """
         clock = world["clock"][:, None]
         here = (world["left"] > 0.0) & (world["ready"] <= clock)  # (B, N)
@@ -238,7 +239,7 @@ class Manufacturing(Dynamics):
         )
 
     def plan(self, weights: np.ndarray, draws: Sequence[None]) -> Plan | None:
-        """Return the optimal schedule, where the file has it: each operation begins when that says."""
+        """Replay the optimal schedule from its start times, if the file has one."""
         if self._starts is None or self.settings.minimise == "tardiness" or "failures" in self._first:
             return None
         objective = Objective.of(weights, self.constraints, self.problem)
@@ -263,13 +264,13 @@ class Manufacturing(Dynamics):
         return {"makespan": end, "gap": end / world["best"] - 1.0, "tardiness": tardiness}
 
     def _there(self, world: World, which: np.ndarray) -> np.ndarray:
-        """Return 1 for the machine that each of these orders (B, N) bool goes to next, (B, N, M)."""
+        """Return the one-hot next machine (B, N, M) of the orders in the mask ``which`` (B, N)."""
         out = np.zeros(which.size * self.num_resources)
         out[np.arange(0, out.size, self.num_resources).reshape(which.shape) + world["machine"]] = which
         return out.reshape(*which.shape, -1)
 
     def _delay(self, world: World) -> np.ndarray:
-        """Return how late orders will at least be (B, N), or when all end (B, 1), from ``best`` on."""
+        """Return a lower bound on tardiness (B, N), or on the makespan (B, 1), floored at ``best``."""
         clock = world["clock"]
         left = world["left"]
         ready = world["ready"]
@@ -280,15 +281,18 @@ class Manufacturing(Dynamics):
         return np.maximum(begins + left - world["due"], 0.0)
 
     def _features(self, world: World, left: np.ndarray, here: np.ndarray) -> np.ndarray:
-        """Return what orders see (B, N, X): times in mean operations, loads of machines in shares of the
-        least time that the rest takes.
+        """Return the order features (B, N, X).
 
-        In order: the time of the next operation; how long the order is still on its way to it, and whether it
-        is; how much later it would be done than the first that the machine could do; the order's work that is
-        left, less the mean one; the work that waits at the machine after that, and its load; and how near the
-        order is to further machines with a high load, to those with the highest, and to those with a high
-        one that have little to do before it comes. Where tardiness counts, how little slack it has left: 1 is
-        none.
+        Times are in mean operation times; machine loads are relative to `shop_floor.least_rest`. In order:
+
+        - the duration of the next operation;
+        - the time until the order reaches its next machine, and whether it is still on its way;
+        - how much later it would finish than the earliest-finishing order for that machine;
+        - its remaining work minus the mean over orders;
+        - the queued work and the load of the machine after the next;
+        - its proximity to later machines with a high load, to those with the highest load, and to highly
+          loaded ones that are about to go idle;
+        - when minimising tardiness, its urgency, where 1 means no slack.
         """
         clock = world["clock"][:, None]
         mean = world["mean"][:, None]
@@ -314,7 +318,7 @@ class Manufacturing(Dynamics):
         out[..., 4] = (work - (work.sum(axis=1) / np.maximum(left.sum(axis=1), 1))[:, None]) / mean
         out[..., 5] = entries(queue, world["after"]) * goes_on / mean
         out[..., 6] = entries(load, world["after"]) * goes_on
-        passed = np.exp((world["work"][..., 0] - work) / (NEAR * mean))  # since what is ``near`` was found
+        passed = np.exp((world["work"][..., 0] - work) / (NEAR * mean))  # ``near`` was computed at reset
         out[..., 7:10] = world["near"] @ needs * passed[..., None]
         if self.settings.minimise == "tardiness":
             out[..., 10] = np.exp(-_slack(world) / (LOOK_AHEAD * mean))
@@ -323,5 +327,5 @@ class Manufacturing(Dynamics):
 
 
 def _slack(floor: World) -> np.ndarray:
-    """Return how long orders (B, N) can still wait in all without being late."""
+    """Return the total time (B, N) that each order can still wait without being late."""
     return np.maximum(floor["due"] - floor["clock"][:, None] - floor["left"], 0.0)

@@ -1,17 +1,18 @@
-"""The floor of a job shop: which machine orders go to next, when machines are free, and what time it is.
+"""State of a job shop: each order's next machine, machine availability and the clock.
 
-Axes, always in this order: B parallel copies, N orders, L operations of an order, M machines, F failures.
+Axes, always in this order: B parallel environments, N orders, L operations per order, M machines, F failures.
 
-A floor is a dict of arrays, as `Dynamics` keeps them:
+A floor is a dict of arrays, the state format of `Dynamics`:
 
-- ``times``, ``route``, ``work`` (B, N, L + 1): of each operation its time, its machine, and the time of it
-  and all after it; 0 after the last one;
-- ``begun`` (B, N) operations; ``time``, ``machine`` and ``left`` (B, N) are the entries of the next one in
-  these tables, ``after`` (B, N) is the machine of the one after that;
-- ``ready`` (B, N): when the order leaves its machine; ``free`` (B, M): when a machine can begin an operation;
-  ``load`` (B, M): the time of all that it has still to begin;
-- ``clock`` (B,): the time, and ``before`` (B,): that of the step before;
-- ``failures``, ``repairs`` (B, M, F), where machines fail: when, infinite once it is over, and for how long.
+- ``times``, ``route``, ``work`` (B, N, L + 1): each operation's duration, its machine, and the total duration
+  of it and all later operations; 0 after the last operation;
+- ``begun`` (B, N): the number of operations started;
+- ``time``, ``machine``, ``left`` (B, N): the next operation's entries in the three tables above;
+- ``after`` (B, N): the machine of the operation after the next;
+- ``ready`` (B, N): when the order leaves its machine; ``free`` (B, M): when a machine can start an operation;
+- ``load`` (B, M): the total duration of the operations that a machine has yet to start;
+- ``clock``, ``before`` (B,): the time of this step and of the previous one;
+- ``failures``, ``repairs`` (B, M, F), if machines fail: failure times (infinite once past) and repair times.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ from camac_dra.utils.errors import ConfigurationError, check_one_of
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 COLUMNS = ("instance", "order", "machine", "time")
-OPTIMAL = "optimal_start"  # a column that may be there
+OPTIMAL = "optimal_start"  # optional column
 
 
 def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) -> dict[str, np.ndarray]:
-    """Return ``times`` and ``route`` of the instances of these names, None: of all, (I, N, L) each.
+    """Return ``times`` and ``route``, (I, N, L) each, of the named instances, or of all if ``names`` is None.
 
-    Where the file has them, ``starts`` in an optimal schedule come with them.
+    If the file has an optimal schedule, its start times are included as ``starts``.
 
     Raises:
-        TraceError: the file is malformed, or names a machine that is no resource.
-        ConfigurationError: an instance is not there, or has more orders than there are agents.
+        TraceError: the file is malformed, or names a machine that is not a resource.
+        ConfigurationError: an instance is missing, or has more orders than there are agents.
     """
     trace = Trace(path, COLUMNS, [OPTIMAL])
     machines = problem.resource_ids
@@ -52,7 +53,7 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
     trace.refuse(values["times"] == 0.0, "time", "must be above 0")
     if OPTIMAL in trace.columns:
         values["starts"] = trace.numbers(OPTIMAL)
-    # Orders of an instance, and operations of an order, are numbered as they come.
+    # Orders of an instance, and operations of an order, are numbered by first appearance.
     whose, _ = pd.factorize(instance.codes.astype(np.int64) * len(order.categories) + order.codes)
     _, first = np.unique(whose, return_index=True)
     number = pd.Series(place[first]).groupby(place[first]).cumcount().to_numpy()[whose]
@@ -73,7 +74,7 @@ def read_orders(path: str, names: list[str] | None, problem: EnvironmentConfig) 
 
 
 def opened(times: np.ndarray, route: np.ndarray, num_machines: int) -> World:
-    """Return a floor on which nothing has begun, for ``times`` and ``route`` (B, N, L)."""
+    """Return the initial floor for ``times`` and ``route`` (B, N, L)."""
     copies, orders, _ = times.shape
     load = np.zeros((copies, num_machines))
     np.add.at(load, (np.arange(copies)[:, None, None], route), times)
@@ -86,9 +87,7 @@ def opened(times: np.ndarray, route: np.ndarray, num_machines: int) -> World:
 
 
 def after_beginning(floor: World, begins: np.ndarray) -> World:
-    """Return the floor at the next moment at which something can begin, where these orders (B, N) bool, begin
-    their next operations now.
-    """
+    """Start the next operation of the orders in the mask ``begins`` (B, N), and advance to the next event."""
     copy, order = np.nonzero(begins)
     machine = floor["machine"][copy, order]
     time = floor["time"][copy, order]
@@ -104,7 +103,7 @@ def after_beginning(floor: World, begins: np.ndarray) -> World:
 
 
 def least_rest(floor: World) -> np.ndarray:
-    """Return the least time (B,) from now on that all that has not begun takes."""
+    """Return a lower bound (B,) on the time needed to finish all operations that have not started."""
     clock = floor["clock"][:, None]
     left = floor["left"]
     load = floor["load"]
@@ -114,12 +113,12 @@ def least_rest(floor: World) -> np.ndarray:
 
 
 def ending(table: np.ndarray) -> np.ndarray:
-    """Return a table of operations (B, N, L) with a zero for what comes after the last one."""
+    """Pad a table of operations (B, N, L) with a zero after the last operation."""
     return np.pad(table, [(0, 0), (0, 0), (0, 1)])
 
 
 def entries(table: np.ndarray, place: np.ndarray) -> np.ndarray:
-    """Return the entries (B, N) at a ``place`` of each order in a table (B, N, L + 1), or (B, M) for all."""
+    """Gather each order's entry (B, N) at ``place`` from a table (B, N, L + 1) or shared table (B, M)."""
     first = np.arange(0, table.size, table.shape[-1]).reshape(len(table), -1)
     return table.ravel().take(first + place)  # several times as fast as take_along_axis
 
@@ -136,10 +135,10 @@ def _next_operations(floor: World) -> World:
 
 
 def _next_moment(floor: World) -> np.ndarray:
-    """Return when a machine is free next for an order that waits, or fails (B,); the end if nothing is left.
+    """Return the time (B,) of the next event: a machine becomes free for a waiting order, or fails.
 
-    Where an order was passed over that could have begun, it is when the next one leaves its machine, or, if
-    none is on any, a time unit later.
+    If no operation is left, this is the end of the schedule. If an order could have started but was skipped,
+    the next order to leave its machine is also an event; if none is running, the clock advances by one unit.
     """
     clock = floor["clock"][:, None]
     left = floor["left"] > 0.0
@@ -155,7 +154,7 @@ def _next_moment(floor: World) -> np.ndarray:
 
 
 def _after_failures(floor: World) -> World:
-    """Return the floor with the machines that fail now under repair, and what they do interrupted."""
+    """Return the floor with newly failed machines under repair and their operations interrupted."""
     clock = floor["clock"][:, None]
     now = floor["failures"] <= clock[..., None]  # (B, M, F)
     pause = (floor["repairs"] * now).sum(axis=2)  # (B, M)

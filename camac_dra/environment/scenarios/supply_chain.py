@@ -1,18 +1,18 @@
-"""A supply chain: stages in a row, each of which orders from the one above. Goods take periods to arrive.
+"""Serial supply chain: each stage orders from the stage upstream, and goods arrive after a lead time.
 
-Agent 0 sells to customers; the last one has the product made of material that never runs out. The order of
-events and the default figures are those of or-gym's inventory problem (Hubbs et al. 2020, "OR-Gym: a
-reinforcement learning library for operations research problems"). In each period
+Agent 0 sells to customers, and the last agent produces from unlimited raw material. The order of events and
+the default parameters follow or-gym's inventory problem (Hubbs et al. 2020, "OR-Gym: a reinforcement learning
+library for operations research problems"). In each period:
 
-1. all stages order, and their suppliers send it out of what they have in stock;
-2. what was sent ``lead_time`` periods ago arrives;
-3. customers buy, and what is missing is lost, or owed and delivered as soon as it is there;
-4. stock and shortages cost.
+1. all stages order, and their suppliers ship from stock;
+2. goods shipped ``lead_time`` periods ago arrive;
+3. customers buy, and unmet demand is either lost or backordered until stock is available;
+4. holding and shortage costs are charged.
 
-No order is larger than what the supplier has: whoever wants more orders again. The pool is the transport that
-all stages share: the most that can be sent in a period.
+Orders are capped at the supplier's stock; a stage that needs more must order again. The resource pool is the
+transport capacity per period, which all stages share.
 
-Axes, always in this order: T periods, B parallel copies, N stages; M periods until goods arrive.
+Axes, always in this order: T periods, B parallel environments, N stages; M periods until goods arrive.
 """
 
 from __future__ import annotations
@@ -35,11 +35,11 @@ from camac_dra.utils.schema.base import CountOrZero, NonNegative, Positive, Sect
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import StepBudget
 
-EPISODES = 32  # in which candidates for base stock levels are compared
+EPISODES = 32  # simulated episodes used to compare candidate base-stock levels
 
 
 class OrderWhatWasSold(Heuristic):
-    """Every stage orders what it was asked for in the last period, and so passes demand on."""
+    """Every stage orders the demand that it saw in the previous period, passing demand upstream."""
 
     name = "what_was_sold"
     description = "every stage orders what it was asked for in the last period"
@@ -51,15 +51,16 @@ class OrderWhatWasSold(Heuristic):
 
 
 class BaseStock(Heuristic):
-    """Every stage orders what lifts its echelon inventory position to a level of its own, the one that earns
-    most in simulated episodes. These depend on no seed of the evaluation.
+    """Echelon base-stock policy: every stage orders up to its own target inventory position.
+
+    The levels maximise profit in simulated episodes, which are independent of the evaluation seed.
     """
 
     name = "base_stock"
     description = "every stage orders up to a level, the best one in simulations"
 
     def __init__(self, levels: Sequence[float] | None = None) -> None:
-        """Order up to ``levels`` (N,), beginning with the stage that sells; None: to the best ones."""
+        """Order up to ``levels`` (N,), starting with the retailer. If None, the levels are optimised."""
         self._given = levels
 
     def begin(self, env: VectorEnvironment) -> None:
@@ -72,11 +73,11 @@ class BaseStock(Heuristic):
         return self.orders(self.field(env), env.state.world, self.levels)[..., None]
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
-        """Return what is ordered (B, N) for ``levels`` (N,) or (B, N)."""
+        """Return the order quantities (B, N) for ``levels`` (N,) or (B, N)."""
         return np.maximum(levels - chain.position(world), 0.0)
 
     def chosen(self, chain: SupplyChain) -> np.ndarray:
-        """Return the levels (N,) that earn most, all candidates with the same demand."""
+        """Return the most profitable levels (N,), evaluating all candidates on the same demand."""
         simulated = type(chain)(chain.problem, chain.constraints, EPISODES)
         rng = np.random.default_rng(0)
         start = simulated.begin(rng, 0)
@@ -97,22 +98,22 @@ class BaseStock(Heuristic):
 
 
 class RunOut(BaseStock):
-    """Base stock that orders nothing which would come too late to be sold before the end."""
+    """Base-stock policy that stops ordering once goods would arrive too late to be sold."""
 
     name = "run_out"
     description = "base stock, but nothing is ordered that comes too late to be sold"
 
     def orders(self, chain: SupplyChain, world: World, levels: np.ndarray) -> np.ndarray:
-        """Return what is ordered (B, N)."""
+        """Return the order quantities (B, N)."""
         left = chain.episode_length - world["period"][:, None]
         return super().orders(chain, world, levels) * (left >= chain.risk_period)
 
 
 class Newsvendor(BaseStock):
-    """Base stock by a formula: the mean of two quantiles of the demand within a stage's risk period.
+    """Base-stock policy whose levels are the mean of two quantiles of demand over a stage's risk period.
 
     Shang and Song, "Newsvendor bounds and heuristic for optimal policies in serial supply chains", Management
-    Science 49, 2003. A lost sale counts as a shortage that costs its margin besides.
+    Science 49, 2003. A lost sale counts as a shortage that also costs the sales margin.
     """
 
     name = "newsvendor"
@@ -123,19 +124,19 @@ class Newsvendor(BaseStock):
         settings = chain.settings
         holding = np.array(chain.settings.holding_cost)
         missing = settings.shortage_cost + settings.lost_sales * (settings.price - settings.material_cost)
-        above = missing + np.append(holding[1:], 0.0)  # and what it costs the supplier to hold a unit
+        above = missing + np.append(holding[1:], 0.0)  # plus the supplier's unit holding cost
         mean = settings.demand * chain.risk_period
         deviation = settings.demand_deviation
         demand = stats.poisson(mean)
         if deviation is not None:
             demand = stats.norm(mean, deviation * np.sqrt(chain.risk_period))
-        surest = 0.9999  # of having enough, where holding stock costs nothing
+        surest = 0.9999  # cap on the service level, needed if holding stock is free
         levels = [demand.ppf(np.minimum(above / (missing + cost), surest)) for cost in (holding[0], holding)]
         return np.mean(levels, axis=0)
 
 
 class RollingPlan(Heuristic):
-    """Plans anew in every period as if customers were to want the mean, and does the plan's first step."""
+    """Replans in every period assuming mean demand, and executes the first step of the plan."""
 
     name = "rolling_plan"
     description = "one planner, who expects mean demand until the end, in every period anew"
@@ -150,7 +151,7 @@ class RollingPlan(Heuristic):
 
 
 class SupplyChain(Dynamics):
-    """N stages in a row and one product; see above."""
+    """N serial stages and one product; see the module docstring."""
 
     class Settings(Section):
         """Amounts are in units of the product, costs in money. Lists begin with the stage that sells."""
@@ -173,7 +174,7 @@ class SupplyChain(Dynamics):
     num_features = 6
 
     def __init__(self, problem: EnvironmentConfig, constraints: Constraints, num_envs: int) -> None:
-        """Refuse stages without figures, and a problem in which anything but the profit counts."""
+        """Check that every stage has its parameters and that the objective is profit alone."""
         super().__init__(problem, constraints, num_envs)
         settings = self.settings
         stages = self.num_agents
@@ -187,26 +188,26 @@ class SupplyChain(Dynamics):
         self.risk_period = np.cumsum(self._lead + 1)  # (N,) periods of demand that an order has to cover
         deviation = settings.demand_deviation
         self._deviation = np.sqrt(settings.demand) if deviation is None else deviation
-        self._unit = constraints.unit[0]  # the objective divides by it; so it counts in money
+        self._unit = constraints.unit[0]  # cancels the objective's scaling, so that rewards are in money
 
     def begin(self, rng: np.random.Generator, episode: int) -> World:
-        """Fill the stocks; nothing is on its way."""
+        """Return the initial state: starting stock and no goods in transit."""
         copies, stages = self.cells[:2]
         return {
             "period": np.zeros(copies),
             "stock": np.tile(np.array(self.settings.stock), (copies, 1)),  # (B, N)
-            "transit": np.zeros((copies, stages, self._lead.max() + 1)),  # (B, N, M) by periods to go
+            "transit": np.zeros((copies, stages, self._lead.max() + 1)),  # (B, N, M) by periods until arrival
             "owed": np.zeros(copies),
             "profit": np.zeros(copies),
-            "filled": np.zeros(copies),  # demand so far that was met out of stock
-            # What customers wanted, and what each stage was sent: last, and summed over all periods.
+            "filled": np.zeros(copies),  # demand so far that was met from stock
+            # Customer demand and shipments to each stage: latest values, running sums and sums of squares.
             "flow": np.zeros((copies, stages + 1)),
             "flow_sum": np.zeros((copies, stages + 1)),
             "flow_squares": np.zeros((copies, stages + 1)),
         }
 
     def draw(self, rng: np.random.Generator, time: int) -> np.ndarray:
-        """Return what customers want (B,)."""
+        """Sample customer demand (B,)."""
         mean = self.settings.demand
         deviation = self.settings.demand_deviation
         if deviation is None:
@@ -214,14 +215,14 @@ class SupplyChain(Dynamics):
         return np.maximum(rng.normal(mean, deviation, self.num_envs), 0.0)
 
     def offer(self, world: World, demand: np.ndarray) -> Offer:
-        """A stage may order what its supplier can send."""
+        """Let each stage order up to the amount that its supplier can ship."""
         most = self.available(world)
         price = np.zeros((*most.shape, 1))
         price[:, -1, 0] = self.settings.material_cost * self._worth(world)
         return Offer(most[..., None], price=price, features=self._features(world, most))
 
     def settle(self, world: World, demand: np.ndarray, grants: np.ndarray) -> tuple[World, Outcome]:
-        """Send, receive, sell. The outcome is in money, as it is worth at the start of the episode."""
+        """Ship, receive and sell. The outcome is in money, discounted to the start of the episode."""
         settings = self.settings
         sent = grants[..., 0]
         worth = self._worth(world)
@@ -254,8 +255,9 @@ class SupplyChain(Dynamics):
         return after, Outcome(demanded, served, (cost * worth[:, None])[..., None], lost)
 
     def figures(self, world: World) -> dict[str, np.ndarray]:
-        """Return the profit, the share of the demand that was in stock, and the bullwhip effect: the variance
-        of what the last stage ordered over that of what customers wanted.
+        """Return the profit, the fill rate and the bullwhip ratio.
+
+        The bullwhip ratio is the variance of the last stage's orders over the variance of customer demand.
         """
         periods = np.maximum(world["period"], 1.0)[:, None]
         variance = world["flow_squares"] / periods - (world["flow_sum"] / periods) ** 2  # (B, N + 1)
@@ -266,19 +268,20 @@ class SupplyChain(Dynamics):
         }
 
     def available(self, world: World) -> np.ndarray:
-        """Return the most that each stage can be sent now (B, N)."""
+        """Return the maximum shipment (B, N) to each stage in this period."""
         stock = world["stock"]
         without_end = np.full((len(stock), 1), np.inf)
         return np.minimum(np.concatenate([stock[:, 1:], without_end], axis=1), self.settings.capacity)
 
     def position(self, world: World) -> np.ndarray:
-        """Return the echelon inventory position (B, N): what a stage and all below it have or were sent, less
-        what is owed.
+        """Return the echelon inventory position (B, N).
+
+        This is the stock on hand and in transit at a stage and all stages downstream, minus backorders.
         """
         return np.cumsum(world["stock"] + world["transit"].sum(axis=2), axis=1) - world["owed"][:, None]
 
     def plan(self, weights: np.ndarray, draws: Sequence[np.ndarray]) -> Plan:
-        """Return the optimum for who knows all demand: a linear programme for each copy."""
+        """Return the optimum given all future demand, by solving one linear programme per environment."""
         start = self.begin(np.random.default_rng(), 0)
         pace = StepBudget(self.num_envs)
         grants = np.zeros((len(draws), *self.cells))
@@ -289,17 +292,16 @@ class SupplyChain(Dynamics):
         return Plan(grants, bound)
 
     def best_orders(self, world: World, copy: int, demand: np.ndarray) -> tuple[np.ndarray, float]:
-        """Return the best orders (T, N) of one copy from now on, if customers want ``demand`` (T,), and what
-        they earn.
+        """Return one environment's optimal remaining orders (T, N) for ``demand`` (T,), and their profit.
 
         Raises:
-            OracleError: the solver gave up.
+            OracleError: the solver failed.
         """
         settings = self.settings
         steps = len(demand)
         worth = settings.discount ** (world["period"][copy] + np.arange(steps))
         stock, coming = world["stock"][copy][:, None], world["transit"][copy].cumsum(axis=1)  # (N, 1), (N, M)
-        # Stocks (N, T) after and before goods arrive, if nobody sold or ordered anything.
+        # Stocks (N, T) after and before goods arrive, assuming no sales and no orders.
         after = stock + coming[:, np.minimum(np.arange(steps), coming.shape[1] - 1)]
         before = np.concatenate([stock, after[:, :-1]], axis=1)
         wanted = demand if settings.lost_sales else world["owed"][copy] + demand.cumsum()
@@ -312,11 +314,11 @@ class SupplyChain(Dynamics):
         return found.x.reshape(-1, steps)[1:].T, -found.fun - fixed
 
     def _flows(self, worth: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
-        """Return what the flows use, and gain in periods in which money has this ``worth`` (T,).
+        """Return the LP's constraint matrix and objective coefficients for discount factors ``worth`` (T,).
 
-        Flows are what is sold and what each stage is sent, in each period: (N + 1) T columns. From then on
-        each uses the stock it comes from, and later adds to that of its stage. Customers take no more than
-        they want, and the members of a group share its transport: (N + 1 + K) T rows.
+        The variables are the sales and the shipments to each stage in each period: (N + 1) T columns. A flow
+        reduces its source's stock from that period on, and adds to its destination's stock on arrival. Sales
+        are also limited by demand, and each group shares its transport capacity: (N + 1 + K) T rows.
         """
         settings = self.settings
         steps = len(worth)
@@ -336,16 +338,20 @@ class SupplyChain(Dynamics):
         return np.concatenate([uses.reshape(gain.size, -1), np.kron(members, np.eye(steps))]), gain.ravel()
 
     def _worth(self, world: World) -> np.ndarray:
-        """Return what a unit of money is worth to the objective now (B,)."""
+        """Return the current value (B,) of a unit of money in the objective."""
         return self._unit * self.settings.discount ** world["period"]
 
     def _features(self, world: World, most: np.ndarray) -> np.ndarray:
-        """Return what a stage that may order ``most`` (B, N) sees (B, N, 6).
+        """Return the stage features (B, N, 6), given the maximum orders ``most`` (B, N).
 
-        First the order that covers the demand of its risk period, or until the end, and a standard deviation
-        more: the logit of its share of the most. Then, in fives of periods, how much longer the risk period
-        and the rest of the episode are than what all goods (see `position`) last, and how much of the episode
-        is left after the risk period. Then its risk period as a share of the longest, and whether it sells.
+        In order:
+
+        - the order that covers demand over the risk period (or the rest of the episode) plus one standard
+          deviation, as the logit of its share of ``most``;
+        - in units of five periods: the risk period minus the inventory cover (see `position`), the remaining
+          time minus that cover, and the remaining time minus the risk period;
+        - the risk period relative to the longest one;
+        - whether the stage is the retailer.
         """
         demand, left = self.settings.demand, self.episode_length - world["period"][:, None]  # (B, 1)
         lasts = self.position(world) / demand  # (B, N) periods

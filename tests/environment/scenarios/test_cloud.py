@@ -1,4 +1,4 @@
-"""A cluster that shares its GPUs: beside the published definitions in plain loops, and by hand."""
+"""Tests of the GPU-sharing cluster against plain-loop reference implementations and worked examples."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def problem(options: dict[str, Any] | None = None, **settings: Any) -> Environme
 
 @pytest.fixture
 def files(tmp_path: Path) -> Any:
-    """Write a cluster, and return the options that name it."""
+    """Return a function that writes cluster files and returns the matching options."""
 
     def write(hosts: str, pods: str) -> dict[str, str]:
         (tmp_path / "hosts.csv").write_text(HOSTS + hosts)
@@ -45,7 +45,7 @@ def files(tmp_path: Path) -> Any:
 
 
 def usual_kinds(pods: np.ndarray) -> list[tuple[tuple[int, ...], float]]:
-    """Return the kinds of pods that make up 95 % of all, and how often they come."""
+    """Return the pod kinds that cover 95 % of all pods, with their frequencies."""
     kinds: dict[tuple[int, ...], int] = {}
     for cpu, _, number, part, models in pods.tolist():
         kinds[cpu, part, number, models] = kinds.get((cpu, part, number, models), 0) + 1
@@ -68,7 +68,7 @@ def fragments(cpu: int, cards: list[int], model: int, usual: list[tuple[tuple[in
     return total
 
 
-def test_fragments_are_those_of_the_paper() -> None:
+def test_fragmentation_matches_the_paper() -> None:
     workload = Workload.read("builtin:cloud/hosts.csv", "builtin:cloud/pods.csv")
     kinds = Usual(workload)
     usual = usual_kinds(workload.pods)
@@ -86,7 +86,7 @@ def test_fragments_are_those_of_the_paper() -> None:
 
 
 @pytest.mark.slow
-def test_every_pod_goes_where_the_published_rules_put_it() -> None:
+def test_fgd_placement_matches_the_published_algorithm() -> None:
     env = VectorEnvironment(problem(), num_envs=2, seed=3)
     env.reset()
     policy = heuristics_of(env.config)["fgd"]()
@@ -123,11 +123,11 @@ def test_every_pod_goes_where_the_published_rules_put_it() -> None:
     assert placed > 120
 
 
-def test_it_is_compared_with_what_schedulers_do() -> None:
+def test_baselines_are_the_standard_schedulers() -> None:
     assert [*heuristics_of(problem())] == ["random", "first_fit", "best_fit", "dot_product", "fgd"]
 
 
-# By hand -----------------------------------------------------------------------------------------------
+# Worked examples --------------------------------------------------------------------------------------
 
 
 def test_pods_share_the_fullest_card_and_no_pod_is_split(files: Any) -> None:
@@ -136,7 +136,7 @@ def test_pods_share_the_fullest_card_and_no_pod_is_split(files: Any) -> None:
     env.reset()
     while env.state.time < 3:
         result = env.step(np.array([[0]]))  # the lowest bid is a bid
-    # Whatever their order: 0.6 and 0.4 share a card, the other 0.6 has the second one.
+    # In any order, 0.6 and 0.4 share a card, and the other 0.6 takes the second card.
     assert sorted(env.state.world["cards"][0, :, 0].tolist()) == [0, 40]
     assert env.state.world["cpu"].tolist() == [[1000]]
     assert result.info["served"].shape == (1, 1, 3)
@@ -144,7 +144,7 @@ def test_pods_share_the_fullest_card_and_no_pod_is_split(files: Any) -> None:
     assert env.measures()[0]["pods_placed"] == 1.0
 
 
-def test_models_that_a_pod_names_are_the_only_ones_that_will_do(files: Any) -> None:
+def test_pods_run_only_on_their_listed_gpu_models(files: Any) -> None:
     options = files(
         "4000,8192,1,T4\n4000,8192,1,P100\n4000,8192,1,A10\n",
         f"{PODS},gpu_spec\n1000,1024,1,1000,P100|A10\n1000,1024,1,1000,P100|A10\n1000,1024,1,1000,V100\n",
@@ -168,7 +168,7 @@ def test_pods_may_be_listed_in_any_order(files: Any) -> None:
     assert workload.stay.tolist() == [3, 1, 1, 1]
 
 
-def test_pods_of_a_trace_leave_when_they_did(files: Any) -> None:
+def test_trace_pods_leave_at_their_recorded_times(files: Any) -> None:
     times = [(0, 25), (10, 15), (20, 25), (30, 99), (40, 99)]
     rows = "".join(f"1000,1024,1,1000,{came},{left}\n" for came, left in times)
     options = {**files("9000,9216,5,T4\n", f"{PODS},creation_time,deletion_time\n{rows}"), "stay": "trace"}
@@ -178,7 +178,7 @@ def test_pods_of_a_trace_leave_when_they_did(files: Any) -> None:
     for _ in range(5):
         env.step(np.array([[0]]))
         seen.append(int((env.state.world["cards"] == 0).sum()))
-    # The episode begins with any of the pods, and goes on in their order. A pod stays for so many arrivals.
+    # The episode starts at a random pod and continues in trace order. Stays are measured in arrivals.
     stays = [3, 1, 1, 2, 1]
     at_once = [
         [sum(k + stays[(first + k) % 5] > step + 1 for k in range(step + 1)) for step in range(5)]
@@ -189,7 +189,7 @@ def test_pods_of_a_trace_leave_when_they_did(files: Any) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"stay": 200.0}, {"stay": 40.0, "failures": 0.02, "repair": 5}])
-def test_what_is_asked_for_is_served_or_lost_and_what_hosts_gave_comes_back(options: dict[str, Any]) -> None:
+def test_demand_and_host_resources_are_conserved(options: dict[str, Any]) -> None:
     env = VectorEnvironment(problem(options), num_envs=3, seed=5, autoreset=False)
     env.reset()
     whole = {name: env.state.world[name] for name in ("cpu", "memory", "cards")}
@@ -216,7 +216,7 @@ def test_what_is_asked_for_is_served_or_lost_and_what_hosts_gave_comes_back(opti
 
 
 @pytest.mark.slow
-def test_no_policy_reaches_the_bound_and_one_that_fills_cards_does() -> None:
+def test_bound_is_exact_on_a_small_case_and_fgd_comes_close() -> None:
     pods = np.array([[1, 1, 1, part, 1] for part in (81, 81, 30, 30, 30)])
     assert most_gpus(2, pods) == pytest.approx(1.71)  # 0.81, and 0.3 three times
     comparison = compare([heuristics_of(problem())["fgd"]()], problem(), 3, seed=0)
@@ -252,13 +252,13 @@ def test_no_policy_reaches_the_bound_and_one_that_fills_cards_does() -> None:
         ),
     ],
 )
-def test_what_makes_no_sense_is_refused_with_its_line(
+def test_invalid_files_are_rejected_with_the_line_number(
     files: Any, hosts: str, pods: str, message: str
 ) -> None:
     with pytest.raises(TraceError, match=message):
         VectorEnvironment(problem(files(hosts, pods)))
 
 
-def test_pods_leave_as_in_the_trace_only_where_it_says_when() -> None:
+def test_trace_stays_require_creation_and_deletion_times() -> None:
     with pytest.raises(TraceError, match=r"pods\.csv: must have creation_time and deletion_time with stay"):
         VectorEnvironment(problem({"stay": "trace"}))

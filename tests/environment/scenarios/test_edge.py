@@ -1,4 +1,4 @@
-"""Edge computing: one slot by hand, the plan beside a flow, and policies that play other sizes."""
+"""Tests of edge computing: a worked slot, the plan against min-cost flow, and transfer to other sizes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def problem(options: dict[str, Any] | None = None, **settings: Any) -> Environme
     return build_config("rllib_configs/edge.yaml", overrides).environment
 
 
-def test_a_slot_is_what_one_gets_by_hand() -> None:
+def test_slot_rewards_match_a_manual_calculation() -> None:
     env = VectorEnvironment(problem(credit="individual", loss_cost=0.5), num_envs=3, seed=1)
     env.reset()
     rng = np.random.default_rng(0)
@@ -46,7 +46,7 @@ def test_a_slot_is_what_one_gets_by_hand() -> None:
             for user, choice in enumerate(actions[b]):
                 server = draw["server"][b, user, choice]
                 demand = draw["demand"][b, user]
-                # Half of what is too much is lost by switching, but never more than 70 %.
+                # Context switching costs half of the overload, capped at 70 %.
                 over = max(load[server] - 1.0, 0.0)
                 done = demand * max(1.0 - 0.5 * over, 0.3) / max(load[server], 1.0)
                 done *= draw["possible"][b, user, choice]
@@ -57,11 +57,11 @@ def test_a_slot_is_what_one_gets_by_hand() -> None:
     assert overloaded > 10
 
 
-def test_nothing_is_done_twice_or_forgotten() -> None:
+def test_served_plus_lost_equals_demand() -> None:
     env = VectorEnvironment(problem(), num_envs=4, seed=2, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)
-    for asks in (0.0, 0.3, 1.0):  # of all servers in reach at once, which only planners do
+    for asks in (0.0, 0.3, 1.0):  # request from all servers in range at once, as only planners do
         demand = env.state.draw["demand"]
         most = env.state.offer.most
         info = env.step_requests(most * asks * (rng.random(most.shape) < 0.7)).info
@@ -69,7 +69,7 @@ def test_nothing_is_done_twice_or_forgotten() -> None:
         assert (info["served"] <= info["grants"] + 1e-9).all()
 
 
-def test_credit_is_what_replaying_the_slot_without_a_user_says(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_form_credit_matches_counterfactual_replay(monkeypatch: pytest.MonkeyPatch) -> None:
     rewards = []
     for closed_form in (True, False):
         if not closed_form:
@@ -80,7 +80,7 @@ def test_credit_is_what_replaying_the_slot_without_a_user_says(monkeypatch: pyte
     np.testing.assert_allclose(*rewards, atol=1e-12)
 
 
-def test_the_plan_is_the_cheapest_flow() -> None:
+def test_plan_matches_min_cost_flow() -> None:
     rng = np.random.default_rng(0)
     server = np.array([[0, 1], [1, 2], [2, 0], [0, 1]])
     for _ in range(5):
@@ -105,7 +105,7 @@ def test_the_plan_is_the_cheapest_flow() -> None:
 
 
 @pytest.mark.slow
-def test_it_is_trained_and_plays_a_larger_city(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_trained_policy_runs_on_a_larger_city(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     run = str(tmp_path / "run")
     settings = {
         "environment.num_agents": 26,
@@ -138,7 +138,7 @@ def write_map(folder: Path, users: int) -> dict[str, str]:
     return {name: str(folder / f"{name}.csv") for name in ("sites", "users")}
 
 
-def test_a_map_may_be_given(tmp_path: Path) -> None:
+def test_positions_are_read_from_map_files(tmp_path: Path) -> None:
     env = VectorEnvironment(problem({**write_map(tmp_path, 6), "speed": 0.0}), seed=0)
     env.reset()
     draw = env.state.draw
@@ -148,7 +148,7 @@ def test_a_map_may_be_given(tmp_path: Path) -> None:
     assert asked.tolist() == [[False, True, False]] * 6
 
 
-def test_what_does_not_fit_is_refused(tmp_path: Path) -> None:
+def test_inconsistent_settings_and_maps_are_rejected(tmp_path: Path) -> None:
     for options, settings, message in (
         (write_map(tmp_path, 5), {}, r"options\.users: must be 6, as many as the problem has, got 5"),
         ({"users": "users.csv"}, {}, r"options\.sites: is needed with users, got null"),
@@ -162,7 +162,7 @@ def test_what_does_not_fit_is_refused(tmp_path: Path) -> None:
         VectorEnvironment(problem({"sites": str(tmp_path / "plane.csv")}))
 
 
-def test_users_stay_while_there_is_room() -> None:
+def test_least_loaded_keeps_users_on_servers_with_room() -> None:
     env = VectorEnvironment(problem({"load": 0.2, "speed": 0.0}), num_envs=4, seed=5)
     env.reset()
     rule = heuristics_of(env.config)["least_loaded"]()

@@ -1,4 +1,4 @@
-"""The main job's problem: held-out time is apart from training, and the data are those of the files."""
+"""Tests of the GPU carbon scenario: held-out days are disjoint from training, and data match the files."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ PROBLEM = build_config("gpu_carbon").environment
 
 
 def days_of(problem: EnvironmentConfig, episodes: int) -> tuple[set[float], set[float]]:
-    """Return the totals of demand and of carbon of each day in some episodes, which identify the days."""
+    """Return the daily demand and carbon totals of some episodes; the totals identify the days."""
     draws = record_episodes(problem, episodes, 0).draws
     demand = np.stack([draw.arrivals.sum(axis=(1, 2)) for draw in draws])
     carbon = np.stack([draw.price[:, 0] for draw in draws])
@@ -24,7 +24,7 @@ def days_of(problem: EnvironmentConfig, episodes: int) -> tuple[set[float], set[
 
 
 @pytest.mark.slow
-def test_training_sees_no_day_of_the_summer() -> None:
+def test_training_and_held_out_days_are_disjoint() -> None:
     work, carbon = days_of(PROBLEM, 40)
     later_work, later_carbon = days_of(PROBLEM.held_out(), 1)
     assert (len(work), len(later_work), len(later_carbon)) == (11, 11, 84)
@@ -33,7 +33,7 @@ def test_training_sees_no_day_of_the_summer() -> None:
     assert not carbon & later_carbon
 
 
-def test_the_summer_begins_at_local_midnight_on_the_first_of_june(root) -> None:
+def test_held_out_period_starts_at_local_midnight_on_june_first(root) -> None:
     path = root / "camac_dra" / "environment" / "data" / "ev_acn" / "emissions_2021.csv.gz"
     rows = np.loadtxt(path, str, delimiter=",", skiprows=1, usecols=(0, 1))
     expected = rows[np.char.startswith(rows[:, 0], "2021-06-01T07:"), 1].astype(float).mean()
@@ -50,6 +50,6 @@ def test_the_summer_begins_at_local_midnight_on_the_first_of_june(root) -> None:
         ({"environment.dynamics.options.year": 2020}, "year"),
     ],
 )
-def test_a_period_outside_the_data_is_refused(settings: dict, message: str) -> None:
+def test_period_outside_the_data_is_rejected(settings: dict, message: str) -> None:
     with pytest.raises(ConfigurationError, match=message):
         VectorEnvironment(build_config("gpu_carbon", settings))

@@ -1,4 +1,4 @@
-"""Radio channels: a few steps by hand, the schedule beside brute force, and links as they were measured."""
+"""Tests of the radio scenario: worked steps, the schedule against brute force, and link statistics."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def problem(options: dict[str, Any] | None = None, **settings: Any) -> Environme
     return build_config("rllib_configs/iot.yaml", overrides).environment
 
 
-def test_steps_are_what_one_gets_by_hand() -> None:
+def test_steps_match_a_manual_calculation() -> None:
     options = {"load": 1.2, "buffer": 2.0, "battery": 4.0, "sun": 0.8}
     env = VectorEnvironment(problem(options, credit="individual"), num_envs=3, seed=1, autoreset=False)
     env.reset()
@@ -64,7 +64,7 @@ def test_steps_are_what_one_gets_by_hand() -> None:
 def test_every_packet_arrives_waits_or_is_lost() -> None:
     env = VectorEnvironment(problem({"load": 2.0}), num_envs=4, seed=2, autoreset=False)
     env.reset()
-    for asks in (0.0, 1.0, 0.4, 1.0):  # of both channels at once, which only planners do
+    for asks in (0.0, 1.0, 0.4, 1.0):  # request both channels at once, as only planners do
         packets = env.state.world["queue"] + env.state.draw["new"]
         info = env.step_requests(env.state.offer.most * asks).info
         became = info["served"] + info["backlog"] + info["lost"]
@@ -72,7 +72,7 @@ def test_every_packet_arrives_waits_or_is_lost() -> None:
         assert (info["served"] <= info["grants"]).all()
 
 
-def test_credit_is_what_replaying_the_step_without_a_node_says(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closed_form_credit_matches_counterfactual_replay(monkeypatch: pytest.MonkeyPatch) -> None:
     config = problem({"load": 1.5, "buffer": 0.5}, loss_cost=1.0, holding_cost=0.1)
     rewards = []
     for closed_form in (True, False):
@@ -86,8 +86,8 @@ def test_credit_is_what_replaying_the_step_without_a_node_says(monkeypatch: pyte
 
 
 @pytest.mark.slow
-def test_the_schedule_is_the_best_of_all() -> None:
-    """Two nodes, one channel, three steps: all plans in tenths of the channel, tried one by one."""
+def test_optimal_schedule_matches_brute_force() -> None:
+    """Enumerate all plans for two nodes, one channel and three steps, in tenths of the channel."""
     config = problem(
         {"load": 1.5, "buffer": 0.5, "battery": 1.5, "sun": 0.4},
         num_agents=2,
@@ -119,7 +119,7 @@ def test_the_schedule_is_the_best_of_all() -> None:
 
 
 @pytest.mark.slow
-def test_rules_compare_as_they_should() -> None:
+def test_baselines_rank_in_the_expected_order() -> None:
     config = problem(num_agents=13, num_resources=4, action_size=9, max_episode_length=96)
     rules = [rule() for rule in heuristics_of(config).values()]
     comparison = compare(rules, config, 4, 0)
@@ -132,8 +132,8 @@ def test_rules_compare_as_they_should() -> None:
     assert comparison.rows["max_weight"].measures["conflict_rate"] == 0.0
 
 
-def test_links_are_as_in_grenoble() -> None:
-    """Means of the 337 links of the testbed that deliver more than half of their packets."""
+def test_sampled_links_match_the_grenoble_statistics() -> None:
+    """The expected values are means over the testbed's 337 links with a delivery ratio above 0.5."""
     links = draw_links(np.random.default_rng(0), 4000)
     assert links.mean() == pytest.approx(0.890, abs=0.01)
     assert (links < 0.5).mean() == pytest.approx(0.074, abs=0.02)
@@ -141,13 +141,13 @@ def test_links_are_as_in_grenoble() -> None:
     assert (links.max(axis=1) - links.mean(axis=1)).mean() == pytest.approx(0.110, abs=0.01)
 
 
-def test_a_trace_of_links_may_be_given(tmp_path: Path) -> None:
+def test_links_are_read_from_a_trace(tmp_path: Path) -> None:
     path = tmp_path / "links.csv"
     rows = [f"2017-06-20,0,1,{channel},{ratio}" for channel in range(11, 27) for ratio in (0.6, 1.0)]
     path.write_text("\n".join(["datetime,src,dst,channel,pdr", *rows, "2017-06-20,1,0,11,1.0"]))
     np.testing.assert_allclose(
         read_links(str(path)), np.full((1, 16), 0.8)
-    )  # the other one hears one channel
+    )  # the reverse link works on one channel only, so it is dropped
     env = VectorEnvironment(problem({"links": str(path)}), seed=0)
     env.reset()
     np.testing.assert_allclose(env.state.draw["delivery"], 0.8)
@@ -156,7 +156,7 @@ def test_a_trace_of_links_may_be_given(tmp_path: Path) -> None:
         read_links(str(path))
 
 
-def test_wrong_sizes_are_refused() -> None:
+def test_wrong_action_size_or_channel_count_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"action_size: must be 5 for silence and 2 parts .* got 6"):
         VectorEnvironment(problem(action_size=6))
     with pytest.raises(ConfigurationError, match=r"num_resources: must be 16.* got 17"):

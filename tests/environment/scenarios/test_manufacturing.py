@@ -1,4 +1,4 @@
-"""A job shop: by hand, beside job-shop-lib, and beside all schedules that there are."""
+"""Tests of the job shop against worked examples, job-shop-lib and exhaustive search."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ b machine_0 6
 
 
 def bid(env: VectorEnvironment, first: float, second: float) -> dict[str, Any]:
-    """Let two orders bid; return the clock and who began what."""
+    """Submit two orders' bids; return the clock, the operations started and the step result."""
     result = env.step_requests(env.state.offer.most * np.array([first, second])[:, None])
     return {
         "clock": env.state.world["clock"][0],
@@ -63,7 +63,7 @@ def bid(env: VectorEnvironment, first: float, second: float) -> dict[str, Any]:
     }
 
 
-def test_a_shop_by_hand(tmp_path: Path) -> None:
+def test_two_order_schedule_matches_a_manual_calculation(tmp_path: Path) -> None:
     env = shop(tmp_path, TWO_ORDERS)
     assert bid(env, 0.5, 0.5)["began"] == [[1.0, 0.0], [0.0, 1.0]]  # both begin at once
     # a leaves machine 0 after 3 units and waits for machine 1, which b leaves at 4.
@@ -78,11 +78,11 @@ def test_a_shop_by_hand(tmp_path: Path) -> None:
     assert episode["tardiness"] == 0.0  # due at 7.5 and 15
 
 
-def test_a_machine_is_kept_for_who_bids_most(tmp_path: Path) -> None:
+def test_machine_is_reserved_for_the_highest_bidder(tmp_path: Path) -> None:
     env = shop(tmp_path, "a machine_0 2\na machine_1 9\nb machine_1 5\nb machine_0 1")
     played = bid(env, 0.9, 0.0)  # b could begin, and does not bid
     assert played["began"] == [[1.0, 0.0], [0.0, 0.0]]
-    assert played["clock"] == 2.0  # when a comes
+    assert played["clock"] == 2.0  # when order a arrives
     assert bid(env, 0.9, 0.5)["began"] == [[0.0, 1.0], [0.0, 0.0]]
     assert env.state.world["clock"] == 11.0
     env.reset()
@@ -90,14 +90,14 @@ def test_a_machine_is_kept_for_who_bids_most(tmp_path: Path) -> None:
     assert env.state.world["clock"] == 5.0
 
 
-def test_nobody_bids_and_time_goes_on(tmp_path: Path) -> None:
+def test_clock_advances_without_bids(tmp_path: Path) -> None:
     env = shop(tmp_path, TWO_ORDERS)
     assert [bid(env, 0.0, 0.0)["clock"] for _ in range(3)] == [1.0, 2.0, 3.0]
     (episode,) = bid(env, 0.0, 0.0)["result"].episodes
     assert episode["makespan"] == 15.0  # one operation after another
 
 
-def test_a_failure_interrupts_what_a_machine_does(tmp_path: Path) -> None:
+def test_failure_interrupts_the_running_operation(tmp_path: Path) -> None:
     env = shop(tmp_path, TWO_ORDERS, time_between_failures=1e9)
     floor = env.state.world
     floor["failures"][0, :, 0] = [2.0, 3.5]
@@ -112,7 +112,7 @@ def test_a_failure_interrupts_what_a_machine_does(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_rules_reach_the_makespans_of_job_shop_lib() -> None:
+def test_dispatching_rule_makespans_match_job_shop_lib() -> None:
     rows = list(csv.DictReader(MAKESPANS.read_text().splitlines()))
     floors = shop_floor.read_orders(PUBLISHED, None, problem(30, 15))
     sizes = [((times[:, 0] > 0.0).sum(), (times[0] > 0.0).sum()) for times in floors["times"]]
@@ -126,7 +126,7 @@ def test_rules_reach_the_makespans_of_job_shop_lib() -> None:
 
 
 @pytest.mark.slow
-def test_optimal_schedules_are_played_to_their_proven_end() -> None:
+def test_optimal_schedules_reach_the_proven_makespans() -> None:
     optima = {
         row["instance"]: float(row["optimum"]) for row in csv.DictReader(MAKESPANS.read_text().splitlines())
     }
@@ -140,7 +140,7 @@ def test_optimal_schedules_are_played_to_their_proven_end() -> None:
 
 
 def shortest(times: np.ndarray, route: np.ndarray) -> float:
-    """Return the optimal makespan of orders (N, L) by trying all orders on all machines."""
+    """Return the optimal makespan of orders (N, L) by trying every sequence on every machine."""
     orders = times.shape[0]
     machines = route.max() + 1
     best = np.inf
@@ -166,7 +166,7 @@ def shortest(times: np.ndarray, route: np.ndarray) -> float:
 
 
 @pytest.mark.slow
-def test_bids_can_reach_the_optimum_and_nothing_better() -> None:
+def test_bids_can_reach_but_not_beat_the_optimum() -> None:
     config = problem(3, 3)
     needed_to_wait = 0
     for seed in (0, 7, 13):
@@ -190,11 +190,11 @@ def test_bids_can_reach_the_optimum_and_nothing_better() -> None:
         optimum = shortest(times, route)
         assert tries[True] == optimum >= floor["best"][0]
         needed_to_wait += tries[False] > optimum
-    assert needed_to_wait  # so it is worth something that machines can be kept
+    assert needed_to_wait  # some optima require keeping a machine idle
 
 
 class Fixed(Manufacturing):
-    """All copies have the same orders."""
+    """Job shop with the same orders in every environment."""
 
     orders: tuple[np.ndarray, np.ndarray]
 
@@ -207,7 +207,7 @@ class Fixed(Manufacturing):
         return self.opened(times, route)
 
 
-def test_what_is_demanded_is_begun_or_waits() -> None:
+def test_every_demanded_operation_starts_or_waits() -> None:
     env = VectorEnvironment(problem(6, 4, 40, time_between_failures=300.0), 8, seed=3, autoreset=False)
     env.reset()
     rng = np.random.default_rng(0)
@@ -229,7 +229,7 @@ def test_what_is_demanded_is_begun_or_waits() -> None:
         assert episode["lost_share"] == pytest.approx(episode["gap"])
 
 
-def test_the_reward_of_late_orders_is_their_tardiness() -> None:
+def test_lost_share_equals_relative_tardiness() -> None:
     config = problem(6, 4, minimise="tardiness", due=1.0)
     for rule in heuristics_of(config).values():
         if rule in Manufacturing.heuristics:
@@ -240,7 +240,7 @@ def test_the_reward_of_late_orders_is_their_tardiness() -> None:
             np.testing.assert_allclose(episodes["lost_share"], episodes["tardiness"] / best)
 
 
-def test_what_is_wrong_with_a_file_is_said(tmp_path: Path) -> None:
+def test_invalid_order_files_are_rejected(tmp_path: Path) -> None:
     for rows, options, message in (
         ("a saw 3", {}, r"orders.csv, line 2: machine must be a resource, got 'saw'"),
         ("a machine_0 3\na machine_1 0", {}, r"line 3: time must be above 0, got '0'"),
@@ -251,7 +251,7 @@ def test_what_is_wrong_with_a_file_is_said(tmp_path: Path) -> None:
             shop(tmp_path, rows, **options)
 
 
-def test_a_machine_works_on_one_order() -> None:
+def test_machine_capacity_other_than_one_is_rejected() -> None:
     limits = {"environment.resource_limits.machine_3": 2}
     with pytest.raises(ConfigurationError, match=r"must be 1 for every machine.* machine_3: 2,"):
         VectorEnvironment(build_config("rllib_configs/manufacturing.yaml", limits))

@@ -1,4 +1,4 @@
-"""The supply chain against the implementations that published it, worked by hand, and its optimum."""
+"""Tests of the supply chain against published implementations, worked examples and its optimum."""
 
 from __future__ import annotations
 
@@ -38,13 +38,13 @@ TINY = {"stock": [1, 2], "lead_time": [0, 1], "capacity": [2, 3], "holding_cost"
 
 
 def problem(changes: dict[str, Any] | None = None, **options: Any) -> EnvironmentConfig:
-    """The published problem, with other options and settings of the environment."""
+    """Return the published problem with overridden options and environment settings."""
     paths = {f"environment.dynamics.options.{name}": value for name, value in options.items()}
     return build_config(str(CONFIG), {**paths, **(changes or {})}).environment
 
 
 def tiny(periods: int, **options: Any) -> EnvironmentConfig:
-    """Two stages, few goods."""
+    """Return a problem with two stages and small quantities."""
     changes = {"environment.agent_names": ["shop", "plant"], "environment.max_episode_length": periods}
     return problem(changes, **TINY, **options)
 
@@ -56,7 +56,7 @@ def chain_of(config: EnvironmentConfig, copies: int = 1) -> SupplyChain:
 
 
 def played(chain: SupplyChain, demand: list[float], levels: list[float]) -> np.ndarray:
-    """Order up to ``levels`` while customers want ``demand``; return the profit after each period."""
+    """Simulate a base-stock policy on ``demand``; return the cumulative profit after each period."""
     world = chain.begin(np.random.default_rng(0), 0)
     profits = []
     for wanted in np.array(demand, float)[:, None]:
@@ -66,25 +66,25 @@ def played(chain: SupplyChain, demand: list[float], levels: list[float]) -> np.n
     return np.array(profits)
 
 
-# What or-gym 0.5.0 draws with seed 0, and earns by base stock (98, 213, 415).
+# Demand sampled by or-gym 0.5.0 with seed 0. The profits below are for base stock (98, 213, 415).
 DEMAND = [21, 21, 19, 19, 32, 24, 12, 19, 14, 20, 17, 19, 21, 29, 18]
 DEMAND += [23, 22, 16, 17, 21, 16, 22, 19, 15, 22, 15, 25, 25, 23, 17]
 
 
 @pytest.mark.parametrize(("lost_sales", "profit"), [(True, 434.77290102759093), (False, 434.9521502288416)])
-def test_it_earns_what_or_gym_does(lost_sales: bool, profit: float) -> None:
+def test_profit_matches_or_gym(lost_sales: bool, profit: float) -> None:
     chain = chain_of(problem(lost_sales=lost_sales))
     assert played(chain, DEMAND, [98, 213, 415])[-1] == pytest.approx(profit, abs=1e-9)
 
 
-def test_the_published_base_stock_earns_what_was_published() -> None:
+def test_published_base_stock_levels_earn_the_published_profit() -> None:
     result = evaluate(BaseStock((98, 213, 415)), problem(), 512, seed=0)
     assert result.episodes["profit"].mean() == pytest.approx(407, abs=7)
     np.testing.assert_allclose(result.efficiency, result.episodes["profit"], atol=1e-9)
 
 
 @pytest.mark.slow
-def test_it_costs_what_stockpyl_says() -> None:
+def test_costs_match_stockpyl() -> None:
     # Demand and costs of the first periods in stockpyl 1.0's simulation of example 6.1 with seed 42.
     demand = [5.4967, 4.8617, 5.6477, 6.523, 4.7658, 4.7659, 6.5792, 5.7674]
     costs = [50.453, 43.9044, 39.6727, 38.27, 36.5825, 42.6898, 37.2799, 45.3534]
@@ -96,32 +96,32 @@ def test_it_costs_what_stockpyl_says() -> None:
     assert cost.mean() == pytest.approx(47.7, abs=0.4)
 
 
-def test_newsvendor_levels_are_those_of_shang_and_song() -> None:
+def test_newsvendor_levels_match_shang_and_song() -> None:
     env = VectorEnvironment(problem(**TEXTBOOK))
     env.reset()
     newsvendor = heuristics_of(env.config)["newsvendor"]()
     newsvendor.begin(env)
-    # As stockpyl's newsvendor_heuristic has them.
+    # Expected values from stockpyl's newsvendor_heuristic.
     assert newsvendor.levels == pytest.approx([6.490880975, 12.027434723, 22.634032392])
 
 
 @pytest.mark.parametrize("lost_sales", [True, False])
-def test_three_periods_worked_by_hand(lost_sales: bool) -> None:
+def test_three_periods_match_a_manual_calculation(lost_sales: bool) -> None:
     options = {"price": 10.0, "material_cost": 1.0, "shortage_cost": 2.0, "discount": 0.5}
     chain = chain_of(tiny(3, lost_sales=lost_sales, **options))
     world = chain.begin(np.random.default_rng(0), 0)
-    assert chain.available(world).tolist() == [[2, 3]]  # all that the plant has; what it can make
+    assert chain.available(world).tolist() == [[2, 3]]  # the plant's stock, and its production capacity
     # The shop is sent 2 and sells 2 of 3; the plant orders 3, which take a period.
     world, outcome = chain.settle(world, np.array([2.0]), np.array([[[2.0], [3.0]]]))
     assert (world["stock"].tolist(), world["transit"].sum(axis=2).tolist()) == ([[1, 0]], [[0, 3]])
     assert world["profit"] == pytest.approx(20 - 3 - 0.3)
-    # The plant had nothing to send when the shop ordered. 4 are wanted, 1 is there.
+    # The plant had nothing to send when the shop ordered. Demand is 4 and stock is 1.
     assert chain.available(world).tolist() == [[0, 3]]
     world, outcome = chain.settle(world, np.array([4.0]), np.zeros((1, 2, 1)))
     assert world["stock"].tolist() == [[0, 3]]
     assert world["profit"] == pytest.approx(16.7 + (10 - 3 * 2 - 3 * 0.1) / 2)
     assert outcome.lost.any() == lost_sales
-    # Of 2 that are sent, those who waited get both.
+    # Backorders, if any, take both of the 2 units shipped.
     world, _ = chain.settle(world, np.array([1.0]), np.array([[[2.0], [0.0]]]))
     assert world["stock"].tolist() == [[1 if lost_sales else 0, 1]]
     assert world["owed"].tolist() == [0 if lost_sales else 2]
@@ -130,7 +130,7 @@ def test_three_periods_worked_by_hand(lost_sales: bool) -> None:
 
 
 @pytest.mark.parametrize("lost_sales", [True, False])
-def test_no_unit_is_lost_or_found(lost_sales: bool) -> None:
+def test_goods_are_conserved(lost_sales: bool) -> None:
     options = {"lost_sales": lost_sales, "price": 1.0, "discount": 1.0, "demand": 30.0}
     chain = chain_of(problem(**options), 16)
     rng = np.random.default_rng(1)
@@ -157,7 +157,7 @@ def test_no_unit_is_lost_or_found(lost_sales: bool) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("lost_sales", [True, False])
 @pytest.mark.parametrize("transport", [270, 3])
-def test_the_optimum_is_that_of_all_plans(lost_sales: bool, transport: int) -> None:
+def test_optimum_matches_brute_force(lost_sales: bool, transport: int) -> None:
     periods = 4
     config = tiny(periods, lost_sales=lost_sales).model_copy(
         update={"resource_limits": {"transport": float(transport)}}
@@ -176,7 +176,7 @@ def test_the_optimum_is_that_of_all_plans(lost_sales: bool, transport: int) -> N
 
 
 @pytest.mark.slow
-def test_what_the_optimum_plans_earns_what_it_says_and_nobody_earns_more() -> None:
+def test_optimal_plan_attains_its_bound_and_beats_all_baselines() -> None:
     config = problem()
     solution = solve_oracle(record_episodes(config, 4, seed=2))
     np.testing.assert_allclose(solution.attained, solution.efficiency, atol=1e-6)
@@ -186,7 +186,7 @@ def test_what_the_optimum_plans_earns_what_it_says_and_nobody_earns_more() -> No
 
 
 @pytest.mark.slow
-def test_the_best_levels_earn_more_than_the_published_ones() -> None:
+def test_optimised_levels_beat_the_published_levels() -> None:
     config = problem()
     best, published = (
         evaluate(policy, config, 64, seed=5).episodes["profit"].mean()
@@ -205,7 +205,7 @@ def test_the_best_levels_earn_more_than_the_published_ones() -> None:
         ),
     ],
 )
-def test_it_refuses_what_does_not_fit(changes: dict[str, Any], message: str) -> None:
+def test_inconsistent_settings_are_rejected(changes: dict[str, Any], message: str) -> None:
     general = {name: value for name, value in changes.items() if "." in name}
     options = {name: value for name, value in changes.items() if "." not in name}
     with pytest.raises(ConfigurationError, match=message):

@@ -1,11 +1,11 @@
-"""How charging stations are run today, and how they could be: policies for jobs with deadlines.
+"""Baseline policies for charging stations and other jobs with deadlines.
 
-First come, equal share, earliest deadline and least laxity are the field's own: see Z. Lee et al., "Adaptive
+First come, equal share, earliest deadline and least laxity are standard: see Z. Lee et al., "Adaptive
 Charging Networks: A Framework for Smart Electric Vehicle Charging", IEEE Transactions on Smart Grid 12, 2021.
-All but `OwnPlan` are central: they see every station's queue and make requests that fit. They know when
-sessions announced to leave; one that announced nothing, or is overdue, counts as about to leave.
+All except `OwnPlan` are centralised: they see every station's queue and request within capacity. They know
+the announced departure times. A session that is overdue or announced no time is treated as about to leave.
 
-Axes, always in this order: B parallel copies, N agents, R resources, K capacity groups; J sessions.
+Axes, always in this order: B parallel environments, N agents, R resources, K capacity groups; J sessions.
 """
 
 from __future__ import annotations
@@ -22,13 +22,11 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 STAY = 0.994
-"""How often Caltech's sessions of summer 2019 stayed for another 5 minutes."""
+"""Probability that a session stays another 5 minutes, estimated from Caltech's data of summer 2019."""
 
 
 class FirstCome(Heuristic):
-    """Serves one station after the other, each as much as it can take, until the capacity is used up; equals
-    share.
-    """
+    """Serves stations in arrival order, each at its maximum rate, until capacity runs out. Ties share."""
 
     name = "first_come"
     description = "the session that arrived first goes first"
@@ -46,7 +44,7 @@ class FirstCome(Heuristic):
 
 
 class EarliestDeadline(FirstCome):
-    """Who announced to leave first is served first."""
+    """Serves the session with the earliest announced departure first."""
 
     name = "earliest_deadline"
     description = "the session that announced to leave first goes first"
@@ -54,9 +52,7 @@ class EarliestDeadline(FirstCome):
 
 
 class LeastLaxity(FirstCome):
-    """Who can least afford to wait is served first: the time left less the time that the rest takes at full
-    rate.
-    """
+    """Serves the session with the least laxity first: the time left minus the time needed at full rate."""
 
     name = "least_laxity"
     description = "the session with the least slack before its announced departure goes first"
@@ -64,7 +60,7 @@ class LeastLaxity(FirstCome):
 
 
 class ExperiencedLaxity(FirstCome):
-    """Least laxity that believes announcements as far as sessions of the last two weeks kept theirs."""
+    """Least laxity, with announced stays scaled by the actual stays of the previous two weeks."""
 
     name = "experienced_laxity"
     description = "least laxity, with announced stays corrected by how long earlier sessions stayed"
@@ -72,7 +68,7 @@ class ExperiencedLaxity(FirstCome):
 
 
 class EqualShare(Heuristic):
-    """Everybody charges at the same rate, but for those who need less."""
+    """Charges all sessions at the same rate, except those that need less."""
 
     name = "equal_share"
     description = "the same rate for all, unless they need less"
@@ -85,11 +81,10 @@ class EqualShare(Heuristic):
 
 
 class OwnPlan(Heuristic):
-    """Every station charges in the slots before its own announced departure that gain it the most.
+    """Every station charges in its most profitable slots before its announced departure.
 
-    It plans as `RollingPlan` does, with the same forecasts and expectations, but for itself alone, thinking
-    of no capacity and of nobody else (see `SessionsDynamics.waiting`); the environment's mechanism cuts what
-    is too much.
+    It uses the same forecasts and assumptions as `RollingPlan`, but ignores capacities and other stations
+    (see `SessionsDynamics.waiting`). The environment's allocation mechanism cuts any excess requests.
     """
 
     name = "own_plan"
@@ -102,19 +97,18 @@ class OwnPlan(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return requests (B, N, R)."""
         sessions = self.field(env)
-        # What is served gains a unit and saves the cost of its loss.
+        # Each served unit earns 1 and avoids the loss cost.
         better, _ = sessions.waiting(env.state.draw, [self._stay], 1.0 + env.config.loss_cost)  # (B, N, 1)
         share = np.clip(sessions.need(env.state.pending)[..., None] - better, 0.0, 1.0)
         return np.minimum(env.state.offer.most, share * sessions.full_rate)
 
 
 class RollingPlan(Heuristic):
-    """Plans anew in every step, with the forecasts made in that step, and does the plan's first step.
+    """Replans in every step with the latest forecasts, and executes the first step of the plan.
 
-    It weighs energy and price as the environment's objective does: what is served gains the station's weight
-    and saves the cost of its loss, and pays the price. A session is expected to be still there in each
-    further step with probability ``stay``: with 1 it is trusted to stay as long as announced; the
-    lower, the less is put off.
+    It optimises the environment's objective: a served unit earns the station's weight, avoids the loss cost
+    and pays the price. A session is assumed to remain for each further step with probability ``stay``. A
+    value of 1 trusts the announced departure; lower values defer less charging.
     """
 
     name = "rolling_plan"
@@ -129,7 +123,7 @@ class RollingPlan(Heuristic):
 
     @classmethod
     def lacks(cls, problem: EnvironmentConfig) -> str | None:
-        """Say that there is more than one resource."""
+        """Return an error message if the problem has more than one resource, else None."""
         if problem.num_resources == 1:
             return None
         return f"plans one resource: environment.num_resources must be 1, got {problem.num_resources}"
@@ -145,7 +139,7 @@ class RollingPlan(Heuristic):
         need = state.pending[copy, agent, 0]
         horizon = env.episode_length - state.time
         length = np.clip(np.floor(state.draw.left[copy, agent]), 1, horizon).astype(int)  # (J,)
-        # A variable for each session and step before it leaves (V,): what it is served then.
+        # Variables (V,): the amount served to each session in each step before it leaves.
         job = np.repeat(np.arange(len(copy)), length)
         step = np.arange(len(job)) - np.repeat(np.cumsum(length) - length, length)
         price = sessions.expected_prices(state.draw)[copy[job], step]
@@ -167,7 +161,7 @@ class RollingPlan(Heuristic):
 
 
 def _sums(row: np.ndarray, part: np.ndarray) -> sparse.csr_array:
-    """Return the matrix that adds up variables (V,), each by its ``part`` (V,) into its ``row`` (V,)."""
+    """Return the matrix that adds each of V variables, weighted by ``part`` (V,), to its ``row`` (V,)."""
     return sparse.csr_array((part, (row, np.arange(len(row)))))
 
 
@@ -180,4 +174,4 @@ SESSION_HEURISTICS: tuple[type[Heuristic], ...] = (
     OwnPlan,
     RollingPlan,
 )
-"""Those that know only what was announced."""
+"""Baselines that use announced departure times, not the true ones."""

@@ -1,4 +1,4 @@
-"""What files say of sessions at stations: who stays for which slots and asks for what, at which prices."""
+"""Reading session and price files: each session's station, slots and demand, and each slot's price."""
 
 from __future__ import annotations
 
@@ -18,33 +18,34 @@ from camac_dra.utils.schema.traces import SessionsConfig
 _FORECAST = re.compile(r"forecast_(0|[1-9]\d*)min")
 _EXAMPLE = "forecast_60min"
 _RECENT = pd.Timedelta(days=14)
-_FEWEST = 30  # sessions that say something of those to come
+_FEWEST = 30  # minimum number of recent sessions for an estimate
 _MOST_KEEP = 0.3  # the quantile that 7 of 10 sessions reach
 
 
 @dataclass(frozen=True, slots=True)
 class SessionTable:
-    """J sessions on D days, by day, station and arrival; days and their episodes begin at local midnight.
+    """J sessions on D days, sorted by day, station and arrival. Days and episodes start at local midnight.
 
-    A session occupies the slots that lie within its stay entirely, from ``first`` up to but without ``last``,
-    cut at the end of the episode. One that arrives while the station's last one is still there waits for it
-    to leave.
+    A session occupies the slots that lie entirely within its stay, from ``first`` (inclusive) to ``last``
+    (exclusive), truncated at the end of the episode. A session that arrives at an occupied station waits
+    until the previous session leaves.
     """
 
     episode: np.ndarray  # (J,) index into ``midnights``
     agent: np.ndarray  # (J,) index into ``stations``
-    arrival: np.ndarray  # (J,) slot, with its fraction, in which the session came
+    arrival: np.ndarray  # (J,) arrival time in fractional slots
     first: np.ndarray  # (J,)
     last: np.ndarray  # (J,)
     amount: np.ndarray  # (J, R) in unit-slots, such as kW-slots: unit-hours over the hours of a slot
-    # (J,) slot, with its fraction, in which it said it would leave; infinite: it did not
+    # (J,) announced departure time in fractional slots; infinite if none was announced
     announced: np.ndarray
     midnights: pd.DatetimeIndex  # (D,)
-    stations: list[str]  # of each agent
+    stations: list[str]  # one per agent
 
     def kept(self) -> np.ndarray:
-        """Return for each day which share of their announced stay 7 of 10 sessions reached in the two weeks
-        before (D,); 1 where these had too few to tell.
+        """Return the share (D,) of the announced stay that 70 % of sessions reached in the prior two weeks.
+
+        The share is 1 for days with too few recent sessions.
         """
         said = np.isfinite(self.announced) & (self.announced > self.arrival)  # (J,)
         share = (self.last - self.arrival)[said] / (self.announced - self.arrival)[said]
@@ -63,15 +64,15 @@ def read_sessions(
     episode_length: int,
     stations: list[str] | None = None,
 ) -> SessionTable:
-    """Return the sessions of ``config``'s days at ``stations`` (None: all of the file's, sorted), cut to
-    episodes of ``episode_length`` slots.
+    """Return the sessions on the configured days, truncated to episodes of ``episode_length`` slots.
 
-    ``capacities`` of all stations together, by resource, show amounts in wrong units.
+    ``stations`` selects the stations; None selects all in the file, sorted. ``capacities``, the site's total
+    for each resource, is used to detect amounts in the wrong unit.
 
     Raises:
-        TraceError: a column is missing, a cell is empty, malformed, negative or not finite, a session leaves
-            before it arrives or asks for more than could ever be served, offsets from UTC differ without a
-            time zone, a station is spelt in another case, or no session is left.
+        TraceError: a column is missing; a cell is empty, malformed, negative or not finite; a session leaves
+            before it arrives or requests more than could ever be served; UTC offsets differ and no time zone
+            is set; a station name differs in case; or no session remains.
         ConfigurationError: the time zone is unknown.
     """
     _refuse_unknown(config.timezone)
@@ -84,7 +85,7 @@ def read_sessions(
     _check_spelling(trace, station, stations)
     if not config.sessions.startswith(BUILTIN):  # the packaged site has idle stations, and others nearby
         _warn_of_unmatched(trace, station, stations)
-    # Where clocks skip midnight, a day begins after it; of two midnights the first one counts.
+    # If a clock change skips midnight, the day starts after the gap. If midnight repeats, use the first.
     day = arrival.dt.tz_localize(None).dt.normalize()
     midnight = day.dt.tz_localize(
         arrival.dt.tz, ambiguous=np.ones(len(arrival), bool), nonexistent="shift_forward"
@@ -124,7 +125,7 @@ def read_sessions(
 
 
 def _check_spelling(trace: Trace, station: pd.CategoricalIndex, selected: list[str]) -> None:
-    """Refuse a selected station that the file has only in another case."""
+    """Raise if a selected station appears in the file only with different capitalisation."""
     idle = {name.casefold(): name for name in selected if name not in station.categories}
     twins = [name for name in station.categories if name.casefold() in idle and name not in selected]
     rule = "must be spelt as in environment.agent_names"
@@ -157,7 +158,7 @@ def _refuse_unknown(timezone: str | None) -> None:
 
 
 def _one_at_a_time(rows: pd.DataFrame) -> pd.DataFrame:
-    """Return the sessions that get a whole slot, in order, with the first slot of each."""
+    """Return the sessions that get at least one whole slot, sorted and with their first slot added."""
     rows = rows.sort_values(["midnight", "agent", "arrival", "last"])
     station = [rows["midnight"], rows["agent"]]
     taken = rows["last"].groupby(station).cummax().groupby(station).shift(fill_value=0)  # up to that slot
@@ -168,12 +169,13 @@ def _one_at_a_time(rows: pd.DataFrame) -> pd.DataFrame:
 def read_prices(
     config: SessionsConfig, midnights: pd.DatetimeIndex, episode_length: int
 ) -> tuple[np.ndarray, np.ndarray]:
-    """Return the latest known price and forecasts at the beginning of each slot (D, T, 1 + F), and how many
-    minutes ahead each forecast speaks (F,), rising.
+    """Return the latest price and forecasts at the start of each slot (D, T, 1 + F), and the lead times (F,).
+
+    Lead times are in minutes, in ascending order.
 
     Raises:
-        TraceError: a column is missing, a cell is malformed, a forecast or price negative, times are not in
-            order, or there is none for a slot.
+        TraceError: a column is missing, a cell is malformed, a forecast or price is negative, times are out
+            of order, or a slot has no price.
     """
     if config.price is None:
         return np.zeros((len(midnights), episode_length, 1)), np.zeros(0)

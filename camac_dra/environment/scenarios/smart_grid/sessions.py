@@ -1,7 +1,7 @@
 """Sessions with deadlines at stations: charging, batch jobs, machine bookings; one episode is one day.
 
-Axes, always in this order: B parallel copies, N agents (stations), R resources, K capacity groups; D days, H
-steps of an episode, F forecasts.
+Axes, always in this order: B parallel environments, N agents (stations), R resources, K capacity groups;
+D days, H steps of an episode, F forecasts.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.schema.traces import SessionsConfig
 
-_UNIT_HOURS = 4.0  # what hours are divided by to be of order one
-_EQUAL = 1e-9  # gains as close as this are alike: the earlier step is taken
+_UNIT_HOURS = 4.0  # scales features in hours to order one
+_EQUAL = 1e-9  # tolerance for ties between gains; the earlier step wins
 
 
 @dataclass(slots=True, kw_only=True)
 class SessionsDraw(Draw):
-    """What is known of the sessions in one step, besides what happens to their queues."""
+    """One step's queue events, plus the session information available in that step."""
 
     time: int
-    arrived: np.ndarray  # (B, N) when each present session came, in steps; infinite where there is none
+    arrived: np.ndarray  # (B, N) arrival time of each session, in steps; infinite at empty stations
     forecasts: np.ndarray  # (B, F) of the price, see `SessionsDynamics.lead_steps`
     weekend: np.ndarray  # (B, 1) whether the day is a Saturday or Sunday
-    kept: np.ndarray  # (B, 1) share of their announced stays that sessions reached lately
+    kept: np.ndarray  # (B, 1) share of the announced stay that recent sessions reached
 
     @property
     def left(self) -> np.ndarray:
-        """(B, N) steps until the announced departure; 0 where nothing was announced, or it is overdue."""
+        """(B, N) steps until the announced departure; 0 if the session is overdue or announced none."""
         assert self.announced is not None
         return np.where(np.isfinite(self.announced), np.maximum(self.announced, 0.0), 0.0)
 
     @property
     def left_by_experience(self) -> np.ndarray:
-        """(B, N) steps until a session has kept as much of its announced stay as others did lately."""
+        """(B, N) steps until the expected departure, with the announced stay scaled by ``kept``."""
         assert self.announced is not None
         known = np.isfinite(self.announced)
         stayed = np.where(known, self.time - self.arrived, 0.0)
@@ -52,29 +52,30 @@ class SessionsDraw(Draw):
 
 
 class SessionsDynamics(Queues):
-    """Plays days of real sessions: a station is present while a session occupies it.
+    """Replays days of recorded sessions. A station is present while a session occupies it.
 
-    A session's whole amount arrives in its first slot; at the end of its last one it leaves, and what was not
-    served is lost. That of the next session may begin right after. Which days are played is drawn with
-    replacement (``order: random``), or goes through all of them in order, copy by copy: with B copies the
-    e-th episode of copy b is day ``(e * B + b) mod D``, from the first day again after every seeding.
+    A session's whole demand arrives in its first slot. It leaves at the end of its last slot, and unserved
+    demand is lost. The next session may start immediately afterwards. Days are either sampled with
+    replacement (``order: random``) or taken in order: with B environments, episode e of environment b is day
+    ``(e * B + b) mod D``. Seeding restarts from the first day.
 
-    The price of a slot is the latest known at its beginning, the same for all resources and copies of that
-    day, with the tariff of its hour; the forecasts are those made at that time. With ``shuffle_prices`` that
-    day is another one, drawn by itself: few days then make many, and nobody learns which prices go with which
-    sessions. Agents know the departure that a session announced, not the true one.
+    A slot's price is the latest one known at its start plus that hour's tariff, and is the same for all
+    resources and all environments on that day. The forecasts are those available at that time. With
+    ``shuffle_prices``, prices come from an independently sampled day, which augments a small data set and
+    keeps agents from memorising which prices go with which sessions. Agents observe a session's announced
+    departure, not the true one.
 
     Attributes:
         table: the sessions.
-        days: (B,) the episodes being played, indices into ``table.midnights``.
-        price_days: (B,) the days whose prices they have; the same unless prices are shuffled.
-        lead_steps: (F,) steps ahead of which each forecast speaks.
+        days: (B,) the days of the current episodes, as indices into ``table.midnights``.
+        price_days: (B,) the days that supply the prices; equal to ``days`` unless prices are shuffled.
+        lead_steps: (F,) lead time of each forecast, in steps.
         slot_hours: length of a step.
-        full_rate: (N, R) the most a station can use in a step: its own limit, within its groups' capacities.
+        full_rate: (N, R) a station's maximum use per step: its own limit, capped by its groups' capacities.
     """
 
     settings: SessionsConfig
-    has_patience = False  # sessions have deadlines of their own
+    has_patience = False  # each session has its own deadline
     heuristics = SESSION_HEURISTICS
 
     Settings = SessionsConfig
@@ -97,7 +98,7 @@ class SessionsDynamics(Queues):
                 f"{config.sessions}, got {self.num_agents}; agent_names may name some of them"
             )
         prices, leads = read_prices(config, table.midnights, self.episode_length)
-        # (D, H + 1, 1 + F), what was known in each step; after the last one it stays
+        # (D, H + 1, 1 + F), price and forecasts in each step; the last step is repeated
         self._prices = config.price_base + config.price_scale * np.concatenate(
             [prices, prices[:, -1:]], axis=1
         )
@@ -107,7 +108,7 @@ class SessionsDynamics(Queues):
         self.lead_steps = leads / config.slot_minutes
         steps = np.arange(self.episode_length)
         self._known = np.concatenate([[0.0], self.lead_steps])
-        # (1 + F, H) what each known price adds to that of a step ahead
+        # (1 + F, H) interpolation weights of the price and forecasts for each future step
         self._between = np.stack([np.interp(steps, self._known, row) for row in np.eye(len(self._known))])
         capacity = constraints.groups.least_over_groups(constraints.capacity[None])[0]  # (N or 1, R)
         self.full_rate = np.minimum(constraints.agent_limit, capacity)  # (N, R)
@@ -128,7 +129,7 @@ class SessionsDynamics(Queues):
         self._capacity = None  # (B, K, R)
         if (low, high) != (1.0, 1.0):
             self._capacity = self.constraints.capacity * rng.uniform(low, high, (self.num_envs, 1, 1))
-        # (H + 1, B, N) which session occupies which station when, -1 where there is none
+        # (H + 1, B, N) index of the session at each station in each step, or -1 if empty
         self._occupant = np.full((self.episode_length + 1, *self.cells[:2]), -1)
         for copy, day in enumerate(self.days):
             for j in np.flatnonzero(self.table.episode == day):
@@ -157,7 +158,7 @@ class SessionsDynamics(Queues):
         )
 
     def offer(self, world: World, draw: Draw) -> Offer:
-        """Let agents ask for what is left of their sessions, or choose the plan that does."""
+        """Let agents request their sessions' remaining demand, or choose a plan that makes the request."""
         assert isinstance(draw, SessionsDraw)
         offer = super().offer(world, draw)
         plan = self.settings.plan
@@ -179,16 +180,21 @@ class SessionsDynamics(Queues):
         return replace(offer, order=order, menu=menu, features=features)
 
     def _features(self, draw: SessionsDraw, need: np.ndarray) -> list[np.ndarray]:
-        """Return what agents observe besides their queues, (B, N) or (B, 1) each; zeros but for the day and
-        its prices where nobody is present. ``need`` (B, N) are the steps that serving the rest takes.
+        """Return the features that agents observe besides their queues, (B, N) or (B, 1) each.
 
-        In order: hours since the session's arrival; whether it announced its departure; hours until then;
-        hours it takes to serve the rest at full rate; slack, hours until then less the hours it takes; the
-        share of the time until then that it takes, at most 2 (all hours in units of 4); whether it is a
-        weekend; and by how much each forecast is above the price of now, which is what waiting goes by. With
-        a ``plan``, last, what the session's own says: the share of the full rate to serve now; how many hours
-        gain more than this step beyond those that the rest takes; and by how much a unit gains more in the
-        best later step.
+        ``need`` (B, N) is the number of steps needed to serve the remaining demand. At empty stations, only
+        the day and price features are nonzero. Times are in units of 4 hours. In order:
+
+        - the time since the session arrived;
+        - whether it announced a departure, and the time until that departure;
+        - the time needed to serve the remaining demand at full rate;
+        - the slack (time left minus time needed), and the ratio of time needed to time left, capped at 2;
+        - whether it is a weekend;
+        - each forecast minus the current price, which determines whether waiting pays.
+
+        With a ``plan``, `offer` appends three features of the session's own plan: the share of the full rate
+        to serve now, the time in more profitable later steps minus the time needed, and the extra gain per
+        unit in the best later step.
         """
         assert draw.announced is not None
         hours, known = self.slot_hours / _UNIT_HOURS, np.isfinite(draw.announced)  # (B, N)
@@ -205,11 +211,11 @@ class SessionsDynamics(Queues):
         ]
 
     def need(self, pending: np.ndarray) -> np.ndarray:
-        """Return how many steps (B, N) it takes to serve what is pending (B, N, R) at full rate."""
+        """Return the steps (B, N) needed to serve the ``pending`` demand (B, N, R) at full rate."""
         return (pending / self.full_rate).max(axis=2)
 
     def order(self, rule: str, draw: SessionsDraw, need: np.ndarray) -> np.ndarray | None:
-        """Return who goes first (B, N), lowest first, by a rule that ``service_order`` names."""
+        """Return the service ranks (B, N), lowest first, for a ``service_order`` rule."""
         if rule == "arrival":
             return draw.arrived
         if rule == "experience":
@@ -217,33 +223,36 @@ class SessionsDynamics(Queues):
         return {"index": None, "deadline": draw.left, "laxity": draw.left - need}[rule]
 
     def expected_prices(self, draw: SessionsDraw) -> np.ndarray:
-        """Return the prices of this step and those after it (B, H): the tariff, and all else interpolated
-        between the leads of the forecasts; after the last one it stays.
+        """Return the expected prices (B, H) from this step on.
+
+        The tariff is exact. The rest is interpolated between the forecasts, and constant after the last one.
         """
         besides = np.column_stack([draw.price[:, 0], draw.forecasts]) - self.tariff(draw.time + self._known)
         return besides @ self._between + self.tariff(draw.time + np.arange(self.episode_length))
 
     def tariff(self, steps: np.ndarray) -> np.ndarray:
-        """Return the tariff, scaled as prices are, in ``steps`` since midnight, also of the next day."""
+        """Return the tariff, scaled like prices, at ``steps`` since midnight. It repeats every day."""
         rates = sorted(self.settings.tariff.items())
         if not rates:
             return np.zeros(len(steps))
         begins, rate = np.array(rates, float).T
-        # Before the first hour of the day the last rate of the day before holds.
+        # The previous day's last rate applies until the first listed hour.
         now = np.searchsorted(begins, steps * self.slot_hours % 24.0, side="right") - 1
         return self.settings.price_scale * rate[now]
 
     def waiting(
         self, draw: SessionsDraw, stays: Sequence[float], worth: float
     ) -> tuple[np.ndarray, np.ndarray]:
-        """Return what every session's own plan goes by, for each of the ``stays`` (L,): how many of the later
-        steps before its announced departure gain more than this one (B, N, L), and by how much a unit gains
-        more in the best of them, 0 where there is none.
+        """Compare serving each session now with waiting, for each stay probability in ``stays`` (L,).
 
-        A unit served h steps later is worth ``stay^h * (worth - price_h)``: the session is there in each
-        further step with that probability. Without a thought of capacities that is a fractional knapsack: the
-        steps of the highest gain are filled, so that one that needs n steps at full rate serves now if fewer
-        than n gain more.
+        A unit served h steps later has the value ``stay^h * (worth - price_h)``, since the session remains
+        for each further step with probability ``stay``. Ignoring capacities, this is a fractional knapsack
+        problem: the most profitable steps are filled first. A session that needs n steps at full rate is
+        therefore served now if fewer than n later steps are more profitable.
+
+        Returns:
+            The number of more profitable steps before the announced departure (B, N, L), and the extra gain
+            per unit in the best later step, or 0 if there is no later step.
         """
         prices = self.expected_prices(draw)  # (B, H)
         trust = np.power.outer(stays, np.arange(self.episode_length))  # (L, H)
