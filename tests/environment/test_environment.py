@@ -21,7 +21,7 @@ COMING_AND_GOING = {
 KINDS: dict[str, Any] = {"discrete": 3, "multi_discrete": [2, 5], "continuous": [0.25, 0.75]}
 
 
-def test_it_does_what_the_core_does() -> None:
+def test_results_match_the_vector_environment() -> None:
     for config in ({**SMALL, "credit": "marginal"}, {**COMING_AND_GOING, "credit": "individual"}):
         env = Environment(config)
         core = VectorEnvironment(config, num_envs=1, autoreset=False)
@@ -58,7 +58,7 @@ def test_it_does_what_the_core_does() -> None:
             assert env.episode_measures == result.episodes[0]
 
 
-def test_what_was_demanded_was_served_waits_or_is_lost() -> None:
+def test_demand_equals_served_plus_backlog_plus_lost() -> None:
     env = Environment(COMING_AND_GOING)
     obs = env.reset(seed=3)
     done = False
@@ -70,7 +70,7 @@ def test_what_was_demanded_was_served_waits_or_is_lost() -> None:
             assert (entry["granted"] <= entry["requested"] * (1 + 1e-9)).all()
 
 
-def test_the_pool_holds_what_was_granted() -> None:
+def test_resource_pool_tracks_the_grants() -> None:
     env = Environment({**SMALL, "contention": 0.0})
     env.reset(seed=0)
     assert env.resources.allocated == {"cpu": 0.0, "memory": 0.0}
@@ -100,16 +100,14 @@ def test_actions_may_be_numbers_lists_or_arrays(action_type: str) -> None:
 
 
 @pytest.mark.parametrize(("credit", "adds_up"), [(None, True), ("individual", True), ("marginal", False)])
-def test_rewards_add_up_to_what_the_team_earned_unless_the_configuration_says_otherwise(
-    credit: str | None, adds_up: bool
-) -> None:
+def test_rewards_sum_to_the_team_total_unless_credit_is_marginal(credit: str | None, adds_up: bool) -> None:
     env = Environment({**SMALL, "credit": credit})
     env.reset(seed=0)
     rewards = env.step(dict.fromkeys(env.agent_ids, 9))[1]
     assert (sum(rewards.values()) == pytest.approx(env.core.measures()[0]["earned"])) is adds_up
 
 
-def test_whoever_learns_from_another_face_gets_marginal_credit() -> None:
+def test_pettingzoo_and_rllib_adapters_default_to_marginal_credit() -> None:
     def rewards(env: Any) -> dict[str, float]:
         env.reset(seed=0)
         return env.step(dict.fromkeys(env.possible_agents, 9))[1]
@@ -136,7 +134,7 @@ def test_whoever_learns_from_another_face_gets_marginal_credit() -> None:
         ("continuous", [0.5], "2 numbers from 0 to 1"),
     ],
 )
-def test_a_wrong_action_names_the_agent_and_changes_nothing(
+def test_invalid_action_error_names_the_agent_and_keeps_the_state(
     action_type: str, wrong: Any, message: str
 ) -> None:
     env = Environment({**SMALL, "action_type": action_type})
@@ -150,7 +148,7 @@ def test_a_wrong_action_names_the_agent_and_changes_nothing(
     env.step(good)
 
 
-def test_actions_of_nobody_or_of_strangers_are_refused() -> None:
+def test_missing_actions_and_unknown_agents_are_rejected() -> None:
     env = Environment(SMALL)
     env.reset(seed=0)
     good = dict.fromkeys(env.agent_ids, 0)
@@ -164,7 +162,7 @@ def test_actions_of_nobody_or_of_strangers_are_refused() -> None:
         env.step([0, 0, 0, 0])  # type: ignore[arg-type]
 
 
-def test_absent_agents_are_not_asked_and_what_they_do_is_ignored() -> None:
+def test_actions_of_absent_agents_are_optional_and_ignored() -> None:
     env = Environment(COMING_AND_GOING)
     obs = env.reset(seed=0)
     while len(obs) == 6:
@@ -179,7 +177,7 @@ def test_absent_agents_are_not_asked_and_what_they_do_is_ignored() -> None:
         assert not info[agent]["granted"].any()
 
 
-def test_after_the_end_the_next_episode_must_begin() -> None:
+def test_step_requires_a_running_episode() -> None:
     env = Environment(SMALL)
     actions = dict.fromkeys(env.agent_ids, 1)
     with pytest.raises(ActionError, match="needs a running episode"):
@@ -192,7 +190,7 @@ def test_after_the_end_the_next_episode_must_begin() -> None:
         env.step(actions)
     env.reset()
     env.step(actions)
-    for _ in range(12):  # who only perceives and acts goes from episode to episode
+    for _ in range(12):  # step(None) starts the next episode without an explicit reset
         actions = dict.fromkeys(env.step(None), 1)
         _, _, dones, _ = env.step(actions)
     assert not all(dones.values())
@@ -201,7 +199,7 @@ def test_after_the_end_the_next_episode_must_begin() -> None:
         env.step(actions)
 
 
-def test_seeds_fix_the_episode_and_those_after_it() -> None:
+def test_seed_determines_the_current_and_later_episodes() -> None:
     def play(env: Environment, seed: int | None) -> list:
         seen = []
         for given in (seed, None):
@@ -219,7 +217,7 @@ def test_seeds_fix_the_episode_and_those_after_it() -> None:
     assert first[:6] != first[6:]
 
 
-def test_what_is_handed_out_is_a_copy() -> None:
+def test_returned_observations_are_copies() -> None:
     env = Environment(SMALL)
     obs = env.reset(seed=0)
     expected = obs["agent_0"].copy()
@@ -227,7 +225,7 @@ def test_what_is_handed_out_is_a_copy() -> None:
     assert np.array_equal(env.step(None)["agent_0"], expected)
 
 
-def test_agents_enter_themselves_and_leave_with_close() -> None:
+def test_registered_agents_survive_reset_and_are_cleared_by_close() -> None:
     with Environment(SMALL) as env:
         env.agents["agent_0"] = object()
         env.reset()
@@ -235,7 +233,7 @@ def test_agents_enter_themselves_and_leave_with_close() -> None:
     assert env.agents == {}
 
 
-def test_the_configuration_is_shown_with_its_defaults_and_checked() -> None:
+def test_config_includes_defaults_and_is_validated() -> None:
     env = Environment({"environment": SMALL})
     assert env.config["num_agents"] == 4
     assert env.config["max_multiple"] == 3.0
@@ -244,7 +242,7 @@ def test_the_configuration_is_shown_with_its_defaults_and_checked() -> None:
         Environment({"num_agnets": 3})
 
 
-def test_the_table_shows_the_last_step(
+def test_render_shows_the_last_step(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("COLUMNS", "100")
@@ -267,7 +265,7 @@ def test_the_table_shows_the_last_step(
     assert max(map(len, out.splitlines())) <= 100
 
 
-def test_the_table_of_many_agents_stays_short_and_marks_the_absent(
+def test_render_shortens_long_tables_and_marks_absent_agents(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     env = Environment({**COMING_AND_GOING, "num_agents": 500, "constraints": {"num_groups": 50}})
@@ -280,12 +278,12 @@ def test_the_table_of_many_agents_stays_short_and_marks_the_absent(
     assert len(out.splitlines()) < 80
 
 
-def test_there_is_nothing_but_the_table() -> None:
+def test_unsupported_render_mode_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="must be human, got 'ansi'"):
         Environment(SMALL).render("ansi")
 
 
-def test_requests_can_be_made_instead_of_actions() -> None:
+def test_step_requests_matches_the_vector_environment() -> None:
     env = Environment(SMALL)
     core = VectorEnvironment(SMALL, num_envs=1, autoreset=False)
     env.reset(5)
@@ -310,7 +308,7 @@ def test_requests_can_be_made_instead_of_actions() -> None:
         ({"agent_1": [np.nan, 0.0]}, r"got \[nan, 0.0\]"),
     ],
 )
-def test_wrong_requests_change_nothing(requests: dict[str, Any], message: str) -> None:
+def test_invalid_requests_leave_the_state_unchanged(requests: dict[str, Any], message: str) -> None:
     env = Environment(SMALL)
     env.reset(5)
     with pytest.raises(ActionError, match=message):

@@ -18,10 +18,10 @@ LENGTH = 7
 
 
 class Walk(ParallelEnv):
-    """Three agents walk on a line; what each sees is (place, step, own number). Rewards are places.
+    """Three agents walk on a line. Each observes (position, step, own index) and earns its position.
 
-    ``red`` dies when its place exceeds `deadly`; ``green`` is cut off alone in step `cut`; all are cut off
-    in step 7.
+    ``red`` terminates when its position exceeds `deadly`. ``green`` alone is truncated in step `cut`, and all
+    agents are truncated in step 7.
     """
 
     metadata: ClassVar[dict[str, Any]] = {"name": "walk_v0"}
@@ -100,12 +100,12 @@ def sampled(env: ForeignVectorEnvironment, rng: np.random.Generator) -> np.ndarr
 
 
 def played(env: ForeignVectorEnvironment, steps: int, rng: np.random.Generator) -> list[Any]:
-    """Return all results of some steps."""
+    """Take random steps and return their results."""
     return [env.step(sampled(env, rng)) for _ in range(steps)]
 
 
 def same(one: Any, other: Any) -> bool:
-    """Return whether two results are equal in everything."""
+    """Return whether two step results are equal."""
     names = ("observations", "rewards", "terminated", "truncated", "active", "present", "done")
     equal = all(np.array_equal(getattr(one, name), getattr(other, name)) for name in names)
     finals = one.final_observations is None if other.final_observations is None else True
@@ -121,14 +121,14 @@ SPACES: list[Callable[[], spaces.Space]] = [
 ]
 
 
-def test_the_environments_of_these_tests_are_proper_ones() -> None:
+def test_walk_passes_the_pettingzoo_api_test() -> None:
     parallel_api_test(Walk(deadly=1.0), num_cycles=30)
     parallel_api_test(Walk(cut=3), num_cycles=30)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("space", SPACES)
-def test_it_does_what_the_environments_do(space: Callable[[], spaces.Space]) -> None:
+def test_results_match_the_unwrapped_environments(space: Callable[[], spaces.Space]) -> None:
     made: list[Walk] = []
 
     def factory() -> Walk:
@@ -173,7 +173,7 @@ def test_it_does_what_the_environments_do(space: Callable[[], spaces.Space]) -> 
         assert (result.final_observations is None) == (not done)
 
 
-def test_an_agent_cut_off_alone_keeps_its_last_observation_to_the_end() -> None:
+def test_individually_truncated_agent_keeps_its_last_observation() -> None:
     env = ForeignVectorEnvironment(lambda: Walk(cut=3), seed=0)
     env.reset()
     results = played(env, LENGTH, np.random.default_rng(0))
@@ -188,7 +188,7 @@ def test_an_agent_cut_off_alone_keeps_its_last_observation_to_the_end() -> None:
     assert results[-1].rewards[0, 1] == 0.0
 
 
-def test_when_all_die_the_episode_is_over_but_not_cut_off() -> None:
+def test_episode_ends_without_truncation_when_all_agents_terminate() -> None:
     class Doomed(Walk):
         def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
             obs, rewards, ends, cuts, infos = super().step(actions)
@@ -206,7 +206,7 @@ def test_when_all_die_the_episode_is_over_but_not_cut_off() -> None:
     assert [episode["steps"] for episode in result.episodes] == [4.0, 4.0]
 
 
-def test_agents_that_come_later_are_absent_until_then() -> None:
+def test_late_agents_are_absent_until_they_join() -> None:
     class Late(Walk):
         def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
             super().reset(seed)
@@ -233,7 +233,7 @@ def test_agents_that_come_later_are_absent_until_then() -> None:
     assert not ended.observations[0, 1].any()  # nothing of the old episode is left in the new one
 
 
-def test_our_own_environment_comes_back_as_it_is() -> None:
+def test_wrapped_builtin_environment_matches_the_vector_environment() -> None:
     config = {"num_agents": 3, "max_episode_length": 5}
     foreign = ForeignVectorEnvironment(lambda: parallel_env(config), num_envs=2, seed=1)
     seeds = np.random.default_rng(1)
@@ -257,13 +257,13 @@ def test_our_own_environment_comes_back_as_it_is() -> None:
     assert result.truncated.all()
 
 
-def test_our_own_rows_stay_rows() -> None:
+def test_shows_rows_is_set_for_graph_observations_but_not_for_grids() -> None:
     rows = {"num_agents": 3, "observation_type": "graph"}
     assert ForeignVectorEnvironment(lambda: parallel_env(rows)).shows_rows
     assert not ForeignVectorEnvironment(small_pursuit).shows_rows
 
 
-def test_seeds_fix_everything_and_copies_differ() -> None:
+def test_seeded_runs_are_reproducible_and_parallel_environments_differ() -> None:
     runs = []
     for seed in (3, 3, 4):
         env = ForeignVectorEnvironment(lambda: Walk(deadly=3.0), num_envs=2, seed=seed)
@@ -281,7 +281,7 @@ def test_seeds_fix_everything_and_copies_differ() -> None:
 
 @pytest.mark.parametrize("space", SPACES)
 @pytest.mark.parametrize("steps", [0, 3, 11])
-def test_it_goes_on_exactly_from_a_saved_state(space: Callable[[], spaces.Space], steps: int) -> None:
+def test_saved_state_resumes_exactly(space: Callable[[], spaces.Space], steps: int) -> None:
     def factory() -> Walk:
         return Walk(space(), deadly=4.0, cut=5)
 
@@ -303,7 +303,7 @@ def test_a_state_from_before_the_first_reset_restores_the_generator() -> None:
     assert np.array_equal(env.reset(), other.reset())
 
 
-def test_a_state_that_cannot_be_restored_is_refused() -> None:
+def test_unrestorable_state_is_rejected() -> None:
     class Careless(Walk):
         def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
             self._rng = np.random.default_rng()
@@ -343,7 +343,7 @@ def test_a_state_that_cannot_be_restored_is_refused() -> None:
         (SPACES[2], [np.nan, 0.0], "got nan"),
     ],
 )
-def test_wrong_actions_name_agent_and_copy(
+def test_invalid_action_error_names_the_agent_and_environment(
     space: Callable[[], spaces.Space], wrong: Any, message: str
 ) -> None:
     env = ForeignVectorEnvironment(lambda: Walk(space()), num_envs=2)
@@ -367,7 +367,7 @@ def test_actions_of_absent_agents_are_ignored() -> None:
     env.step(actions)
 
 
-def test_environments_that_do_not_fit_are_refused_with_the_reason() -> None:
+def test_unsupported_environments_are_rejected_with_a_reason() -> None:
     class Masked(Walk):
         def observation_space(self, agent: str) -> spaces.Space:
             return spaces.Dict({"observation": self._view, "action_mask": spaces.MultiBinary(4)})
@@ -414,7 +414,7 @@ def test_environments_that_do_not_fit_are_refused_with_the_reason() -> None:
         ForeignVectorEnvironment(Nobody).reset()
 
 
-def test_an_environment_that_fails_on_the_way_is_named() -> None:
+def test_exception_in_step_is_reported_with_the_environment_name() -> None:
     class Loose(Walk):
         def step(self, actions: dict[str, Any]) -> tuple[dict, dict, dict, dict, dict]:
             raise OSError("a sensor is lost")
@@ -426,7 +426,7 @@ def test_an_environment_that_fails_on_the_way_is_named() -> None:
         env.step(np.zeros((1, 3), int))
 
 
-def test_masks_are_for_all_agents_or_for_none() -> None:
+def test_observation_masks_are_required_for_all_agents_or_none() -> None:
     class SomeMasked(Walk):
         def observation_space(self, agent: str) -> spaces.Space:
             mask = {"observation": self._view, "action_mask": spaces.MultiBinary(3)}
@@ -437,7 +437,7 @@ def test_masks_are_for_all_agents_or_for_none() -> None:
     assert ForeignVectorEnvironment(lambda: Walk(SPACES[2]())).action_masks is None
 
 
-def test_episodes_are_cut_off_at_the_most_steps() -> None:
+def test_episodes_are_truncated_at_max_steps() -> None:
     env = ForeignVectorEnvironment(lambda: Walk(deadly=-np.inf), num_envs=2, max_steps=4)
     env.reset()
     results = played(env, 8, np.random.default_rng(0))
@@ -454,7 +454,7 @@ def test_episodes_are_cut_off_at_the_most_steps() -> None:
     assert played(whole, LENGTH, np.random.default_rng(0))[-1].truncated.all()
 
 
-def test_returns_per_agent_are_over_those_that_took_part() -> None:
+def test_return_per_agent_counts_only_participating_agents() -> None:
     class Alone(Walk):
         def reset(self, seed: int | None = None, options: dict | None = None) -> tuple[dict, dict]:
             super().reset(seed)
@@ -467,7 +467,7 @@ def test_returns_per_agent_are_over_those_that_took_part() -> None:
     assert last.episodes[0]["return_per_agent"] == pytest.approx(last.episodes[0]["reward"] / 2)
 
 
-def test_without_autoreset_copies_stay_empty_until_the_next_reset() -> None:
+def test_without_autoreset_finished_environments_are_idle_until_reset() -> None:
     env = ForeignVectorEnvironment(Walk, num_envs=2, autoreset=False)
     first = env.reset()
     last = played(env, LENGTH, np.random.default_rng(0))[-1]
@@ -482,7 +482,7 @@ def test_without_autoreset_copies_stay_empty_until_the_next_reset() -> None:
 
 
 @pytest.mark.parametrize("make", [simple_crypto_v3.parallel_env, small_pursuit])
-def test_environments_of_pettingzoo_do_the_same_without_their_detours(make: Callable[[], Any]) -> None:
+def test_removing_pettingzoo_wrappers_does_not_change_results(make: Callable[[], Any]) -> None:
     env = ForeignVectorEnvironment(make)
     plain = make()
     rows = env.reset(seed=3)
@@ -503,14 +503,14 @@ def test_environments_of_pettingzoo_do_the_same_without_their_detours(make: Call
             seen, _ = plain.reset(seed=draw_seed(seeds))
 
 
-def test_close_closes_all_copies() -> None:
+def test_close_closes_all_environments() -> None:
     made: list[Walk] = []
     env = ForeignVectorEnvironment(lambda: made.append(Walk()) or made[-1], num_envs=3)
     env.close()
     assert all(walk.closed for walk in made)
 
 
-def test_what_is_handed_out_does_not_change_later() -> None:
+def test_later_steps_do_not_modify_returned_observations() -> None:
     env = ForeignVectorEnvironment(Walk)
     rows = env.reset()
     before = rows.copy()
@@ -521,7 +521,7 @@ def test_what_is_handed_out_does_not_change_later() -> None:
     assert np.array_equal(result.observations, kept)
 
 
-def test_an_agent_that_dies_as_the_episode_is_cut_off_is_terminated() -> None:
+def test_termination_takes_precedence_over_truncation() -> None:
     early = ForeignVectorEnvironment(lambda: Walk(deadly=-np.inf))  # red dies in its first step
 
     class Last(Walk):

@@ -1,4 +1,4 @@
-"""Whatever a policy outputs, an environment gets actions of each agent's own space."""
+"""Every policy output is converted to a valid action in the agent's own space."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ UNITS = np.float32([-7.0, -1.0, -0.9999999, -0.3, 0.0, 0.6, 0.9999999, 1.0, 7.0]
 
 
 def random_box(rng: np.random.Generator) -> spaces.Box:
-    """Return a bounded Box of any type, with bounds in tenths, equal, tiny, close together or extreme."""
+    """Return a bounded Box of random dtype, whose bounds may be fractional, equal, tiny, close or extreme."""
     dtype = np.dtype(
         rng.choice(["float16", "float32", "float64", "int8", "uint8", "int32", "int64", "uint64"])
     )
@@ -49,7 +49,7 @@ def as_rllib_scales(space: spaces.Space, unit: np.ndarray) -> np.ndarray:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("alike", [True, False])
-def test_continuous_actions_stay_in_any_box_and_reach_its_bounds(alike: bool) -> None:
+def test_continuous_actions_stay_within_the_box_and_reach_its_bounds(alike: bool) -> None:
     rng = np.random.default_rng(0)
     for _ in range(150):
         own = [random_box(rng)] * 2 if alike else [random_box(rng), random_box(rng)]
@@ -69,7 +69,7 @@ def test_continuous_actions_stay_in_any_box_and_reach_its_bounds(alike: bool) ->
                 assert (received[1:] >= received[:-1]).all()
 
 
-def test_discrete_actions_stay_in_any_space() -> None:
+def test_discrete_actions_are_valid_in_random_spaces() -> None:
     rng = np.random.default_rng(0)
     for trial in range(60):
         own: list[Any] = []
@@ -96,14 +96,14 @@ def test_discrete_actions_stay_in_any_space() -> None:
         (spaces.Box(-np.inf, 5, (2,), np.float16), [-1e30, 4.5], [-65504.0, 4.5]),
     ],
 )
-def test_an_action_becomes_the_nearest_one_of_its_space(space: Any, given: Any, expected: Any) -> None:
+def test_action_is_converted_to_the_nearest_valid_value(space: Any, given: Any, expected: Any) -> None:
     common = pickle.loads(pickle.dumps(CommonSpaces(["a"], [spaces.Discrete(2)], [space])))
     action = common.own_action(0, np.float32(given))
     assert space.contains(action)
     assert action.tolist() == expected
 
 
-def test_bounds_that_gymnasium_takes_for_equal_keep_their_own_range() -> None:
+def test_nearly_equal_boxes_keep_their_own_ranges() -> None:
     own = [spaces.Box(0.0, high, (1,), np.float64) for high in (1e-9, 4e-9)]
     common = CommonSpaces(["a", "b"], [spaces.Discrete(2)] * 2, own)
     middle = (common.action.low + common.action.high) / 2

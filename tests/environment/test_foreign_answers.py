@@ -1,4 +1,4 @@
-"""Wrong answers of third-party environments are refused, and doubtful ones reported, naming the agent."""
+"""Invalid results of third-party environments raise errors and dubious ones warn, naming the agent."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ NOTHING = np.zeros((1, 2), int)
 
 
 class Scripted:
-    """Agents ``a`` and ``b`` earn 1 in each of 3 steps; ``script`` replaces parts of the answers, by step."""
+    """Agents ``a`` and ``b`` earn 1 in each of 3 steps; ``script`` replaces parts of the results, by step."""
 
     def __init__(self, script: dict[int, dict[str, Any]], space: spaces.Space = LINE) -> None:
         self.possible_agents = ["a", "b"]
@@ -80,7 +80,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> Callable[[], list[str]]:
     return lambda: caplog.messages
 
 
-@pytest.mark.parametrize("step", [0, 2, 3])  # in reset, on the way, and in the final observation
+@pytest.mark.parametrize("step", [0, 2, 3])  # in reset, mid-episode, and in the final observation
 @pytest.mark.parametrize("number", [np.nan, -np.inf, 1e39])
 @pytest.mark.parametrize(
     ("space", "holding"),
@@ -90,7 +90,7 @@ def warnings(caplog: pytest.LogCaptureFixture) -> Callable[[], list[str]]:
         (MASKED, lambda number: {"observation": [number, 0.0], "action_mask": [1, 1]}),
     ],
 )
-def test_observations_that_are_not_finite_are_refused(
+def test_non_finite_observations_are_rejected(
     space: spaces.Space, holding: Callable[[float], Any], number: float, step: int
 ) -> None:
     script = {step: {"observations": {"a": holding(1e30), "b": holding(number)}}}
@@ -142,7 +142,7 @@ def test_observations_are_laid_out_as_gymnasium_flattens_them() -> None:
         assert np.array_equal(row, np.float32(spaces.flatten(space, seen)))
 
 
-def test_writing_one_observation_checks_it_too() -> None:
+def test_write_rejects_a_non_finite_observation() -> None:
     common = CommonSpaces(["a"], [LINE], [spaces.Discrete(2)])
     with pytest.raises(ConfigurationError, match=r"of 'a' must be finite in float32, got inf at \[1\]"):
         common.write(np.zeros(2, np.float32), 0, [0.0, 1e39])
@@ -177,14 +177,12 @@ def test_a_reward_must_be_one_finite_number(reward: Any) -> None:
         (1, {"infos": [{}, {}]}, "infos must be a dict by agent"),
     ],
 )
-def test_answers_that_would_give_a_wrong_result_are_refused(
-    step: int, changes: dict[str, Any], message: str
-) -> None:
+def test_malformed_results_are_rejected(step: int, changes: dict[str, Any], message: str) -> None:
     with pytest.raises(ConfigurationError, match=f"{message}.*step {step} of the episode"):
         play({step: changes})
 
 
-def test_possible_agents_must_differ() -> None:
+def test_possible_agents_must_be_unique() -> None:
     env = Scripted({})
     env.possible_agents = ["a", "b", "a"]
     with pytest.raises(ConfigurationError, match="each agent once, got 'a' again"):
@@ -208,7 +206,7 @@ B_LEAVES = {"terminations": {"b": True}, "agents": ["a"]}
         ({1: B_LEAVES, 2: {"observations": {"a": [0, 0], "b": [np.nan] * 2}}}, 4.0, "'b', .* not finite"),
     ],
 )
-def test_answers_with_a_clear_meaning_get_one_warning(
+def test_unambiguous_api_violations_warn_once(
     script: dict[int, Any], total: float, message: str, warnings: Callable[[], list[str]]
 ) -> None:
     for _ in range(2):
@@ -231,7 +229,7 @@ def test_answers_with_a_clear_meaning_get_one_warning(
         ({1: {"terminations": {"__all__": False}, "truncations": {}, "agents": ("b", "a")}}, 6.0),
     ],
 )
-def test_harmless_answers_pass_in_silence(
+def test_harmless_deviations_do_not_warn(
     script: dict[int, Any], total: float, warnings: Callable[[], list[str]]
 ) -> None:
     assert play(script)[-1].episodes[0]["reward"] == total
@@ -252,7 +250,7 @@ def test_the_key_for_all_agents_ends_the_episode(changes: dict[str, Any], termin
     assert result.truncated[0] == (not all(terminated))
 
 
-def test_a_deep_copy_plays_on_like_the_original() -> None:
+def test_deep_copy_continues_like_the_original() -> None:
     env = ForeignVectorEnvironment(lambda: Scripted({}))
     env.reset()
     twin = copy.deepcopy(env)

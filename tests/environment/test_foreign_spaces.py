@@ -1,4 +1,4 @@
-"""Agents that differ get rows of one shape, and act in their own spaces all the same."""
+"""Heterogeneous agents share one observation shape but still act in their own spaces."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LINE = spaces.Box(-1.0, 1.0, (2,), np.float32)
 
 
 def rows(common: CommonSpaces, *seen: Any) -> np.ndarray:
-    """Return what the agents see, over rubbish that must not show."""
+    """Write the observations into common rows and check that each row is in the common space."""
     array = np.zeros((len(seen), *common.observation.shape), np.float32)
     for number, one in enumerate(seen):
         common.write(array[number], number, one)
@@ -24,7 +24,7 @@ def rows(common: CommonSpaces, *seen: Any) -> np.ndarray:
     return array
 
 
-def test_equal_boxes_stay_as_they_are() -> None:
+def test_identical_boxes_keep_their_shape_and_values() -> None:
     image = spaces.Box(0, 255, (2, 3), np.uint8)
     common = CommonSpaces(NAMES, [image, image], [spaces.Discrete(2)] * 2)
     assert common.observation == spaces.Box(0.0, 255.0, (2, 3), np.float32)
@@ -41,14 +41,14 @@ def test_shorter_observations_are_padded_with_zeros() -> None:
     assert got.tolist() == [[0.5, -0.5, 0.0], [1.0, 2.0, 3.0]]
 
 
-def test_other_kinds_are_flattened() -> None:
+def test_non_box_observations_are_flattened() -> None:
     mixed = spaces.Dict({"place": spaces.Discrete(3), "speed": LINE})
     common = CommonSpaces(NAMES, [mixed, spaces.MultiBinary(2)], [spaces.Discrete(2)] * 2)
     got = rows(common, {"place": 1, "speed": np.array([0.5, 0.0], np.float32)}, np.array([1, 0]))
     assert got.tolist() == [[0.0, 1.0, 0.0, 0.5, 0.0], [1.0, 0.0, 0.0, 0.0, 0.0]]
 
 
-def test_a_number_is_a_row_of_one() -> None:
+def test_scalar_observation_becomes_a_vector_of_length_one() -> None:
     number = spaces.Box(0.0, 1.0, (), np.float32)
     common = CommonSpaces(NAMES, [number, number], [spaces.Discrete(2)] * 2)
     assert rows(common, np.float32(0.5), np.float32(1.0)).tolist() == [[0.5], [1.0]]
@@ -93,7 +93,7 @@ def test_a_number_is_a_row_of_one() -> None:
         ),
     ],
 )
-def test_actions_reach_each_agent_s_own_space(
+def test_actions_are_converted_to_the_space_of_each_agent(
     own: list[Any], common_space: Any, given: list[Any], expected: list[Any]
 ) -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, own)
@@ -105,7 +105,7 @@ def test_actions_reach_each_agent_s_own_space(
         assert np.asarray(action).tolist() == wanted
 
 
-def test_masks_say_what_each_agent_may_do() -> None:
+def test_masks_mark_the_valid_actions_of_each_agent() -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, [spaces.Discrete(2), spaces.Discrete(3)])
     assert common.masks is not None
     assert common.masks.tolist() == [[True, True, False], [True, True, True]]
@@ -139,7 +139,7 @@ MANY = spaces.MultiDiscrete([2, 3])
         (spaces.MultiDiscrete([[2], [3]]), [(([0, 1],), ([1, 0, 1],))], [0, 1, 0, 1, 0, 1]),
     ],
 )
-def test_masks_in_observations_and_infos_are_those_of_gymnasium(
+def test_masks_in_observations_and_infos_use_the_gymnasium_format(
     space: Any, masks: list[Any], expected: list[int]
 ) -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, [space] * 2)
@@ -159,7 +159,7 @@ def test_masks_in_observations_and_infos_are_those_of_gymnasium(
         (MANY, ([1, 1], [1, 1])),
     ],
 )
-def test_masks_that_do_not_fit_are_refused(space: Any, mask: Any) -> None:
+def test_masks_of_the_wrong_shape_are_rejected(space: Any, mask: Any) -> None:
     common = CommonSpaces(NAMES, [LINE] * 2, [space] * 2)
     with pytest.raises(ConfigurationError, match=r"'action_mask' must have an entry for each .* for 'b'"):
         common.mask_of(1, LINE.sample(), {"action_mask": mask})

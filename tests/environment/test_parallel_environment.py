@@ -20,7 +20,7 @@ SMALL = {
     "max_episode_length": 12,
 }
 CHURN = {"dynamics": {"synthetic": {"leave_probability": 0.2, "join_probability": 0.3}}}
-DOCKS = {  # a field that shows a row for each action
+DOCKS = {  # a scenario with one observation row per action
     "num_agents": 2,
     "num_resources": 3,
     "resource_limits": {"small": 1.0, "middle": 1.0, "large": 1.0},
@@ -40,7 +40,7 @@ CONFIGS: list[dict[str, Any]] = [
 
 
 def whole_episodes(config: dict[str, Any], seed: int, episodes: int = 3) -> Iterator[Any]:
-    """Play whole episodes with actions of the spaces' own generators; yield all that comes back."""
+    """Run full episodes with actions sampled from the spaces, yielding every reset and step result."""
     env = parallel_env(config)
     for episode in range(episodes):
         yield env.reset(seed=seed if episode == 0 else None)
@@ -52,13 +52,13 @@ def whole_episodes(config: dict[str, Any], seed: int, episodes: int = 3) -> Iter
 
 
 @pytest.mark.parametrize("config", CONFIGS)
-def test_it_passes_pettingzoos_parallel_api_test(config: dict[str, Any]) -> None:
+def test_adapter_passes_the_pettingzoo_parallel_api_test(config: dict[str, Any]) -> None:
     with warnings.catch_warnings():
         warnings.simplefilter("error")
         parallel_api_test(parallel_env(config), num_cycles=60)
 
 
-def test_it_passes_pettingzoos_seed_and_aec_tests() -> None:
+def test_adapter_passes_the_pettingzoo_seed_and_aec_tests() -> None:
     parallel_seed_test(lambda: parallel_env(SMALL), num_cycles=30)
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # the suite warns of spaces that are not bounded
@@ -78,7 +78,7 @@ def test_the_same_seed_gives_the_same_whole_episodes(config: dict[str, Any]) -> 
     assert not data_equivalence(first[0], first[13])
 
 
-def test_it_does_what_the_core_does() -> None:
+def test_results_match_the_vector_environment() -> None:
     config = {**SMALL, **CHURN}
     env = parallel_env(config)
     core = VectorEnvironment(config, num_envs=1, autoreset=False)
@@ -102,7 +102,7 @@ def test_it_does_what_the_core_does() -> None:
     assert absences > 5
 
 
-def test_absent_agents_stay_masked_and_what_they_do_is_ignored() -> None:
+def test_absent_agents_are_masked_and_their_actions_are_ignored() -> None:
     config = {**SMALL, **CHURN, "max_episode_length": 60}
     returns = []
     for action_of_absent in (0, 9, None):
@@ -131,7 +131,7 @@ def test_absent_agents_stay_masked_and_what_they_do_is_ignored() -> None:
     assert returns[0] == returns[1] == returns[2]
 
 
-def test_masks_are_what_the_spaces_sample_with() -> None:
+def test_action_masks_work_with_space_sample() -> None:
     for action_type in ("discrete", "multi_discrete"):
         env = parallel_env({**SMALL, **CHURN, "action_type": action_type})
         _, infos = env.reset(seed=0)
@@ -143,7 +143,7 @@ def test_masks_are_what_the_spaces_sample_with() -> None:
     assert "action_mask" not in parallel_env({**SMALL, "action_type": "continuous"}).reset()[1]["agent_0"]
 
 
-def test_what_a_field_calls_impossible_is_masked() -> None:
+def test_invalid_actions_of_a_scenario_are_masked() -> None:
     env = parallel_env(DOCKS)
     impossible = 0
     observations, infos = env.reset(seed=0)
@@ -156,7 +156,7 @@ def test_what_a_field_calls_impossible_is_masked() -> None:
     assert impossible > 5
 
 
-def test_wrong_use_is_refused() -> None:
+def test_invalid_calls_are_rejected() -> None:
     env = parallel_env(SMALL)
     with pytest.raises(ActionError, match="needs a running episode"):
         env.step({})
@@ -171,7 +171,7 @@ def test_wrong_use_is_refused() -> None:
         parallel_env(SMALL, render_mode="ansi")
 
 
-def test_spaces_are_the_same_objects_and_hold_what_comes_back() -> None:
+def test_spaces_are_cached_and_contain_the_observations() -> None:
     env = parallel_env(CONFIGS[3])
     obs, _ = env.reset(seed=0)
     for agent in env.agents:
@@ -192,7 +192,7 @@ def test_rendering_follows_the_render_mode(capsys: pytest.CaptureFixture[str]) -
 
 
 class Forgetful(ParallelEnvironment):
-    """Draws what it should not: the whole-episode seed test must see it, though only in the seventh step."""
+    """Injects unseeded randomness in step 7, which the whole-episode seed test must detect."""
 
     def step(self, actions: dict[str, Any]) -> Any:
         answer = super().step(actions)

@@ -1,4 +1,4 @@
-"""Replay of hand-made traces: what is played when, which stretches, and what malformed traces get."""
+"""Replay of small traces: timing, window selection and errors for malformed files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from camac_dra.utils.schema import EnvironmentConfig
 from tests.environment.comparison import assert_batches_match
 
 HEADER = "timestamp,agent_id,resource_type,amount,utilization"
-# Five steps of 10; agent_1 asks for nothing at 20.
+# Five timestamps, 10 apart; agent_1 has no demand at 20.
 ROWS = [
     "0,agent_0,cpu,1,0.5",
     "0,agent_1,memory,2,0.5",
@@ -57,7 +57,7 @@ def demand(tmp_path: Path) -> str:
 
 
 def begun(config: dict[str, Any], num_envs: int = 1, seed: int = 0) -> VectorEnvironment:
-    """Return an environment in the first step of its first episodes."""
+    """Return a freshly reset environment."""
     env = VectorEnvironment(config, num_envs=num_envs)
     env.reset(seed)
     return env
@@ -70,7 +70,7 @@ def replay_of(config: dict[str, Any]) -> ReplayDynamics:
     return dynamics
 
 
-# What is played
+# Replayed values
 
 
 def test_episode_replays_the_trace(demand: str) -> None:
@@ -97,7 +97,7 @@ def test_nothing_arrives_after_the_last_step(demand: str) -> None:
     assert not env.state.draw.arrivals.any()
 
 
-def test_rows_may_come_in_any_order(tmp_path: Path, demand: str) -> None:
+def test_row_order_does_not_matter(tmp_path: Path, demand: str) -> None:
     shuffled = write(tmp_path / "shuffled.csv", ROWS[::-1])
     steps = [
         begun(problem(path, 5)).dynamics.draw(np.random.default_rng(0), 3) for path in (demand, shuffled)
@@ -124,7 +124,9 @@ def test_prices_and_capacities_are_replayed(tmp_path: Path, demand: str) -> None
     assert [draw.capacity[0, 0].tolist() for draw in draws] == [[t, 8.0] for t in (2, 3, 4, 5, 6, 6)]
 
 
-def test_racks_share_the_recorded_capacity_and_other_groups_keep_theirs(tmp_path: Path, demand: str) -> None:
+def test_recorded_capacity_is_split_among_racks_and_does_not_affect_other_groups(
+    tmp_path: Path, demand: str
+) -> None:
     capacities = [f"{10 * t},cpu,{2 + t}" for t in range(5)]
     replay = {"capacity": write(tmp_path / "capacity.csv", capacities, "timestamp,resource_type,amount")}
     racks = begun(problem(demand, 5, replay, constraints={"num_groups": 2}))
@@ -140,10 +142,10 @@ def test_without_a_capacity_trace_capacities_are_nominal(demand: str) -> None:
     assert env.state.offer.capacity is None
 
 
-# Which stretch is played
+# Window selection
 
 
-def test_stretches_in_order_go_copy_by_copy_and_begin_again(demand: str) -> None:
+def test_sequential_windows_are_assigned_round_robin_and_wrap_around(demand: str) -> None:
     env = begun(problem(demand, 1), num_envs=2)
     starts = [env.dynamics.starts.tolist()]
     for _ in range(3):
@@ -154,7 +156,7 @@ def test_stretches_in_order_go_copy_by_copy_and_begin_again(demand: str) -> None
     assert env.dynamics.starts.tolist() == [0, 1]
 
 
-def test_stretches_do_not_overlap(demand: str) -> None:
+def test_sequential_windows_do_not_overlap(demand: str) -> None:
     env = begun(problem(demand, 2), num_envs=3)
     assert env.dynamics.starts.tolist() == [0, 2, 0]
 
@@ -168,7 +170,7 @@ def test_random_starts_leave_room_for_a_whole_episode(demand: str) -> None:
     assert begun(config, num_envs=200, seed=1).dynamics.starts.tolist() != env.dynamics.starts.tolist()
 
 
-def test_a_range_of_the_trace(demand: str) -> None:
+def test_start_and_end_select_a_range_of_the_trace(demand: str) -> None:
     env = begun(problem(demand, 2, {"start": 10, "end": 30}))
     assert env.state.draw.arrivals[0].tolist() == [[3, 0], [0, 0]]
     assert set(
@@ -196,8 +198,8 @@ SHORT = "timestamp,agent_id,resource_type,amount"
 
 
 def time_of_day(env: VectorEnvironment) -> list[list[float]]:
-    """Return the sine and cosine that the first agent of each copy sees."""
-    first = 11 * env.num_resources  # after all that belongs to a resource
+    """Return the time-of-day sine and cosine observed by the first agent of each environment."""
+    first = 11 * env.num_resources  # after the per-resource features
     return env.observations[:, 0, first : first + 2].round(6).tolist()
 
 
@@ -208,13 +210,13 @@ def test_dates_show_the_local_time_of_day(tmp_path: Path) -> None:
     assert time_of_day(env) == [[1.0, 0.0]]  # six in the morning
 
 
-def test_a_cycle_of_steps_is_shown_where_it_is_named(demand: str) -> None:
+def test_numeric_timestamps_have_a_daily_cycle_only_with_day_length(demand: str) -> None:
     assert time_of_day(begun(problem(demand))) == [[0, 0]]
     env = begun(problem(demand, 1, {"day_length": 4}), num_envs=4)
     assert time_of_day(env) == [[0, 1], [1, 0], [0, -1], [-1, 0]]
 
 
-def test_ranges_of_dates(tmp_path: Path) -> None:
+def test_date_ranges_are_applied_and_validated(tmp_path: Path) -> None:
     path = write(tmp_path / "d.csv", DATES, SHORT)
     assert replay_of(problem(path, 2, {"start": "2019-07-01T13:00Z"})).starts.tolist() == [0]
     with pytest.raises(TraceError, match=r"at least 3 timestamps .* from start to end, got 2"):
@@ -245,23 +247,23 @@ def test_ranges_of_dates(tmp_path: Path) -> None:
         ("10,agent_0,cpu,1,0", "timestamp must come once for each agent and resource, got '10'"),
     ],
 )
-def test_malformed_rows(tmp_path: Path, row: str, message: str) -> None:
+def test_malformed_rows_are_rejected(tmp_path: Path, row: str, message: str) -> None:
     rows = [*ROWS[:3], row, *ROWS[4:]]
     with pytest.raises(TraceError, match=r"demand\.csv, line 5: " + message):
         replay_of(problem(write(tmp_path / "demand.csv", rows)))
 
 
-def test_too_many_cells(tmp_path: Path) -> None:
+def test_row_with_too_many_cells_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(TraceError, match=r"line 8: must have at most 5 cells, as line 1 has, got 6"):
         replay_of(problem(write(tmp_path / "demand.csv", [*ROWS, "50,agent_0,cpu,7,0.5,1"])))
 
 
-def test_resources_that_nobody_ever_wants(demand: str) -> None:
+def test_resources_missing_from_the_trace_are_rejected(demand: str) -> None:
     with pytest.raises(TraceError, match=r"got none for resource_2, resource_3: take them out"):
         replay_of(problem(demand, num_resources=4))
 
 
-def test_missing_columns(tmp_path: Path) -> None:
+def test_missing_columns_are_rejected(tmp_path: Path) -> None:
     path = write(tmp_path / "demand.csv", ["0,agent_0,cpu,1"], "time,agent,resource_type,amount")
     with pytest.raises(
         TraceError, match=r"line 1: must have the columns timestamp, agent_id once each, got time"
@@ -269,12 +271,12 @@ def test_missing_columns(tmp_path: Path) -> None:
         replay_of(problem(path))
 
 
-def test_a_range_must_be_like_the_timestamps(demand: str) -> None:
+def test_range_bounds_must_match_the_timestamp_type(demand: str) -> None:
     with pytest.raises(TraceError, match="start and end must be like the timestamps of"):
         replay_of(problem(demand, 2, {"end": "2024-01-01T02:00"}))
 
 
-def test_a_single_date(tmp_path: Path) -> None:
+def test_trace_with_a_single_date_is_accepted(tmp_path: Path) -> None:
     path = tmp_path / "day.csv"
     path.write_text(
         "timestamp,agent_id,resource_type,amount\n2024-01-01,agent_0,cpu,1\n2024-01-01,agent_0,memory,1\n"
@@ -282,7 +284,7 @@ def test_a_single_date(tmp_path: Path) -> None:
     assert replay_of(problem(str(path), 1)).starts.tolist() == [0]
 
 
-def test_too_short(demand: str) -> None:
+def test_trace_shorter_than_an_episode_is_rejected(demand: str) -> None:
     assert replay_of(problem(demand, 5)).starts.tolist() == [0]
     with pytest.raises(
         TraceError, match=r"at least 6 timestamps \(environment\.max_episode_length\) .* got 5"
@@ -290,7 +292,7 @@ def test_too_short(demand: str) -> None:
         replay_of(problem(demand, 6))
 
 
-def test_demand_without_access(demand: str) -> None:
+def test_demand_for_an_inaccessible_resource_is_rejected(demand: str) -> None:
     with pytest.raises(
         TraceError, match=r"line 3: amount must be 0 where environment\.constraints give the agent no"
     ):
@@ -306,13 +308,13 @@ def test_demand_without_access(demand: str) -> None:
         (["0,cpu,-1"], "line 2: price must be a finite number, zero or more, got '-1'"),
     ],
 )
-def test_malformed_prices(tmp_path: Path, demand: str, rows: list[str], message: str) -> None:
+def test_malformed_prices_are_rejected(tmp_path: Path, demand: str, rows: list[str], message: str) -> None:
     price = write(tmp_path / "price.csv", rows, "timestamp,resource_type,price")
     with pytest.raises(TraceError, match=r"price\.csv.*" + message):
         replay_of(problem(demand, replay={"price": price}))
 
 
-def test_prices_may_reach_beyond_the_demand(tmp_path: Path, demand: str) -> None:
+def test_price_trace_may_extend_beyond_the_demand_trace(tmp_path: Path, demand: str) -> None:
     rows = [f"{10 * t},cpu,{t}" for t in range(-3, 9)]
     rows = [row.replace(",-", ",") for row in rows]
     price = write(tmp_path / "price.csv", rows, "timestamp,resource_type,price")
@@ -323,7 +325,7 @@ def test_prices_may_reach_beyond_the_demand(tmp_path: Path, demand: str) -> None
 # State
 
 
-def test_state_restores_the_stretches_being_played(demand: str) -> None:
+def test_state_restores_the_current_windows(demand: str) -> None:
     config = problem(demand, 3, {"order": "random"})
     env = begun(config, 4, seed=1)
     other = begun(config, 4, seed=2)
@@ -335,7 +337,7 @@ def test_state_restores_the_stretches_being_played(demand: str) -> None:
         assert np.array_equal(got.rewards, expected.rewards)
 
 
-def test_a_trace_alone_is_free_and_counts_its_agents_alike(demand: str) -> None:
+def test_replay_defaults_to_zero_prices_and_equal_weights(demand: str) -> None:
     config = problem(demand, 5)
     del config["weights"]
     env = begun(config, num_envs=3)
@@ -351,6 +353,6 @@ def test_a_trace_alone_is_free_and_counts_its_agents_alike(demand: str) -> None:
     assert 0.0 < greedy.share_of_oracle <= 1.0
 
 
-def test_batches_of_copies_can_meet_the_same_stretches(demand: str) -> None:
+def test_batched_environments_replay_the_same_windows(demand: str) -> None:
     config = problem(demand, replay={"order": "random", "day_length": 4})
     assert_batches_match(EnvironmentConfig.model_validate(config))

@@ -4,7 +4,7 @@ from camac_dra.environment.adapters.dicts import ResourcePool
 from camac_dra.utils.errors import ResourceError
 
 
-def test_takes_all_or_nothing() -> None:
+def test_allocation_is_all_or_nothing() -> None:
     pool = ResourcePool({"cpu": 100, "memory": 50})
     assert pool.allocate("cpu", 50)
     assert pool.get_available("cpu") == 50
@@ -16,7 +16,7 @@ def test_takes_all_or_nothing() -> None:
     assert pool.get_utilization() == {"cpu": 1.0, "memory": 0.0}
 
 
-def test_gives_back_no_more_than_was_taken() -> None:
+def test_deallocate_releases_at_most_the_allocated_amount() -> None:
     pool = ResourcePool({"cpu": 10.0})
     pool.allocate("cpu", 4.0)
     assert pool.deallocate("cpu", 1.0) == 1.0
@@ -25,7 +25,7 @@ def test_gives_back_no_more_than_was_taken() -> None:
     assert pool.get_available("cpu") == 10.0
 
 
-def test_shares_of_a_capacity_that_add_up_to_it_fit() -> None:
+def test_full_allocation_tolerates_rounding_errors() -> None:
     for parts in (3, 7, 10, 49, 1000):
         pool = ResourcePool({"cpu": 1.0})
         assert all(pool.allocate("cpu", 1.0 / parts) for _ in range(parts)), parts
@@ -34,7 +34,7 @@ def test_shares_of_a_capacity_that_add_up_to_it_fit() -> None:
         assert not pool.allocate("cpu", 1e-6)
 
 
-def test_bad_input_is_named() -> None:
+def test_errors_name_the_invalid_input() -> None:
     pool = ResourcePool({"cpu": 1.0, "memory": 1.0})
     for use in (pool.allocate, pool.deallocate):
         with pytest.raises(ResourceError, match=r"cpu, memory, got 'memroy'\. Did you mean 'memory'"):

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.filterwarnings("ignore:.*Overriding environment rllib-m
 
 
 def runner(config: dict[str, Any], num_envs: int = 2, seed: int | None = 0) -> MultiAgentEnvRunner:
-    """Return stock RLlib's runner of the new API stack, without a network: it acts at random."""
+    """Return a stock RLlib env runner (new API stack) for sampling with random actions."""
     return MultiAgentEnvRunner(
         config=PPOConfig()
         .environment(RLlibEnvironment, env_config=config)
@@ -27,7 +27,7 @@ def runner(config: dict[str, Any], num_envs: int = 2, seed: int | None = 0) -> M
 
 
 @pytest.mark.parametrize("config", CONFIGS)
-def test_it_passes_rllibs_environment_checks(config: dict[str, Any]) -> None:
+def test_adapter_passes_the_rllib_environment_checks(config: dict[str, Any]) -> None:
     env = RLlibEnvironment(config)
     check_multiagent_environments(env)
     assert env.agents == env.possible_agents == env.core.agent_ids
@@ -55,7 +55,7 @@ def test_stock_rllib_samples_whole_episodes(config: dict[str, Any]) -> None:
             assert not single.is_terminated
 
 
-def test_it_does_what_the_core_does() -> None:
+def test_results_match_the_vector_environment() -> None:
     config = {**SMALL, **CHURN, "max_episode_length": 40}
     env = RLlibEnvironment(config)
     core = VectorEnvironment(config, num_envs=1, autoreset=False)
@@ -86,7 +86,7 @@ def test_it_does_what_the_core_does() -> None:
                 assert info["granted"].tolist() == granted.tolist()
             rows = result.observations[0]
             present = result.present[0]
-        assert list(obs) == env.agents  # everybody gets a last observation
+        assert list(obs) == env.agents  # all agents get a final observation
         assert np.array_equal(np.array(list(obs.values())), rows)
         assert env.episode_measures == result.episodes[0]
 
@@ -106,7 +106,7 @@ def test_the_same_seed_gives_the_same_episodes_in_rllib_too() -> None:
 
 
 @pytest.mark.slow
-def test_copies_differ_in_rllib_without_a_seed() -> None:
+def test_unseeded_environments_differ_in_rllib() -> None:
     sampler = runner(SMALL, num_envs=3, seed=None)
     try:
         episodes = sampler.sample(num_episodes=6, random_actions=True)
@@ -116,7 +116,7 @@ def test_copies_differ_in_rllib_without_a_seed() -> None:
     assert len(starts) == 6
 
 
-def test_workers_differ_without_a_seed_and_plain_dicts_take_the_configured_one() -> None:
+def test_unseeded_workers_differ_and_plain_dicts_use_the_configured_seed() -> None:
     def start(config: Any) -> list[float]:
         env = RLlibEnvironment(config)
         check_multiagent_environments(env)
@@ -129,7 +129,7 @@ def test_workers_differ_without_a_seed_and_plain_dicts_take_the_configured_one()
 
 
 @pytest.mark.slow
-def test_an_agent_that_comes_back_gets_its_reward_in_rllibs_episode() -> None:
+def test_rllib_episode_includes_the_rewards_of_returning_agents() -> None:
     sampler = runner({**SMALL, **CHURN, "max_episode_length": 60}, num_envs=1)
     try:
         (episode,) = sampler.sample(num_episodes=1, random_actions=True)
@@ -142,7 +142,7 @@ def test_an_agent_that_comes_back_gets_its_reward_in_rllibs_episode() -> None:
     assert collected == pytest.approx(measured)
 
 
-def test_wrong_use_is_refused() -> None:
+def test_invalid_calls_are_rejected() -> None:
     with pytest.raises(ConfigurationError, match="num_agnets"):
         RLlibEnvironment({"num_agnets": 3})
     env = RLlibEnvironment(SMALL)

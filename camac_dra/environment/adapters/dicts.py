@@ -144,7 +144,7 @@ class Environment:
             agreement: adjusts the requests before contention; defaults to the one set in ``config``.
 
         Raises:
-            ConfigurationError: a setting is wrong.
+            ConfigurationError: a setting is invalid.
             TraceError, TopologyError: a file named by a setting is invalid.
         """
         self.core = VectorEnvironment(config, agreement=agreement, autoreset=False)

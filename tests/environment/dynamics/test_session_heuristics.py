@@ -1,4 +1,4 @@
-"""Charging heuristics: by hand, against the optimum, and on the real month whose figures are known."""
+"""Charging heuristics, checked against worked examples, the optimum and results for a real month."""
 
 from __future__ import annotations
 
@@ -31,9 +31,9 @@ DAY = "2019-07-01T"
 def problem(
     folder: Path, rows: list[str], prices: list[float] | None = None, **settings: Any
 ) -> dict[str, Any]:
-    """Return an ``environment`` section: slots of an hour, 2 kW per station, 3 kW for all.
+    """Return an ``environment`` section with one-hour slots, 2 kW per station and 3 kW in total.
 
-    ``rows`` are sessions, ``prices`` those of the slots; each hour's forecast for the next is the price then.
+    ``rows`` are sessions and ``prices`` are per slot. The one-hour price forecast is exact.
     """
     sessions = folder / "sessions.csv"
     sessions.write_text("\n".join(["station_id,arrival,departure,amount,estimated_departure", *rows]) + "\n")
@@ -60,13 +60,13 @@ def problem(
 
 
 def session(station: str, arrival: int, departure: int, amount: float, announced: int | None = None) -> str:
-    """Return a row with whole hours."""
+    """Return the CSV row of a session, with times in whole hours."""
     said = "" if announced is None else f"{DAY}{announced:02d}:00Z"
     return f"{station},{DAY}{arrival:02d}:00Z,{DAY}{departure:02d}:00Z,{amount},{said}"
 
 
 def play(env: VectorEnvironment, policy: Heuristic) -> np.ndarray:
-    """Return what was served (T, B, N) in the first episodes after seeding."""
+    """Return the amounts served (T, B, N) in the first episodes after seeding."""
     env.reset(0)
     policy.begin(env)
     served = []
@@ -82,16 +82,16 @@ def play(env: VectorEnvironment, policy: Heuristic) -> np.ndarray:
 
 
 def served_by(policy: Heuristic, config: dict[str, Any]) -> list[list[float]]:
-    """Return what each station was served in each slot of one episode (T, N)."""
+    """Return the amount served per slot and station (T, N) in one episode."""
     return play(VectorEnvironment(config, autoreset=False), policy)[:, 0].round(9).tolist()
 
 
-# By hand
+# Worked examples
 
 
 @pytest.fixture
 def crowded(tmp_path: Path) -> dict[str, Any]:
-    """Return a problem in which the rules differ: a leaves last, b leaves first, c has the least slack."""
+    """Return a problem on which the heuristics differ: a leaves last, b first, and c has the least slack."""
     rows = [
         session("a", 0, 6, 4.0, announced=3),
         session("b", 1, 3, 1.0, announced=5),
@@ -100,7 +100,7 @@ def crowded(tmp_path: Path) -> dict[str, Any]:
     return problem(tmp_path, rows)
 
 
-# Of 3 kW, a has 2 in the first hour, and 2 kWh left then; each rule's next three hours follow.
+# In the first hour, a gets 2 of the 3 kW and then still needs 2 kWh. Each case lists the next three hours.
 @pytest.mark.parametrize(
     ("policy", "expected"),
     [
@@ -112,18 +112,20 @@ def crowded(tmp_path: Path) -> dict[str, Any]:
         (LeastLaxity(), [[1, 0, 2], [1, 0, 2], [0, 0, 1]]),
     ],
 )
-def test_who_is_served_when(crowded: dict[str, Any], policy: Heuristic, expected: list[list[float]]) -> None:
+def test_heuristics_produce_the_expected_schedules(
+    crowded: dict[str, Any], policy: Heuristic, expected: list[list[float]]
+) -> None:
     served = served_by(policy, crowded)
     assert served[0] == [2, 0, 0]
     assert served[1:4] == [pytest.approx(row) for row in expected]
 
 
-def test_equals_share(tmp_path: Path) -> None:
+def test_sessions_with_equal_priority_share_equally(tmp_path: Path) -> None:
     config = problem(tmp_path, [session(name, 0, 2, 2.0, announced=2) for name in "ab"])
     assert served_by(EarliestDeadline(), config)[:2] == [[1.5, 1.5], [0.5, 0.5]]
 
 
-def test_sessions_that_announced_nothing_count_as_about_to_leave(tmp_path: Path) -> None:
+def test_sessions_without_an_announced_departure_are_most_urgent(tmp_path: Path) -> None:
     config = problem(tmp_path, [session("a", 0, 4, 4.0, announced=3), session("b", 0, 4, 4.0)])
     assert served_by(LeastLaxity(), config)[0] == [1, 2]
     assert served_by(EarliestDeadline(), config)[0] == [1, 2]
@@ -152,22 +154,22 @@ def tree(tmp_path: Path) -> dict[str, Any]:
     ("policy", "expected"),
     [
         (EqualShare(), [[1, 1, 1], [1, 1, 1], [0, 0, 2]]),
-        # a fills the panel. b and c announced the same, and equals get the same part of what is left: of the
-        # last kW half is meant for b, which the panel does not let through.
+        # a fills the panel. b and c announced the same departure, so they split the last kW equally, but
+        # the panel blocks b's half.
         (EarliestDeadline(), [[2, 0, 0.5], [0, 1.5, 1.5], [0, 0.5, 2]]),
         # Slack: c 0.5, a 1, b 2; then a and c 0.5, b 1; then b 0, c 0.5.
         (LeastLaxity(), [[1, 0, 2], [1, 0, 2], [0, 2, 1]]),
     ],
 )
-def test_who_is_served_in_a_tree_of_two_levels(
+def test_heuristics_respect_nested_capacity_limits(
     tree: dict[str, Any], policy: Heuristic, expected: list[list[float]]
 ) -> None:
     assert served_by(policy, tree)[:3] == [pytest.approx(row) for row in expected]
 
 
-def test_plans_fill_a_tree_of_two_levels(tree: dict[str, Any]) -> None:
+def test_plans_use_the_full_capacity_under_nested_limits(tree: dict[str, Any]) -> None:
     served = np.array(served_by(RollingPlan(stay=1.0), tree))
-    assert served.sum(axis=0) == pytest.approx([2.0, 2.0, 5.0])  # all that there is in three hours
+    assert served.sum(axis=0) == pytest.approx([2.0, 2.0, 5.0])  # the full capacity for three hours
     assert served[:, :2].sum(axis=1).max() <= 2.0 + 1e-9
     optimum = solve_oracle(record_episodes(tree, 1, 0)).efficiency[0]
     assert optimum == pytest.approx(9.0 / VectorEnvironment(tree).constraints.unit[0])
@@ -179,32 +181,32 @@ def test_plans_fill_a_tree_of_two_levels(tree: dict[str, Any]) -> None:
 DIP = [3.0, 2.0, 4.0, 1.0, 5.0, 5.0, 5.0, 5.0]
 
 
-def test_rolling_plan_waits_for_what_is_forecast_to_be_cheaper(tmp_path: Path) -> None:
+def test_rolling_plan_waits_for_a_lower_forecast_price(tmp_path: Path) -> None:
     config = problem(tmp_path, [session("a", 0, 5, 2.0, announced=5)], DIP)
-    # At 0 the next hour is forecast to be cheaper, and all later ones the same; at 1 nothing better is in
-    # sight.
+    # At 0 the next hour is forecast to be cheaper, and all later ones the same; at 1 no cheaper hour is
+    # forecast.
     assert served_by(RollingPlan(stay=1.0), config)[:3] == [[0], [2], [0]]
 
 
-def test_rolling_plan_trusts_announcements_only_so_far(tmp_path: Path) -> None:
+def test_rolling_plan_accounts_for_the_risk_of_early_departure(tmp_path: Path) -> None:
     config = problem(tmp_path, [session("a", 0, 1, 2.0, announced=5)], DIP)
     assert (
         sum(map(sum, served_by(RollingPlan(stay=1.0), config))) == 0.0
     )  # it waited for a cheaper hour, and a left
-    # To wait saves 1 of the price, but loses 21 less the price with probability 1 - stay.
+    # Waiting saves 1 on the price, but loses 21 minus the price with probability 1 - stay.
     assert served_by(RollingPlan(stay=0.9), config)[0] == [2]
     assert served_by(RollingPlan(stay=0.99), config)[0] == [0]
     assert served_by(RollingPlan(), config)[0] == [0]
 
 
-def test_rolling_plan_serves_at_once_who_is_overdue_or_silent(tmp_path: Path) -> None:
+def test_rolling_plan_serves_overdue_and_unannounced_sessions_immediately(tmp_path: Path) -> None:
     rows = [session("a", 0, 5, 2.0, announced=0), session("b", 0, 5, 1.0)]
     assert served_by(RollingPlan(), problem(tmp_path, rows, DIP))[0] == [2, 1]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stay", [1.0, 0.98, 0.9, 0.8])
-def test_who_is_alone_plans_by_itself_as_a_planner_would(tmp_path: Path, stay: float) -> None:
+def test_own_plan_matches_rolling_plan_for_a_single_station(tmp_path: Path, stay: float) -> None:
     rows = [session("a", 0, 3, 3.0, announced=4), session("a", 3, 8, 5.0, announced=8)]
     config = problem(tmp_path, rows, list(np.random.default_rng(4).uniform(0.0, 5.0, 8)))
     own = served_by(OwnPlan(stay=stay), config)
@@ -212,7 +214,7 @@ def test_who_is_alone_plans_by_itself_as_a_planner_would(tmp_path: Path, stay: f
     assert stay < 0.95 or own != served_by(LeastLaxity(), config)
 
 
-def test_own_plans_think_of_nobody_else(tmp_path: Path) -> None:
+def test_own_plan_ignores_other_stations(tmp_path: Path) -> None:
     rows = [session(name, 0, 2, 2.0, announced=2) for name in "ab"]
     env = VectorEnvironment(problem(tmp_path, rows, [3.0, *[1.0] * 7]), autoreset=False)
     env.reset(0)
@@ -227,7 +229,7 @@ def test_own_plans_think_of_nobody_else(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("groups", [1, 2])
-def test_rolling_plan_is_the_optimum_where_nothing_is_unknown(tmp_path: Path, groups: int) -> None:
+def test_rolling_plan_is_optimal_with_full_information(tmp_path: Path, groups: int) -> None:
     rng = np.random.default_rng(6)
     stays = rng.integers(1, 8, 5).tolist()
     rows = [session(name, 0, h, 2.0 * h, announced=h) for name, h in zip("abcde", stays, strict=True)]
@@ -242,11 +244,11 @@ def test_rolling_plan_is_the_optimum_where_nothing_is_unknown(tmp_path: Path, gr
     assert result.episodes[0]["efficiency"] == pytest.approx(optimum)
 
 
-# What they are for
+# Applicability
 
 
 @pytest.mark.parametrize("policy", [kind() for kind in SESSION_HEURISTICS], ids=lambda policy: policy.name)
-def test_other_dynamics_are_refused(policy: Heuristic) -> None:
+def test_other_dynamics_are_rejected(policy: Heuristic) -> None:
     env = VectorEnvironment({"num_agents": 2, "num_resources": 1, "resource_limits": {"power": 3.0}})
     env.reset()
     with pytest.raises(ConfigurationError, match=rf"{policy.name}: does not support .* 'synthetic'"):
@@ -254,7 +256,7 @@ def test_other_dynamics_are_refused(policy: Heuristic) -> None:
         policy.requests(env)
 
 
-def test_a_problem_has_the_heuristics_that_fit_it(tmp_path: Path) -> None:
+def test_only_applicable_heuristics_are_listed(tmp_path: Path) -> None:
     config = problem(tmp_path, [session("a", 0, 1, 1.0)])
     names = list(heuristics_of(validated({"environment": config}).environment))
     general = [name for name in HEURISTICS if name != "market_planner"]  # which needs a daily cycle
@@ -268,8 +270,8 @@ def test_a_problem_has_the_heuristics_that_fit_it(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_figures_of_july_2019_at_20_kw(tmp_path: Path) -> None:
-    """What Caltech's stations would have delivered, by a computation of others that knew true departures."""
+def test_july_2019_at_20_kw_matches_the_reference_results(tmp_path: Path) -> None:
+    """Energy delivered at Caltech's stations matches an independent computation with true departures."""
     data = Path(camac_dra.environment.__file__).parent / "data" / "ev_acn" / "sessions_2019.csv.gz"
     known = pd.read_csv(data)
     known["estimated_departure"] = pd.to_datetime(known["departure"]).dt.floor("5min")  # in whole slots
@@ -301,4 +303,4 @@ def test_figures_of_july_2019_at_20_kw(tmp_path: Path) -> None:
         (LeastLaxity(), 1.0, 1e-3),
     ):
         kwh = play(env, policy).sum() / 12.0
-        assert kwh / 5942.98 == pytest.approx(share, abs=near)  # of the most that can be delivered
+        assert kwh / 5942.98 == pytest.approx(share, abs=near)  # fraction of the deliverable maximum

@@ -1,4 +1,4 @@
-"""Synthetic dynamics: moments of the demand, and what may happen to it, to capacity, price and presence."""
+"""Synthetic dynamics: demand statistics, outages, prices, churn and yields."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def dynamics(num_envs: int = 1, length: int = 50, **settings: Any) -> SyntheticD
 
 
 def episode(events: SyntheticDynamics, seed: int = 0) -> list[Draw]:
-    """Return the draws of an episode, the one after its end included."""
+    """Return the draws of an episode, including the one after its last step."""
     rng = np.random.default_rng(seed)
     events.begin(rng, 0)
     return [events.draw(rng, time) for time in range(events.episode_length + 1)]
@@ -35,7 +35,7 @@ def arrivals(events: SyntheticDynamics, seed: int = 0) -> np.ndarray:
 
 
 def lengths_of_runs(happens: np.ndarray) -> list[int]:
-    """Return how many steps each run of true values (T,) lasts, those cut off at the end left out."""
+    """Return the length of each run of true values in (T,), excluding an unfinished run at the end."""
     lengths = []
     current = 0
     for now in happens.tolist():
@@ -47,7 +47,7 @@ def lengths_of_runs(happens: np.ndarray) -> list[int]:
     return lengths
 
 
-def test_the_mean_demand_is_the_load() -> None:
+def test_mean_demand_equals_the_load() -> None:
     demand = arrivals(dynamics(300, 50, load=0.85, burst_probability=0.1))[:50]  # whole days
     assert demand.mean() == pytest.approx(0.85, rel=0.01)
     np.testing.assert_allclose(demand.mean(axis=(0, 1)), 0.85, rtol=0.1)
@@ -60,7 +60,7 @@ def test_the_noise_is_lognormal_with_mean_one() -> None:
     np.testing.assert_allclose(demand[..., 0], demand[..., 1])  # the same for all resources of an agent
 
 
-def test_bursts_come_as_often_and_as_large_as_configured() -> None:
+def test_bursts_have_the_configured_frequency_and_size() -> None:
     demand = arrivals(
         dynamics(500, 50, **CONSTANT | {"load": 1.0, "burst_probability": 0.03, "burst_size": 4.0})
     )
@@ -70,7 +70,7 @@ def test_bursts_come_as_often_and_as_large_as_configured() -> None:
     assert burst.mean() == pytest.approx(0.03, rel=0.1)
 
 
-def test_the_day_swings_around_the_mean_with_phases_of_copy_and_agent() -> None:
+def test_daily_cycle_has_a_phase_per_environment_and_agent() -> None:
     day = CONSTANT | {"load": 1.0, "day_amplitude": 0.6, "day_length": 50.0}
     demand = arrivals(dynamics(20, 100, **day | {"phase_spread": 0.0}))[..., 0]  # (T + 1, B, N)
     np.testing.assert_allclose(demand[:50], demand[50:100])
@@ -91,7 +91,7 @@ def test_the_day_swings_around_the_mean_with_phases_of_copy_and_agent() -> None:
     assert apart.std() == pytest.approx(0.3 * math.sqrt(2.0), rel=0.05)
 
 
-def test_base_demands_add_up_and_differ_by_resource() -> None:
+def test_base_demands_average_to_the_load_and_differ_by_resource() -> None:
     settings = CONSTANT | {"load": 0.5, "base_concentration": 3.0}
     demand = arrivals(dynamics(1000, 1, **settings))[0]  # (B, N, R)
     np.testing.assert_allclose(demand.mean(axis=1), 0.5)
@@ -100,7 +100,7 @@ def test_base_demands_add_up_and_differ_by_resource() -> None:
     assert share.var() == pytest.approx(3 * 9 / (12**2 * 13), rel=0.1)
 
 
-def test_bases_are_drawn_anew_for_every_episode() -> None:
+def test_base_demands_are_redrawn_for_every_episode() -> None:
     events = dynamics(**CONSTANT | {"base_concentration": 3.0})
     rng = np.random.default_rng(0)
     first = []
@@ -118,17 +118,19 @@ def test_demand_is_zero_without_access() -> None:
 
 
 @pytest.mark.parametrize("cells", [1, 3 * 4 * 7, 10**9])
-def test_borders_of_chunks_do_not_show(cells: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunk_boundaries_leave_no_artefacts_in_the_demand(
+    cells: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     smooth = CONSTANT | {"day_amplitude": 0.6, "base_concentration": 3.0}
     expected = arrivals(dynamics(3, 50, **smooth))
     monkeypatch.setattr(synthetic, "_CHUNK_CELLS", cells)
     np.testing.assert_array_equal(arrivals(dynamics(3, 50, **smooth)), expected)
     noisy = arrivals(dynamics(3, 50))
-    assert len(np.unique(noisy[..., 0])) == noisy[..., 0].size  # nothing is drawn once and used twice
+    assert len(np.unique(noisy[..., 0])) == noisy[..., 0].size  # no random draw is reused
     np.testing.assert_array_equal(noisy, arrivals(dynamics(3, 50)))
 
 
-def test_the_price_follows_the_hour() -> None:
+def test_price_follows_the_time_of_day() -> None:
     events = dynamics(3, 60, price_base=1.0, price_amplitude=0.9, day_length=50.0)
     for time, draw in enumerate(episode(events)):
         expected = 1.0 + 0.9 * math.sin(2.0 * math.pi * time / 50.0 + 1.0)
@@ -143,7 +145,7 @@ def test_prices_are_never_negative() -> None:
     assert max(prices) > 2.0
 
 
-def test_an_outage_takes_a_share_of_one_capacity_and_lasts() -> None:
+def test_outage_reduces_one_capacity_for_the_configured_duration() -> None:
     groups = {"constraints": {"groups": [{"name": "cell", "agents": [0], "limits": {"cpu": 5.0}}]}}
     settings = {"outage_probability": 0.02, "outage_fraction": 0.4, "outage_duration": 3}
     events = dynamics(2, 2000, **settings, section=groups)
@@ -159,7 +161,7 @@ def test_an_outage_takes_a_share_of_one_capacity_and_lasts() -> None:
     assert not np.array_equal(out[..., 0], out[..., 1])
 
 
-def test_a_total_outage_leaves_what_does_not_bind() -> None:
+def test_total_outage_leaves_infinite_capacities_unchanged() -> None:
     groups = {"constraints": {"groups": [{"name": "cell", "agents": [0], "limits": {"cpu": 5.0}}]}}
     events = dynamics(outage_probability=1.0, outage_fraction=1.0, section=groups)
     for draw in episode(events):
@@ -173,8 +175,8 @@ def test_agents_leave_and_come_back() -> None:
     leaving = np.stack([draw.leaving for draw in draws])
     assert present[0].all()
     assert not (leaving & ~present).any()
-    assert not (present[1:] & leaving[:-1]).any()  # who leaves is gone at the next step
-    assert (present[1:] | leaving[:-1] | ~present[:-1]).all()  # and nobody else
+    assert not (present[1:] & leaving[:-1]).any()  # leaving agents are absent in the next step
+    assert (present[1:] | leaving[:-1] | ~present[:-1]).all()  # no other agent disappears
     assert leaving[present].mean() == pytest.approx(0.1, rel=0.05)
     assert present[1:][~present[:-1]].mean() == pytest.approx(0.3, rel=0.05)
     for draw in draws:
@@ -182,7 +184,7 @@ def test_agents_leave_and_come_back() -> None:
         assert draw.arrivals[draw.present].all()
 
 
-def test_nothing_happens_unless_asked_for() -> None:
+def test_outages_churn_and_yield_losses_are_off_by_default() -> None:
     events = dynamics()
     for draw in episode(events):
         assert draw.capacity is None
