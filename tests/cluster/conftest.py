@@ -9,7 +9,7 @@ from tests.cluster.nodes import nodes, why_unavailable
 
 
 def unavailable(reason):
-    """Skip a test that cannot run here; in continuous integration, fail it."""
+    """Skip a test that cannot run on this machine, or fail it in CI."""
     if os.environ.get("CI"):
         pytest.fail(reason, pytrace=False)
     pytest.skip(reason)
@@ -17,7 +17,7 @@ def unavailable(reason):
 
 @pytest.fixture(scope="session")
 def needs():
-    """Return what finds a program that a test cannot do without."""
+    """Return a function that locates a required program, and skips or fails the test if it is missing."""
     places = os.pathsep.join([*os.get_exec_path(), "/usr/sbin"])
     return lambda name: shutil.which(name, path=places) or unavailable(f"needs {name}: make install-servers")
 
@@ -33,7 +33,7 @@ def machines():
 
 @pytest.fixture(scope="module")
 def cluster():
-    """Return three nodes with Ray, and 1, 1 and 2 cores. The last claims a GPU. Tests leave all running."""
+    """Return three Ray nodes with 1, 1 and 2 cores, the last with a fake GPU. Tests must leave them up."""
     if reason := why_unavailable():
         unavailable(reason)
     with nodes() as made:

@@ -1,4 +1,4 @@
-"""Commands of the project that run on real nodes, watched from outside through the files that they write."""
+"""Run project commands on real nodes and monitor them through their output files."""
 
 from __future__ import annotations
 
@@ -16,14 +16,14 @@ from tests.cluster.nodes import HEAD, PROJECT, Nodes, eventually
 
 RUN = "python -m camac_dra.run"
 ON_CLUSTER = f"--address {HEAD}"
-STEPS = 50  # of a fragment
+STEPS = 50  # per fragment
 ENDLESS = (
     f"--training.fragment_length {STEPS} --training.num_episodes 10000000 --training.evaluation_interval null"
 )
 
 
 class Job:
-    """A command that runs on a node until the ``with`` block ends; ``{name}`` in it is a new name."""
+    """A command that runs on a node until the ``with`` block ends. ``{name}`` expands to a unique name."""
 
     def __init__(self, nodes: Nodes, command: str, node: int = 1, **variables: str) -> None:
         self.name = f"job_{secrets.token_hex(4)}"
@@ -35,25 +35,25 @@ class Job:
         self._process = nodes.start(node, line, self._log, **variables)
 
     def output(self) -> str:
-        """Return what it has printed."""
+        """Return the job's output so far."""
         return self._log.read_text()
 
     def expect(self, text: str, times: int = 1) -> None:
-        """Wait until it has printed a text so many times."""
+        """Wait until ``text`` appears at least ``times`` times in the output."""
         eventually(lambda: self.check() and self.output().count(text) >= times)
 
     def check(self) -> bool:
-        """Return True; raise `RuntimeError` with its output if it has ended."""
+        """Return True if the job is running, otherwise raise `RuntimeError` with its output."""
         if self._process.poll() is not None:
             raise RuntimeError(f"it ended with {self._process.returncode}: {self.output()}")
         return True
 
     def signal(self, name: str) -> None:
-        """Send it a signal, such as TERM."""
+        """Send the job a signal, such as TERM."""
         self._nodes.run(self._node, f"kill -{name} $(cat ~/{self.name}.pid)")
 
     def wait(self, seconds: float = 240.0) -> int:
-        """Return its exit code."""
+        """Wait for the job to finish and return its exit code."""
         return self._process.wait(seconds)
 
     def __enter__(self) -> Any:
@@ -70,7 +70,7 @@ class Job:
 
 
 class Training(Job):
-    """A training without an end."""
+    """A training job that runs until it is stopped."""
 
     def __init__(self, nodes: Nodes, options: str, copies: int = 8) -> None:
         super().__init__(
@@ -82,7 +82,7 @@ class Training(Job):
         self._steps = 0
 
     def iterations(self, since: float = 0.0) -> list[tuple[float, int]]:
-        """Return when each iteration after a time ended, and how many processes sampled for it."""
+        """Return the end time and number of sampling processes of each iteration after ``since``."""
         self.check()
         if self._loader is None and (files := list(self.folder.glob("events.out.*"))):
             self._loader = LegacyEventFileLoader(str(files[0]))
@@ -93,19 +93,19 @@ class Training(Job):
         return [(at, processes) for at, processes in self._iterations if at > since]
 
     def sampled_by(self, processes: int) -> float:
-        """Wait for an iteration in which so many processes sample; return when it ended."""
+        """Wait for an iteration with the given number of sampling processes, and return its end time."""
         now = time.time()
         return eventually(lambda: [at for at, found in self.iterations(now) if found == processes])[0]
 
     def speed(self, seconds: float) -> float:
-        """Return env steps per second over the next so many seconds."""
+        """Measure environment steps per second for the given duration."""
         now = time.time()
         time.sleep(seconds)
         (first, _), *rest = self.iterations(now)
         return sum(processes for _, processes in rest) * self._fragment / (rest[-1][0] - first)
 
     def longest_pause(self, since: float) -> float:
-        """Return the longest time without progress since then."""
+        """Return the longest gap between iterations after ``since``."""
         times = [since, *(at for at, _ in self.iterations(since))]
         return max(later - earlier for earlier, later in zip(times, times[1:], strict=False))  # noqa: RUF007
 
@@ -120,7 +120,7 @@ class Deploy(Job):
         super().__init__(nodes, f"{RUN} deploy {ON_CLUSTER} {places} {options}", node, **variables)
 
     def decisions(self) -> list[set[str]]:
-        """Return, for each decision so far, who decided for the agents."""
+        """Return the set of ``decided_by`` values for each step so far."""
         found: dict[str, set[str]] = {}
         path = self.folder / "decisions.csv"
         for row in csv.DictReader(path.read_text().rpartition("\n")[0].splitlines() if path.exists() else ()):
@@ -128,18 +128,18 @@ class Deploy(Job):
         return [who - {"absent"} for who in found.values()]
 
     def undisturbed(self, count: int = 3) -> None:
-        """Wait for so many decisions in a row that the agents all made themselves."""
+        """Wait for ``count`` consecutive steps in which every agent made its own decision."""
         before = len(self.decisions())
         eventually(lambda: self.check() and self.decisions()[before:][-count:] == [{"agents"}] * count)
 
     def summary(self) -> dict[str, Any]:
-        """Wait for its end, and return its figures."""
+        """Wait for the deployment to finish and return its summary metrics."""
         self.wait()
         return json.loads((self.folder / "summary.json").read_text())
 
 
 def train_to_deploy(nodes: Nodes, node: int = 1) -> None:
-    """Make ``runs/trained`` on a node: twelve agents that agree with their neighbours."""
+    """Create ``runs/trained`` on a node by training twelve agents under distributed consensus."""
     problem = "--environment.num_agents 12 --coordination.protocol distributed_consensus"
     brief = "--training.num_episodes 8 --training.evaluation_time_limit 0 --training.report false"
     code, output = nodes.run(node, f"{RUN} {problem} {brief} --training.name trained")

@@ -29,7 +29,7 @@ PROJECT = "camac-dra"  # in the home folder
 
 
 def why_unavailable() -> str | None:
-    """Return why no nodes can be made here, or None if they can."""
+    """Return the reason why nodes cannot be created on this machine, or None if they can."""
     if sys.platform != "linux" or os.geteuid() != 0:
         return "needs root on Linux, to make network namespaces"
     missing = [name for name in ("ip", "unshare", "nsenter", "pgrep") if shutil.which(name) is None]
@@ -37,7 +37,7 @@ def why_unavailable() -> str | None:
 
 
 def eventually(look: Callable[[], Found], seconds: float = 120.0) -> Found:
-    """Return the first true result of ``look()``; raise `TimeoutError` if there is none in time."""
+    """Poll ``look()`` and return its first truthy result, or raise `TimeoutError`."""
     deadline = time.monotonic() + seconds
     while not (found := look()):
         if time.monotonic() > deadline:
@@ -55,7 +55,7 @@ class Nodes:
         inherited = {
             name: value for name, value in os.environ.items() if not name.startswith(("RAY_", "AWS_"))
         }
-        # Commands get the cluster's settings except its token mode, which they must find out themselves.
+        # Commands get the cluster's settings except its token mode, which they must detect themselves.
         shared = {name: value for name, value in SETTINGS.items() if name != "RAY_AUTH_MODE"}
         self._variables = inherited | shared | {"OMP_NUM_THREADS": "1"} | {k: str(v) for k, v in own.items()}
         self._started: dict[int, tuple[str, Mapping[str, str]]] = {}  # how Ray was started on each
@@ -65,7 +65,7 @@ class Nodes:
         subprocess.run([SCRIPT, *map(str, words)], env=self._variables, check=True, timeout=120)
 
     def home(self, node: int = 1) -> Path:
-        """Return a node's home folder as this machine sees it."""
+        """Return the host path of a node's home folder."""
         return self._base / f"n{node}" / "root"
 
     def install(self, node: int) -> None:
@@ -92,7 +92,7 @@ class Nodes:
                 return process.wait(), log.read().decode()
 
     def start_ray(self, options: Mapping[int, str], **variables: str) -> None:
-        """Start Ray on these nodes, each with further options of ``ray start``; node 1 is the head."""
+        """Start Ray on the given nodes, with extra ``ray start`` options per node. Node 1 is the head."""
         self._started |= {node: (own, variables) for node, own in options.items()}
         if 1 in options:
             self._start_ray(1)
@@ -100,7 +100,7 @@ class Nodes:
             list(pool.map(self._start_ray, options.keys() - {1}))
 
     def restart(self, node: int) -> None:
-        """Switch a node on again, and start Ray there as before."""
+        """Boot a node again and start Ray with its previous options."""
         self.do("boot", node)
         self._start_ray(node)
 
@@ -116,7 +116,7 @@ class Nodes:
 
 @contextmanager
 def nodes(count: int = 3) -> Iterator[Nodes]:
-    """Boot so many nodes, without Ray; afterwards nothing is left of them."""
+    """Boot ``count`` nodes without Ray, and remove them on exit."""
     made = Nodes(Path(tempfile.mkdtemp(prefix="nodes")))
     try:
         made.do("up", count)

@@ -1,4 +1,4 @@
-"""The files of ``cluster/`` fit Ray's schema and KubeRay's definitions, and agree with each other."""
+"""The files in ``cluster/`` are valid for Ray and KubeRay, and consistent with each other."""
 
 import gzip
 import re
@@ -16,16 +16,16 @@ KUBERAY = ROOT.parent / "shared" / "data" / "kuberay"
 
 
 @pytest.mark.parametrize("name", ["local", "aws", "gcp"])
-def test_rays_launcher_accepts_it(name):
+def test_ray_launcher_accepts_the_cluster_config(name):
     from ray.autoscaler._private.util import prepare_config, validate_config
 
     config = prepare_config(yaml.safe_load((FOLDER / f"{name}.yaml").read_text()))
-    validate_config(config)  # which asks no cloud
+    validate_config(config)  # makes no cloud API calls
     for kind in ("head", "worker"):  # Ray's own default would install a nightly build
         assert not any("http" in line for line in config[f"{kind}_setup_commands"])
 
 
-def test_the_gpu_head_that_aws_yaml_suggests_has_its_own_image_and_only_samplers_are_added():
+def test_aws_gpu_head_has_its_own_image_and_only_samplers_autoscale():
     from ray.autoscaler._private.util import prepare_config, validate_config
 
     text = (FOLDER / "aws.yaml").read_text()
@@ -43,11 +43,11 @@ def test_the_gpu_head_that_aws_yaml_suggests_has_its_own_image_and_only_samplers
     reason=f"needs KubeRay's definitions in {KUBERAY}: see docs/development.md",
 )
 @pytest.mark.parametrize("name", ["rayjob", "raycluster"])
-def test_a_real_api_server_accepts_it(name, kubernetes):
+def test_kubernetes_api_server_accepts_the_manifest(name, kubernetes):
     definition = gzip.decompress((KUBERAY / f"ray.io_{name}s.yaml.gz").read_bytes())
     kubernetes.kubectl("create", "-f", "-", stdin=definition.decode())
 
-    def usable():  # kubectl learns of a kind some time after the server does
+    def usable():  # kubectl discovers a new resource kind with a delay
         with suppress(AssertionError):
             return kubernetes.kubectl("get", f"{name}s.ray.io") == ""
 
@@ -59,7 +59,7 @@ def test_a_real_api_server_accepts_it(name, kubernetes):
         kubernetes.kubectl(*apply, stdin=text.replace("rayVersion", "rayVersoin"))
 
 
-def test_the_image_has_the_locked_ray_and_the_clusters_settings():
+def test_image_uses_the_locked_ray_version_and_cluster_settings():
     locked = re.search(r"^ray\[.*==(\S+)$", (ROOT / "requirements.txt").read_text(), re.MULTILINE)[1]
     image = (FOLDER / "Dockerfile").read_text()
     assert f"FROM rayproject/ray:{locked}-" in image
@@ -70,7 +70,7 @@ def test_the_image_has_the_locked_ray_and_the_clusters_settings():
         assert f'rayVersion: "{locked}"' in (FOLDER / f"{name}.yaml").read_text()
 
 
-def test_the_rayjobs_entry_point_is_a_command(monkeypatch):
+def test_rayjob_entry_point_is_a_valid_command(monkeypatch):
     *_, job = yaml.safe_load_all((FOLDER / "rayjob.yaml").read_text())
     given = []
     checked = run.Command(lambda known, _: given.append(known) or 0, "", run.COMMANDS["train"].arguments)

@@ -1,4 +1,4 @@
-"""The files of ``cluster/`` on real nodes: every way of launching a training gives the laptop's result."""
+"""On real nodes, every launcher in ``cluster/`` reproduces the result of a local run."""
 
 import json
 import shutil
@@ -31,11 +31,11 @@ def on_a_laptop(tmp_path_factory):
     return result(folder / "same")
 
 
-def test_ray_up_submit_and_job_submit(machines, needs, on_a_laptop):
+def test_ray_submit_and_job_submit_match_a_local_run(machines, needs, on_a_laptop):
     needs("rsync")
     config = yaml.safe_load((ROOT / "cluster" / "local.yaml").read_text())
     config["provider"] |= {"head_ip": "10.77.0.2", "worker_ips": ["10.77.0.3"]}
-    # The nodes reach no registry: in place of `make install` they get this environment.
+    # The nodes cannot reach a registry, so link this virtual environment instead of running `make install`.
     installed = f"ln -sfn {sys.prefix} ~/{PROJECT}/.venv; echo 'export PYTHONPATH=~/{PROJECT}' >> ~/.bashrc"
     config["setup_commands"] = [installed if "make" in line else line for line in config["setup_commands"]]
     (machines.home() / PROJECT / "mine.yaml").write_text(yaml.safe_dump(config))
@@ -65,7 +65,7 @@ def test_ray_up_submit_and_job_submit(machines, needs, on_a_laptop):
     assert result(machines.home(2) / "runs" / "same") == on_a_laptop
 
 
-def test_sbatch(machines, needs, on_a_laptop):
+def test_sbatch_matches_a_local_run(machines, needs, on_a_laptop):
     for program in ("slurmctld", "munged"):
         needs(program)
     for node in (1, 2):

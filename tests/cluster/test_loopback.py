@@ -1,4 +1,4 @@
-"""The same job on a Ray cluster of two nodes on loopback, which needs no root."""
+"""Training on a two-node Ray cluster on loopback addresses, which does not require root."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ finally:
 
 @pytest.fixture
 def two_nodes() -> Iterator[str]:
-    """Two raylets behind a token, on loopback addresses of their own; env runners fit on the second only."""
+    """Start two token-protected raylets on separate loopback addresses. Only the second has CPUs."""
     process = subprocess.Popen(
         [sys.executable, "-c", NODES],
         env={**_surroundings(), "RAY_AUTH_MODE": "token", "RAY_AUTH_TOKEN": TOKEN},
@@ -50,7 +50,7 @@ def two_nodes() -> Iterator[str]:
 
 
 def _surroundings() -> dict[str, str]:
-    """What a process finds on a node where the project is installed, without any Ray of ours."""
+    """Return the environment variables of a node with the project installed and no Ray address or token."""
     others = {name: value for name, value in os.environ.items() if not name.startswith("RAY_A")}
     return {**others, "PYTHONPATH": str(ROOT)}
 
@@ -77,7 +77,7 @@ def _train(folder: Path, *arguments: str, **variables: str) -> subprocess.Comple
 @pytest.mark.ray
 @pytest.mark.timeout(400)
 def test_trains_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path) -> None:
-    """With a token in the home folder, a module beside the user, and more processes than cores."""
+    """Covers a token in the home folder, a local user module, and more workers than cores."""
     where = {"HOME": str(tmp_path), "PYTHONPATH": f"{ROOT}{os.pathsep}{tmp_path}"}
     few = ["--num_workers", "3", "--training.num_episodes", "8", "--training.evaluation_time_limit", "0"]
     run = ["--address", two_nodes, *few, "--config", str(CONFIG), "--environment.reward_fn", "mine.reward"]
@@ -99,9 +99,7 @@ def test_trains_on_a_cluster_of_two_nodes(two_nodes: str, tmp_path: Path) -> Non
     assert (tmp_path / "job" / "comparison.json").exists()
 
 
-def test_a_configuration_is_found_where_the_project_lies(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_config_path_falls_back_to_the_project_root(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.syspath_prepend(str(TRAIN.parent))
     import train
 

@@ -1,4 +1,4 @@
-"""Each printed command for a cluster delivers its arguments, through Ray and real shells."""
+"""The arguments of every documented cluster command pass through Ray and real shells unchanged."""
 
 import re
 import shlex
@@ -22,7 +22,7 @@ URL = "s3://BUCKET/runs?endpoint_override=HOST:PORT&scheme=http"
 
 
 def printed_commands():
-    """Return the commands of the docs, the cluster files and the code, but no mere mention of an option."""
+    """Collect launcher commands from the docs, cluster files and code, skipping bare option mentions."""
     patterns = ("README.md", "docs/**/*.md", "cluster/*.*", "experiments/**/*.py", "camac_dra/**/*.py")
     found = set()
     for path in (path for pattern in patterns for path in ROOT.glob(pattern)):
@@ -35,7 +35,7 @@ def printed_commands():
 
 
 def through_shell(command):
-    """Return the words that a shell makes of a command."""
+    """Return the argument list that a shell parses from a command."""
     shell = subprocess.run(["bash", "-c", f"{PRELUDE}{command}\nwait"], capture_output=True, text=True)
     assert not shell.stderr, f"the shell misreads {command}"
     return shell.stdout.split("\0")[:-1]
@@ -59,7 +59,7 @@ def delivered(command):
     """Return the program on the cluster and its arguments; fail if a shell changes any on the way."""
     words = through_shell(command)
     assert words == shlex.split(command, comments=True), "the local shell changes the arguments"
-    if words[0] == "sbatch":  # which involves no second shell
+    if words[0] == "sbatch":  # sbatch involves no second shell
         return words[words.index("cluster/slurm.sh") :]
     arrived = through_shell(sent_by_ray(words))
     if words[1] == "exec":
@@ -92,7 +92,7 @@ def test_a_printed_command_delivers_valid_arguments(command, monkeypatch):
 
 
 @pytest.mark.slow
-def test_every_launcher_is_shown_and_a_url_and_json_arrive_whole():
+def test_every_launcher_is_documented_and_urls_and_json_arrive_intact():
     commands = printed_commands()
     assert len({re.match(LAUNCHER, command)[0] for command in commands}) == 4
     (quoted,) = (command for command in commands if command.startswith("ray submit") and URL in command)
@@ -101,6 +101,6 @@ def test_every_launcher_is_shown_and_a_url_and_json_arrive_whole():
 
 @pytest.mark.slow
 @pytest.mark.parametrize("value", [URL, f"'{URL}'", "'[64, 64]'", "'[64,64]'"])
-def test_too_few_quotes_are_noticed(value):
+def test_insufficient_quoting_is_detected(value):
     with pytest.raises(AssertionError, match="shell"):
         delivered(f"ray submit cluster/local.yaml experiments/train.py -- --storage {value} --num_workers 2")

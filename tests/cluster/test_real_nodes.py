@@ -1,7 +1,6 @@
-"""Training, benchmarks and deployments on three real nodes that share no folder, through faults.
+"""Fault tolerance of training, benchmarks and deployments on three real nodes without a shared folder.
 
-The tests say what happens, and hold it to the promised deadlines; ``experiments/benchmarks/cluster.py``
-measures speed.
+These check behaviour and the documented deadlines. ``experiments/benchmarks/cluster.py`` measures speed.
 """
 
 import json
@@ -18,7 +17,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
 TINY = "--config test --training.evaluation_time_limit 0"
 SCRAPE = """python -c 'from urllib.request import urlopen; print(urlopen("http://10.77.0.1:8080").read())'"""
-# Leaves a mark on every node that imports it.
+# Creates a marker file on every node that imports it.
 MINE = """
 import pathlib
 (pathlib.Path.home() / "imported").touch()
@@ -26,7 +25,7 @@ import pathlib
 def reward(agent_id, allocation, resources):
     return float(allocation.sum())
 """
-# Lets a node's GPU be one that Ray counts and torch does not have.
+# Allows training on a GPU that Ray counts but torch cannot see.
 NO_CUDA = """
 from camac_dra.training.algorithms.learner import Learner
 Learner.on_gpu = False
@@ -37,7 +36,7 @@ def reward(agent_id, allocation, resources):
 
 
 def own_problem(cluster):
-    """Put a table and a module beside the user; return the options of a problem that needs both."""
+    """Write a demand table and a reward module on node 1, and return a config file that uses both."""
     folder = cluster.home() / PROJECT
     rows = [f"{step},agent_{agent},cpu,{1 + (step + agent) % 5}" for step in range(300) for agent in range(3)]
     (folder / "demand.csv").write_text("\n".join(["timestamp,agent_id,resource_type,amount", *rows]))
@@ -54,7 +53,7 @@ def own_problem(cluster):
     return "mine.json"
 
 
-def test_training_uses_all_nodes_and_outlives_a_cut_cable_and_a_lost_node(cluster):
+def test_training_uses_all_nodes_and_survives_a_partition_and_node_loss(cluster):
     assert "No module named 'camac_dra'" in cluster.run(2, "python -c 'import camac_dra'")[1]
     with Training(cluster, f"--config {own_problem(cluster)} --num_workers 4 {ON_CLUSTER}") as training:
         begun = training.sampled_by(4)
@@ -84,7 +83,7 @@ def test_training_uses_all_nodes_and_outlives_a_cut_cable_and_a_lost_node(cluste
     ],
     ids=["wrong token", "too few cores", "no real GPU"],
 )
-def test_what_the_cluster_cannot_do_is_refused_and_leaves_nothing(cluster, options, token, message):
+def test_unsatisfiable_job_is_rejected_without_creating_files(cluster, options, token, message):
     command = f"{RUN} {TINY} {ON_CLUSTER} --training.output_dir refused {options}"
     code, output = cluster.run(1, command, **({"RAY_AUTH_TOKEN": token} if token else {}))
     assert code == 2, output
@@ -92,7 +91,7 @@ def test_what_the_cluster_cannot_do_is_refused_and_leaves_nothing(cluster, optio
     assert not (cluster.home() / PROJECT / "refused").exists()
 
 
-def test_nodes_with_other_packages_are_named_before_training(machines):
+def test_package_version_mismatches_are_reported_before_training(machines):
     other = machines.home(2) / "other" / "numpy-1.0.dist-info"
     other.mkdir(parents=True)
     (other / "METADATA").write_text("Name: numpy\nVersion: 1.0\n")
@@ -103,7 +102,7 @@ def test_nodes_with_other_packages_are_named_before_training(machines):
     assert (code, "1 GPU needed, 0 of the cluster's 0 free: use --num_gpus 0" in output) == (2, True), output
 
 
-def test_the_learner_goes_where_a_gpu_is_and_keeps_it(cluster):
+def test_learner_runs_on_the_gpu_node_and_reserves_the_gpu(cluster):
     (cluster.home() / PROJECT / "no_cuda.py").write_text(NO_CUDA)
     options = f"--environment.reward_fn no_cuda.reward --num_gpus 1 {ON_CLUSTER}"
     with Training(cluster, f"--environment.num_agents 2 --num_workers 1 {options}") as training:
@@ -146,7 +145,7 @@ def test_deployed_agents_move_away_from_a_lost_node(cluster):
         cluster.do("cut", 2)
         deploy.expect("on n2 is lost")
         deploy.undisturbed()
-        cluster.do("heal", 2)  # the old process returns, and must not speak for its agents again
+        cluster.do("heal", 2)  # the old process returns, and must not act for its agents again
         deploy.undisturbed(20)
         eventually(lambda: "ray_camac_dra_granted{" in cluster.run(1, SCRAPE)[1])
         deploy.signal("TERM")
@@ -176,7 +175,7 @@ def test_learning_agents_keep_their_state_when_a_node_is_lost(cluster):
     assert state["accepted"].any()
 
 
-def test_with_redis_agents_and_bus_outlive_a_restart_of_the_head(machines, needs):
+def test_agents_and_bus_survive_a_head_restart_with_redis(machines, needs):
     shutil.copy(needs("redis-server"), machines.home(2))
     with Job(machines, "~/redis-server --bind 10.77.0.2 --port 7000 --requirepass secret", 2) as redis:
         redis.expect("Ready to accept")

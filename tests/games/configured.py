@@ -1,4 +1,4 @@
-"""Configurations for environments that are made in code, such as games and toys."""
+"""Configurations for environments defined in code, such as matrix games and toy problems."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from camac_dra.utils.schema import Config
 
 
 def configured(kind: str, env_steps: int, **settings: Any) -> Config:
-    """Return a configuration for a training of so many steps of the environment, all copies together.
+    """Return a configuration that trains for ``env_steps`` steps, summed over all environments.
 
-    ``settings`` are named as in the sections ``model`` and ``training``, in which nothing else is checked.
-    Observations and returns are not scaled and the learning rate stays, unless they say so.
+    ``settings`` are keys of the ``model`` and ``training`` sections; values are not validated. By default,
+    observations and returns are not normalized and the learning rate is constant.
     """
     plain = {
         "learning_rate_schedule": "constant",

@@ -1,13 +1,13 @@
-"""Cooperative games whose best return is known exactly, as vectorised environments.
+"""Vectorised cooperative games with a known optimal return.
 
-Two agents choose at once and are paid the same. An observation says the game's state and who one is, so that
-a shared policy can tell the agents apart:
+Two agents act simultaneously and receive the same reward. Observations encode the game state and the agent's
+identity, so that a shared policy can distinguish the agents.
 
 - `two_step_game`: Rashid et al. (2018), *QMIX*, section 5.1 and appendix B. The first agent's first action
-  chooses a matrix: one pays 7 whatever is done, the other 8 if both take their second action, but only 1 or 0
-  otherwise. Whoever values the second matrix by what undecided partners get there stays with 7.
+  selects a matrix. One always pays 7. The other pays 8 if both agents take their second action, and 1 or 0
+  otherwise. A learner that values the second matrix under an exploring partner settles for 7.
 
-They implement `camac_dra.environment.vector_api.VectorMultiAgentEnvironment`. Axes: B parallel copies,
+The games implement `camac_dra.environment.vector_api.VectorMultiAgentEnvironment`. Axes: B environments,
 N agents, S states, A actions.
 """
 
@@ -28,10 +28,10 @@ TWO_STEP_SAFE = 7.0
 
 
 class FixedLengthEnvironment:
-    """B copies in step of a small task whose episodes all have the same length and end by termination.
+    """Base class for B synchronous environments whose episodes terminate after a fixed number of steps.
 
-    Implements `VectorMultiAgentEnvironment`. A task says in `_draw` how episodes begin, in `_observe` what is
-    seen, and in `_play` what actions earn and change; its state is one array.
+    Implements `VectorMultiAgentEnvironment`. Subclasses define the initial state in `_draw`, observations in
+    `_observe`, and transitions and rewards in `_play`. The state is a single array.
     """
 
     def __init__(
@@ -44,10 +44,10 @@ class FixedLengthEnvironment:
         num_actions: int,
         length: int,
     ) -> None:
-        """Begin episodes of ``length`` steps in all copies.
+        """Start episodes of ``length`` steps in all environments.
 
         Raises:
-            ConfigurationError: there is no copy, or the seed is negative or no whole number.
+            ConfigurationError: ``num_envs`` is below 1, or the seed is not a non-negative integer.
         """
         if num_envs < 1:
             raise ConfigurationError(f"num_envs must be at least 1, got {num_envs}")
@@ -60,10 +60,10 @@ class FixedLengthEnvironment:
         self.state: np.ndarray  # (B, ...) of the running episodes
         self.reset(seed)
 
-    # What a task is
+    # Subclass hooks
 
     def _draw(self) -> np.ndarray:
-        """Return the state (B, ...) in which episodes begin."""
+        """Return the initial state (B, ...)."""
         raise NotImplementedError
 
     def _observe(self) -> np.ndarray:
@@ -71,18 +71,18 @@ class FixedLengthEnvironment:
         raise NotImplementedError
 
     def _play(self, actions: np.ndarray) -> np.ndarray:
-        """Change the state by actions (B, N) and return rewards (B, N)."""
+        """Apply the actions (B, N) to the state and return the rewards (B, N)."""
         raise NotImplementedError
 
-    # The contract
+    # VectorMultiAgentEnvironment interface
 
     @property
     def present(self) -> np.ndarray:
-        """(B, N) bool: everybody always takes part."""
+        """(B, N) bool: all agents are always present."""
         return self._everybody
 
     def reset(self, seed: int | None = None) -> np.ndarray:
-        """Begin new episodes in all copies and return observations (B, N, *shape) float32."""
+        """Reset all environments and return observations (B, N, *shape) float32."""
         if seed is not None:
             self.rng = np.random.default_rng(check_integer("seed", seed, 0, ConfigurationError))
         self._begin()
@@ -94,7 +94,7 @@ class FixedLengthEnvironment:
         self.state = self._draw()
 
     def step(self, actions: np.ndarray) -> StepResult:
-        """Advance all copies by one step of actions (B, N) int.
+        """Step all environments with actions (B, N) int.
 
         Raises:
             ActionError: the shape does not fit, or an action is out of range.
@@ -138,19 +138,19 @@ class FixedLengthEnvironment:
         }
 
     def set_state(self, state: dict[str, Any]) -> None:
-        """Continue exactly from what ``get_state`` returned."""
+        """Restore a state returned by ``get_state``."""
         self.time = int(state["time"])
         self.state, self.returns = state["state"].copy(), state["returns"].copy()
         self.rng.bit_generator.state = state["rng"]
 
     def close(self) -> None:
-        """Nothing is held."""
+        """Do nothing, as there are no resources to release."""
 
 
 class CommonPayoffGame(FixedLengthEnvironment):
-    """Two agents who are paid the same, through as many matrix games as an episode has steps.
+    """A two-agent game with a shared reward and one matrix game per step.
 
-    Observations are (S + 2,): the state as a unit vector, then the agent. Nothing is drawn.
+    Observations (S + 2,) are the one-hot state followed by the one-hot agent. The game is deterministic.
     """
 
     def __init__(
@@ -162,17 +162,17 @@ class CommonPayoffGame(FixedLengthEnvironment):
         successors: np.ndarray | None = None,
         length: int = 1,
     ) -> None:
-        """Begin games of ``length`` steps in state 0.
+        """Start games of ``length`` steps in state 0.
 
         Args:
-            num_envs: B.
-            seed: is not needed, but checked.
-            payoffs: (S, A, A), what each agent gets in a state for the first and second agent's action.
-            successors: (S, A, A) int, the next state; None: there is one state.
-            length: steps of a game.
+            num_envs: the number of environments, B.
+            seed: validated, but otherwise unused.
+            payoffs: (S, A, A), each agent's reward by state, first agent's action and second agent's action.
+            successors: (S, A, A) int, the next state, or None for a single-state game.
+            length: the number of steps per episode.
 
         Raises:
-            ConfigurationError: the arrays' shapes do not fit, or a successor is no state.
+            ConfigurationError: the array shapes do not match, or a successor is out of range.
         """
         self.payoffs = np.asarray(payoffs, float)
         if self.payoffs.ndim != 3 or self.payoffs.shape[1] != self.payoffs.shape[2]:
@@ -214,10 +214,10 @@ class CommonPayoffGame(FixedLengthEnvironment):
 
 
 def two_step_game(num_envs: int, seed: int) -> CommonPayoffGame:
-    """Return B copies of the two-step game; both play the best they can for 8, careful ones for 7."""
+    """Return B instances of the two-step game, whose optimal return is 8 and whose safe return is 7."""
     payoffs = np.zeros((3, 2, 2))
     payoffs[1] = TWO_STEP_SAFE
     payoffs[2] = [[0.0, 1.0], [1.0, TWO_STEP_BEST]]
     successors = np.zeros((3, 2, 2), np.int64)
-    successors[0, 0], successors[0, 1] = 1, 2  # by the first agent's action, whatever the second one does
+    successors[0, 0], successors[0, 1] = 1, 2  # depends only on the first agent's action
     return CommonPayoffGame(num_envs, seed, payoffs=payoffs, successors=successors, length=2)

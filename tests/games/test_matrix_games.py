@@ -1,4 +1,4 @@
-"""Games with hand-computed payoffs, step by step, and the contract of vector environments."""
+"""Matrix games yield the expected payoffs and follow the vector environment interface."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from camac_dra.utils.errors import ActionError, ConfigurationError
 from tests.games.matrix_games import CommonPayoffGame, two_step_game
 
 
-def test_the_two_step_game_by_hand() -> None:
+def test_two_step_game_has_the_expected_transitions_and_payoffs() -> None:
     env = two_step_game(6, 0)
     observations = env.reset(0)
-    np.testing.assert_array_equal(observations[0], [[1, 0, 0, 1, 0], [1, 0, 0, 0, 1]])  # state, then who
+    np.testing.assert_array_equal(observations[0], [[1, 0, 0, 1, 0], [1, 0, 0, 0, 1]])  # state, then agent
     first = env.step(np.array([[0, 0], [0, 1], [1, 0], [1, 0], [1, 1], [1, 1]]))
     assert (first.rewards == 0).all()
     assert not first.done.any()
@@ -30,7 +30,7 @@ def test_the_two_step_game_by_hand() -> None:
     assert second.final_observations.shape == (6, 2, 5)
 
 
-def test_a_game_goes_on_from_its_state() -> None:
+def test_game_resumes_from_a_saved_state() -> None:
     one = two_step_game(2, 0)
     two = two_step_game(2, 1)
     one.step(np.array([[1, 0], [0, 0]]))
@@ -47,12 +47,12 @@ def test_a_game_goes_on_from_its_state() -> None:
     ("actions", "message"),
     [([[0, 1]], r"shape \(2, 2\), got \(1, 2\)"), ([[0, 2], [0, 0]], r"from 0 to 1, got 0 to 2")],
 )
-def test_actions_that_do_not_fit_are_refused(actions: list[list[int]], message: str) -> None:
+def test_invalid_actions_are_rejected(actions: list[list[int]], message: str) -> None:
     with pytest.raises(ActionError, match=message):
         two_step_game(2, 0).step(np.array(actions))
 
 
-def test_games_that_do_not_fit_are_refused() -> None:
+def test_invalid_game_definitions_are_rejected() -> None:
     with pytest.raises(ConfigurationError, match=r"payoffs must have shape \(S, A, A\), got \(1, 2, 3\)"):
         CommonPayoffGame(1, 0, payoffs=np.zeros((1, 2, 3)))
     with pytest.raises(ConfigurationError, match=r"successors must be from 0 to 0, got 1"):

@@ -1,4 +1,4 @@
-"""Fronts and their hypervolume against counting cells, and what must always hold of them."""
+"""Property tests for Pareto fronts and hypervolume, with cell counting as the reference."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from experiments.pareto import hypervolume, lattice_of, non_dominated
 
 
 def clouds(most: int = 7) -> st.SearchStrategy[np.ndarray]:
-    """Return whole-numbered points (P, O) between -1 and 5, of one to four objectives."""
+    """Return a strategy for integer points (P, O) in [-1, 5] with one to four objectives."""
     shapes = st.tuples(st.integers(0, most), st.integers(1, 4))
     return shapes.flatmap(lambda shape: arrays(np.int64, shape, elements=st.integers(-1, 5)))
 
@@ -30,7 +30,7 @@ def cells_below(points: np.ndarray, reference: int) -> int:
 
 @pytest.mark.slow
 @given(points=clouds(), reference=st.integers(-1, 1))
-def test_the_hypervolume_is_what_counting_cells_gives(points: np.ndarray, reference: int) -> None:
+def test_hypervolume_equals_the_number_of_dominated_cells(points: np.ndarray, reference: int) -> None:
     corner = np.full(points.shape[1], reference)
     assert hypervolume(points, corner) == pytest.approx(cells_below(points, reference), abs=1e-9)
 
@@ -47,7 +47,7 @@ def test_hypervolumes_scale_and_do_not_depend_on_order(points: np.ndarray, scale
 
 
 @given(points=clouds(), more=st.lists(st.integers(-1, 5), min_size=4, max_size=4))
-def test_more_points_never_lessen_it_and_dominated_ones_add_nothing(points: np.ndarray, more: Any) -> None:
+def test_hypervolume_is_monotonic_and_ignores_dominated_points(points: np.ndarray, more: Any) -> None:
     reference = np.full(points.shape[1], -2)
     volume = hypervolume(points, reference)
     with_more = np.vstack([points, more[: points.shape[1]]])
@@ -58,7 +58,7 @@ def test_more_points_never_lessen_it_and_dominated_ones_add_nothing(points: np.n
 
 
 @given(points=clouds())
-def test_a_point_is_on_the_front_where_none_is_better_in_all_that_counts(points: np.ndarray) -> None:
+def test_front_contains_exactly_the_non_dominated_points(points: np.ndarray) -> None:
     expected = [
         not any((other >= point).all() and (other > point).any() for other in points) for point in points
     ]
@@ -66,7 +66,7 @@ def test_a_point_is_on_the_front_where_none_is_better_in_all_that_counts(points:
     assert bool(len(points)) == bool(np.any(expected))
 
 
-def test_by_hand() -> None:
+def test_front_and_hypervolume_match_known_values() -> None:
     points = np.array([[1.0, 3.0], [2.0, 2.0], [3.0, 1.0], [1.0, 1.0]])
     assert hypervolume(points, np.zeros(2)) == 6.0
     assert non_dominated(points).tolist() == [True, True, True, False]
@@ -77,7 +77,7 @@ def test_by_hand() -> None:
     ("objectives", "least", "size", "divisions"),
     [(2, 5, 5, 4), (3, 1, 3, 1), (3, 3, 3, 1), (3, 4, 6, 2), (3, 10, 10, 3), (3, 11, 15, 4), (4, 9, 10, 2)],
 )
-def test_the_smallest_lattice_is_taken_that_has_enough(
+def test_smallest_lattice_with_enough_weights_is_chosen(
     objectives: int, least: int, size: int, divisions: int
 ) -> None:
     weights = lattice_of(objectives, least)

@@ -1,4 +1,4 @@
-"""Pictures of lines over time and of networks, for three agents as for thousands."""
+"""Line plots and network graphs that scale from three agents to thousands."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ if TYPE_CHECKING:
     from matplotlib.axes import Axes
     from matplotlib.figure import Figure
 
-BLUE, ORANGE, GREY = "#0b5c8a", "#a34700", "#595959"  # each at least 4.5 to 1 on white
+BLUE, ORANGE, GREY = "#0b5c8a", "#a34700", "#595959"  # contrast of at least 4.5:1 on white
 DOTS = 160  # per inch
-MOST_NAMES, LONGEST_NAME = 40, 24  # that are drawn, and its letters
+MOST_NAMES, LONGEST_NAME = 40, 24  # limits on full names in a graph, and on characters per name
 SIDE_BY_SIDE = 3  # panels
-PANEL, ALONE = (4.0, 2.6), (8.0, 4.5)  # inches of one among others, and of a single one
-# How words are written that lie on lines; with an outline an SVG would hold shapes in place of letters.
+PANEL, ALONE = (4.0, 2.6), (8.0, 4.5)  # size in inches of a panel in a grid, and of a single panel
+# Style of labels drawn over lines. It uses a box because an outline would turn SVG text into paths.
 ON_LINES: dict[str, Any] = {
     "fontsize": 7,
     "ha": "center",
@@ -31,31 +31,31 @@ ON_LINES: dict[str, Any] = {
 LEGEND: dict[str, Any] = {"frameon": False, "ncols": 4}
 MOST_PANELS = 60  # in one image
 MOST_LINES = 10  # in a panel; more are drawn as areas
-MOST_POINTS = 30  # that are marked on a line
-NOISY = 200  # numbers of a line from which on its mean is drawn over it
-MOST_EDGES = 10_000  # that are drawn of a network's edges
-MOST_IN_SVG = 2000  # edges that stay lines there, and become no image
-MOST_WEIGHTS = 40  # that are written beside edges
-NAMES_PER_INCH = 3  # of agents in a network, per square inch; of more than 40, only their numbers
-MOST_LANDMARKS = 100  # agents from which all others are placed
-MOST_IMPROVED, IMPROVEMENTS = 2000, 40  # agents whose places are improved, and how often
+MOST_POINTS = 30  # longer series are drawn without markers
+NOISY = 200  # series with at least this many points get a moving average
+MOST_EDGES = 10_000  # larger networks are subsampled
+MOST_IN_SVG = 2000  # with more edges than this, they are rasterized
+MOST_WEIGHTS = 40  # with more edges than this, weight labels are omitted
+NAMES_PER_INCH = 3  # agent labels per square inch; above 40 agents, labels show only the index
+MOST_LANDMARKS = 100  # pivot agents for the initial layout
+MOST_IMPROVED, IMPROVEMENTS = 2000, 40  # agent limit and iteration count for layout refinement
 
 
 @dataclass(frozen=True)
 class Panel:
-    """Lines that are drawn together."""
+    """The series shown in one subplot."""
 
     title: str
     lines: dict[str, np.ndarray]  # (steps,) each, by name
-    label: str  # of what they are drawn over
-    over: np.ndarray | None = None  # (steps,); None: numbers from 0
+    label: str  # x-axis label
+    over: np.ndarray | None = None  # x values (steps,); defaults to 0, 1, 2, ...
 
 
 def panels(contents: Sequence[Panel]) -> Figure:
-    """Return a figure of several panels, the first 60 where they are more.
+    """Return a figure with one subplot for each of the first 60 panels.
 
     Raises:
-        ConfigurationError: there are none.
+        ConfigurationError: ``contents`` is empty.
     """
     from matplotlib.figure import Figure
     from matplotlib.ticker import MaxNLocator
@@ -88,7 +88,7 @@ def panels(contents: Sequence[Panel]) -> Figure:
 
 
 def _draw(axes: Axes, panel: Panel) -> None:
-    """Draw a few lines by themselves, or areas where many are."""
+    """Draw each series as a line, or quantile bands if there are many series."""
     if len(panel.lines) > MOST_LINES:
         _draw_areas(axes, panel.lines)
         return
@@ -108,7 +108,7 @@ def _draw(axes: Axes, panel: Panel) -> None:
 
 
 def _draw_areas(axes: Axes, lines: Mapping[str, np.ndarray]) -> None:
-    """Draw the median of many lines, where 80 % and where all are, and the one that is highest on average."""
+    """Draw the median, the 10-90 % band, the full range and the series with the highest mean."""
     steps = max(map(len, lines.values()))
     together = np.full((len(lines), steps), np.nan)
     for row, values in zip(together, lines.values(), strict=True):
@@ -124,10 +124,9 @@ def _draw_areas(axes: Axes, lines: Mapping[str, np.ndarray]) -> None:
 
 
 def draw_network(axes: Axes, topology: Any) -> None:
-    """Draw a `Topology`; longer edges are drawn longer, up to twice as long.
+    """Draw a `Topology`, with edge lengths that grow with weight by up to a factor of two.
 
-    Edges of different weights have different colors, and where they are few, their weights are written beside
-    them. Of very many edges, some are drawn.
+    Edges are colored by weight, and labelled with it if there are few. Very large edge sets are subsampled.
     """
     size = len(topology.agents)
     place = _places(topology)
@@ -150,8 +149,8 @@ def draw_network(axes: Axes, topology: Any) -> None:
 
 
 def _some_edges(topology: Any) -> tuple[np.ndarray, np.ndarray]:
-    """Return the agents that edges join (E, 2), and their weights (E,), of very many a part."""
-    if _all_alike(topology) and topology.num_edges > MOST_EDGES:  # nobody may have listed them
+    """Return the edge endpoints (E, 2) and weights (E,), subsampled for very large networks."""
+    if _all_alike(topology) and topology.num_edges > MOST_EDGES:  # avoid building the full edge list
         edges = np.random.default_rng(0).integers(len(topology.agents), size=(MOST_EDGES, 2))
         return edges, np.ones(MOST_EDGES)
     weights = topology.weights
@@ -160,7 +159,7 @@ def _some_edges(topology: Any) -> tuple[np.ndarray, np.ndarray]:
 
 
 def _draw_edges(axes: Axes, ends: np.ndarray, weights: np.ndarray) -> None:
-    """Draw lines between places (E, 2, 2), colored by weight (E,) where weights differ."""
+    """Draw edges between the endpoints (E, 2, 2), colored by weight (E,) if the weights differ."""
     from matplotlib.cm import ScalarMappable
     from matplotlib.collections import LineCollection
     from matplotlib.colors import LinearSegmentedColormap
@@ -169,7 +168,7 @@ def _draw_edges(axes: Axes, ends: np.ndarray, weights: np.ndarray) -> None:
         return
     across = float(np.ptp(ends, axis=(0, 1)).max())
     ink = np.linalg.norm(ends[:, 0] - ends[:, 1], axis=1).sum() / across
-    visible = float(np.clip(120.0 / max(ink, 1.0), 0.05, 1.0))  # so that many lines are no blot
+    visible = float(np.clip(120.0 / max(ink, 1.0), 0.05, 1.0))  # fade edges to keep dense graphs legible
     lines = LineCollection(list(ends), linewidths=0.5 + visible, alpha=visible, colors=GREY, zorder=1)
     lines.set_rasterized(len(ends) > MOST_IN_SVG)
     if len(np.unique(weights)) > 1:
@@ -184,16 +183,15 @@ def _draw_edges(axes: Axes, ends: np.ndarray, weights: np.ndarray) -> None:
 
 
 def _all_alike(topology: Any) -> bool:
-    """Return whether everybody hears everybody, nobody later than others."""
+    """Return whether the topology is fully connected with no edge weight above 1."""
     return topology.is_complete and topology.largest_weight <= 1.0
 
 
 def _places(topology: Any) -> np.ndarray:
-    """Return places (N, 2) of agents, as far from each other as the way between them is long, as nearly as a
-    plane allows; those that all hear each other alike stand in a circle.
+    """Return agent positions (N, 2) whose distances approximate the shortest-path lengths.
 
-    The places are scaled from the distances to some of the agents (Brandes and Pich 2007). Where there are
-    not too many, stress majorisation improves them (Gansner, Koren and North 2004).
+    A uniform, fully connected topology is laid out on a circle. Others use pivot MDS (Brandes and Pich 2007),
+    refined by stress majorisation (Gansner, Koren and North 2004) unless the network is too large.
     """
     from scipy import sparse
     from scipy.sparse.csgraph import shortest_path
@@ -203,7 +201,7 @@ def _places(topology: Any) -> np.ndarray:
     if _all_alike(topology):
         angle = np.arange(size) * 2.0 * np.pi / size
         return np.stack([np.sin(angle), np.cos(angle)], axis=1)
-    # From 1 to 2: no edge is longer than the way round by two others, and so drawn over them.
+    # Lengths stay within [1, 2], so no edge is longer than a two-edge detour, which it would overlap.
     length = 1.0 + topology.weights / (topology.largest_weight or 1.0)
     graph = sparse.csr_array((length, topology.edges.T), shape=(size, size))
     some = np.linspace(0, size - 1, min(size, MOST_LANDMARKS)).astype(int)
@@ -226,13 +224,13 @@ def _places(topology: Any) -> np.ndarray:
 
 
 def _finite(way: np.ndarray) -> np.ndarray:
-    """Return lengths of ways, with a little more than the longest where there is none."""
+    """Replace infinite path lengths with a value somewhat above the longest finite one."""
     return np.where(np.isfinite(way), way, 1.3 * way[np.isfinite(way)].max(initial=1.0))
 
 
 @contextmanager
 def in_our_style() -> Iterator[None]:
-    """Draw dark on white in the block, or in a function that this decorates, whatever style the user has."""
+    """Override the user's Matplotlib style with the default one, as a context manager or decorator."""
     import matplotlib.style
 
     with matplotlib.style.context("default"):
@@ -240,14 +238,14 @@ def in_our_style() -> Iterator[None]:
 
 
 def short(name: str) -> str:
-    """Return a name as pictures have room for it, without what no picture can show."""
+    """Truncate a name for use as a label, and replace unprintable characters."""
     shown = "".join(letter if letter.isprintable() else "?" for letter in name)
     shown = shown if len(shown) <= LONGEST_NAME else f"{shown[: LONGEST_NAME - 1]}…"
-    return f" {shown}" if shown.startswith("_") else shown  # Matplotlib hides labels that begin so
+    return f" {shown}" if shown.startswith("_") else shown  # Matplotlib hides labels starting with "_"
 
 
 def image_bytes(figure: Figure, kind: str) -> bytes:
-    """Return a figure as the content of an image file; text stays text in an SVG, and is never a formula."""
+    """Render a figure to image bytes. Text is never parsed as math, and remains text in an SVG."""
     import matplotlib as mpl
     from matplotlib.text import Text
 
@@ -255,6 +253,6 @@ def image_bytes(figure: Figure, kind: str) -> bytes:
         text.set_parse_math(False)
     buffer = io.BytesIO()
     with in_our_style(), mpl.rc_context({"svg.fonttype": "none"}), warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Glyph .* missing")  # an SVG has all letters that the reader has
+        warnings.filterwarnings("ignore", "Glyph .* missing")  # an SVG uses the viewer's fonts
         figure.savefig(buffer, format=kind)
     return buffer.getvalue()

@@ -1,7 +1,6 @@
-"""How the user follows work that takes long, and stops it: progress on the screen, curves in TensorBoard,
-tables of results, Ctrl-C.
+"""Progress displays, TensorBoard logging, result tables and Ctrl-C handling for long-running commands.
 
-Progress and remarks go to standard error, so that standard output holds results alone.
+Progress and status messages go to standard error, so that standard output contains only results.
 """
 
 from __future__ import annotations
@@ -34,28 +33,29 @@ from camac_dra.utils.streams import TolerantStream
 
 SECONDS_BETWEEN_LINES = 10.0
 FILE_VERSION = "brain.Event:2"  # of TensorBoard events
-WIDTH = 80  # characters of a table, or more where names are long
+WIDTH = 80  # table width in characters; grows to fit long names
 _MOST = 1000
 
 
 class Display:
-    """Shows how far a training is, a line from time to time; steps of all copies count."""
+    """Prints training progress as periodic lines. Step counts are summed over all environments."""
 
     def __init__(self, stream: TextIO | None = None, seconds: float = SECONDS_BETWEEN_LINES) -> None:
-        """Write to ``stream``; None: show nothing. Lines that cannot be written are dropped."""
+        """Write to ``stream``, or stay silent if it is None. Lines that cannot be written are dropped."""
         self._stream = None if stream is None else TolerantStream(stream)
         self._seconds = seconds
         self._total = 0
         self._last = 0.0
 
     def begin(self, title: str, done: int, total: int) -> None:
-        """Say what is done."""
+        """Print the title and start tracking progress."""
         self._total, self._last = total, time.monotonic()
         self.say(title)
 
     def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
-        """Show the progress, the rate in agent steps per second, and what was seen last, where the last line
-        is long enough ago or training is done.
+        """Print the progress, the latest remark and the rate in agent steps per second.
+
+        Output is throttled to one line per interval, but the final update is always printed.
         """
         now = time.monotonic()
         if now - self._last < self._seconds and done < self._total:
@@ -65,10 +65,10 @@ class Display:
         self.say(f"{share:6.1%}  {remark}  {rate_text(rate)}  {time_text(seconds_left)} left")
 
     def end(self) -> None:
-        """Stop to show progress."""
+        """Stop showing progress."""
 
     def say(self, text: str) -> None:
-        """Tell the user something."""
+        """Print a status message."""
         if self._stream is not None:
             self._stream.write(f"{text}\n")
             self._stream.flush()
@@ -100,7 +100,7 @@ class BarDisplay(Display):
         self._progress.start()
 
     def update(self, done: int, rate: float, seconds_left: float, remark: str) -> None:
-        """Move the bar."""
+        """Update the bar."""
         if self._progress is not None:
             self._progress.update(
                 self._task,
@@ -112,7 +112,7 @@ class BarDisplay(Display):
             )
 
     def end(self) -> None:
-        """Leave the bar as it is."""
+        """Stop updating the bar and leave it on the screen."""
         if self._progress is not None:
             self._progress.stop()
             self._progress = None
@@ -123,7 +123,7 @@ class BarDisplay(Display):
 
 
 def make_display(*, quiet: bool) -> Display:
-    """Return the display that suits standard error."""
+    """Return a progress bar if standard error is a terminal, otherwise a line-based display."""
     console = Console(stderr=True, highlight=False)
     if quiet or not console.is_terminal:
         return Display(None if quiet else sys.stderr)
@@ -131,7 +131,7 @@ def make_display(*, quiet: bool) -> Display:
 
 
 def rate_text(rate: float) -> str:
-    """Return agent steps per second in few characters: ``84.2k agent steps/s``."""
+    """Format a rate compactly, such as ``84.2k agent steps/s``."""
     for size, unit in ((1e6, "M"), (1e3, "k")):
         if rate >= size:
             return f"{rate / size:.1f}{unit} agent steps/s"
@@ -146,16 +146,16 @@ def time_text(seconds: float) -> str:
 
 
 class StopRequest:
-    """Ctrl-C, SIGTERM and SIGHUP as stop requests, which the caller handles between its steps.
+    """Turns Ctrl-C, SIGTERM and SIGHUP into a stop request that the caller checks between steps.
 
     While active, the first signal only sets ``signal_number``; another Ctrl-C or a second SIGTERM interrupts
     at once. SIGHUP never does, and stays ignored under ``nohup``.
 
-    Signals can be handled in the main thread alone: elsewhere this does nothing.
+    Only the main thread can handle signals, so this has no effect in other threads.
     """
 
     def __init__(self, on_request: Callable[[], None] | None = None) -> None:
-        """``on_request`` is called at the first signal, to tell the user."""
+        """``on_request`` is called at the first signal, to notify the user."""
         self.signal_number: int | None = None
         self._on_request = on_request
         self._handlers = contextlib.ExitStack()
@@ -172,7 +172,7 @@ class StopRequest:
         self._handlers.close()
 
     def __bool__(self) -> bool:
-        """Whether to stop."""
+        """Return whether a stop was requested."""
         return self.signal_number is not None
 
     def _handle(self, number: int) -> None:
@@ -186,13 +186,13 @@ class StopRequest:
 
 
 class EventWriter:
-    """Appends to a file of TensorBoard events of its own in ``folder``, at once and in order.
+    """Writes TensorBoard events synchronously and in order to a new file in ``folder``.
 
-    torch's ``SummaryWriter`` writes from a thread, where a full disk ends in a traceback on the screen and a
-    hanging queue; here it is an ``OutputError`` of the call that could not write.
+    torch's ``SummaryWriter`` writes from a background thread, where a full disk causes a traceback and a
+    blocked queue. Here the failing call raises ``OutputError`` instead.
 
-    With ``purge_step``, what earlier files have at that step or later does not count any more: a run that is
-    resumed from a checkpoint writes these steps anew, and TensorBoard then shows each once.
+    ``purge_step`` invalidates the events of earlier files from that step onwards. A run resumed from a
+    checkpoint logs these steps again, and TensorBoard then shows each only once.
     """
 
     def __init__(self, folder: Path, purge_step: int | None = None) -> None:
@@ -217,8 +217,9 @@ class EventWriter:
             self._write(Event(wall_time=time.time(), step=step, summary=Summary(value=entries)))
 
     def add_settings(self, settings: Mapping[str, Any], text: str, measures: Sequence[str]) -> None:
-        """Write a run's settings: numbers, words and yes or no as hyperparameters by which TensorBoard
-        compares what runs reached in some ``measures`` (tags), and all of them as a text.
+        """Log all settings as text, and the scalar ones as hyperparameters.
+
+        ``measures`` are the tags of the metrics on which TensorBoard compares runs.
 
         Raises:
             OutputError: the disk is full or the file cannot be written.
@@ -232,7 +233,7 @@ class EventWriter:
         self.add_text("configuration", text)
 
     def add_text(self, tag: str, text: str) -> None:
-        """Write a text that is shown line by line.
+        """Log preformatted text, preserving its line breaks.
 
         Raises:
             OutputError: the disk is full or the file cannot be written.
@@ -241,7 +242,7 @@ class EventWriter:
         self._write(Event(wall_time=time.time(), summary=summary.text(tag, indented)))
 
     def close(self) -> None:
-        """Close the file; what could not be written has been reported already."""
+        """Close the file, ignoring errors because failed writes have already been reported."""
         with contextlib.suppress(OSError):
             self._file.close()
 
@@ -266,9 +267,9 @@ def table_of(
     caption: str | None = None,
     commands: Sequence[str] = (),
 ) -> Table:
-    """Return a table for people, in which the row whose first cell is ``ours`` stands out.
+    """Build a human-readable table, highlighting the row whose first cell equals ``ours``.
 
-    Columns with a digit in their first row hold numbers.
+    Columns with a digit in their first row are treated as numeric and right-aligned.
     """
     table = ResultTable(title=title, caption=caption, box=SIMPLE_HEAD, padding=(0, 1, 0, 0))
     table.commands = commands

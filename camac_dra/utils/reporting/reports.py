@@ -1,4 +1,4 @@
-"""``MetricsExporter`` and ``Visualizer``: metrics as files for programs, pages and pictures for people."""
+"""Export metrics as data files and HTML reports (``MetricsExporter``) or as plots (``Visualizer``)."""
 
 from __future__ import annotations
 
@@ -36,28 +36,30 @@ if TYPE_CHECKING:
 
 FORMATS = ("json", "csv", "hdf5", "html")
 STATISTICS: dict[str, Any] = {"mean": np.mean, "std": np.std, "min": np.min, "max": np.max}
-ITERATION = "iteration"  # over which the other lists of its section are drawn
-COUNTS = (ITERATION, "env_steps", "agent_steps", "episodes")  # beside it, no curves
+ITERATION = "iteration"  # x-axis for the other series in the same section
+COUNTS = (ITERATION, "env_steps", "agent_steps", "episodes")  # counters, which are not plotted against it
 _COLUMNS = ("last", "mean", "lowest", "highest")
-TIME = "episode or iteration"  # over which all others are drawn
+TIME = "episode or iteration"  # x-axis label of all other series
 
 
 class MetricsExporter:
-    """Writes metrics: numbers and lists of them by name, also in sections, as in ``metrics.json``.
+    """Exports named scalars and series, optionally nested in sections as in ``metrics.json``.
 
-    What cannot be written raises ``OutputError``.
+    A failed write raises ``OutputError``.
     """
 
     def __init__(self, output_format: str = "json") -> None:
-        """``output_format`` is json, csv (a row of metric, index and value per number), hdf5 (an array for
-        each metric) or html (a report).
+        """Select the output format.
+
+        ``output_format`` is json, csv (one row of metric, index and value per data point), hdf5 (one array
+        per metric) or html (a report).
         """
         if output_format not in FORMATS:
             raise ConfigurationError(f"output_format must be {', '.join(FORMATS)}, got {output_format!r}")
         self.output_format = output_format
 
     def export(self, metrics: Mapping[str, Any], path: StrPath) -> None:
-        """Write everything; the file is there whole, or all is as it was."""
+        """Write all metrics to ``path`` atomically."""
         if self.output_format == "html":
             self.export_html_report(metrics, path)
         elif self.output_format == "csv":
@@ -68,9 +70,7 @@ class MetricsExporter:
             atomic_write_bytes(path, json_bytes(metrics))
 
     def export_html_report(self, metrics: Mapping[str, Any], path: StrPath) -> None:
-        """Write a page that needs no other file: a row for each metric with its curve, and its last, mean,
-        lowest and highest number.
-        """
+        """Write a self-contained HTML page with each metric's curve and its last, mean, min and max value."""
         curves = {curve.title: curve for curve in _curves(metrics)}
         summary = self.generate_summary_statistics(metrics)
         columns = ("last", "mean", "min", "max")
@@ -89,10 +89,10 @@ class MetricsExporter:
         )
 
     def generate_summary_statistics(self, metrics: Mapping[str, Any]) -> dict[str, float]:
-        """Return ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count`` of every list of numbers,
-        and single numbers by their names.
+        """Return ``NAME/mean``, ``std``, ``min``, ``max``, ``last`` and ``count`` for every series.
 
-        Numbers that are not finite are left out of all but ``last`` and ``count``.
+        Scalars are included under their own names. Non-finite values are excluded from all statistics except
+        ``last`` and ``count``.
         """
         summary: dict[str, float] = {}
         for name, values in series_of(metrics).items():
@@ -104,7 +104,7 @@ class MetricsExporter:
 
 
 def as_cell(text: str) -> str:
-    """Return a user's text for a CSV file, such that spreadsheets do not run it as a formula."""
+    """Escape user text for a CSV cell, so that spreadsheets do not evaluate it as a formula."""
     return f"'{text}" if text.startswith(("=", "+", "-", "@", "\t", "\r")) else text
 
 
@@ -119,21 +119,22 @@ def _table(metrics: Mapping[str, Any]) -> str:
 
 
 class Visualizer:
-    """Draws results; the suffix of a path says the format: ``.png``, ``.svg``, ``.pdf``.
+    """Plots results in the format given by the file extension: ``.png``, ``.svg`` or ``.pdf``.
 
-    Lines that belong together are drawn in one panel; of more than 10 of them the median, where 80 % and
-    where all are, and the one that is highest on average.
+    Related series share a panel. A panel with more than 10 series shows their median, 10-90 % band and full
+    range, and the series with the highest mean.
 
-    Every method raises ``ConfigurationError`` where there is nothing to draw or what is given has the wrong
-    shape, and ``OutputError`` where the file cannot be written.
+    Every method raises ``ConfigurationError`` if the input is empty or has the wrong shape, and
+    ``OutputError`` if the file cannot be written.
     """
 
     @staticmethod
     @in_our_style()
     def plot_training_curves(metrics: Mapping[str, Any], output_path: StrPath) -> None:
-        """Draw every list of numbers in ``metrics``, which `Trainer.train` returned or a file holds.
+        """Plot every series in ``metrics``, as returned by `Trainer.train` or loaded from a file.
 
-        Each has a panel; where they are more than 60, those whose names differ in numbers only share one.
+        Each series gets a panel. If there are more than 60, series whose names differ only in digits
+        share a panel.
         """
         curves = _curves(metrics)
         if len(curves) > MOST_PANELS:
@@ -151,9 +152,9 @@ class Visualizer:
     def plot_agent_trajectories(
         trajectories: Mapping[str, Any], output_path: StrPath = "agent_trajectories.png"
     ) -> None:
-        """Draw all agents' (num_steps,) or (num_steps, state_dim) over the steps, a panel per dimension.
+        """Plot each agent's trajectory, (num_steps,) or (num_steps, state_dim), with one panel per dimension.
 
-        Of several dimensions, those in which no agent ever moves are left out.
+        If there are several dimensions, those that are constant for every agent are omitted.
         """
         _save(panels(_dimensions(trajectories)), output_path)
 
@@ -162,15 +163,15 @@ class Visualizer:
     def plot_resource_utilization(
         utilization: Mapping[str, Any], output_path: StrPath = "resource_utilization.png"
     ) -> None:
-        """Draw the utilisation of all resources over the steps."""
+        """Plot the utilisation of each resource over time."""
         _save(panels(_dimensions(utilization)), output_path)
 
     @staticmethod
     @in_our_style()
     def create_network_graph(topology: Any, save_path: StrPath) -> None:
-        """Draw who is connected with whom in a `Topology`, and by edges of which weight.
+        """Draw the agents and weighted edges of a `Topology`.
 
-        Longer edges are drawn longer, up to twice as long.
+        Edge lengths grow with weight, by up to a factor of two.
         """
         from matplotlib.figure import Figure
 
@@ -180,7 +181,7 @@ class Visualizer:
 
 
 def flat(metrics: Mapping[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Yield what is in nested metrics as ``section/name`` and value."""
+    """Flatten nested metrics into (``section/name``, value) pairs."""
     for name, value in metrics.items():
         if isinstance(value, Mapping):
             yield from ((f"{name}/{inner}", entry) for inner, entry in flat(value))
@@ -197,9 +198,9 @@ def _numbers(metrics: Mapping[str, Any]) -> dict[str, float]:
 
 
 def series_of(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
-    """Return the lists of numbers in nested metrics by ``section/name``; NaN stands where there is null.
+    """Return the numeric series in nested metrics, keyed by ``section/name``, with nulls replaced by NaN.
 
-    A list of rows, as ``evaluations`` in ``metrics.json``, is a section with a list for each of its columns.
+    A list of rows, such as ``evaluations`` in ``metrics.json``, yields one series per column.
     """
     found = {}
     for name, values in flat(metrics):
@@ -216,7 +217,7 @@ def series_of(metrics: Mapping[str, Any]) -> dict[str, list[float]]:
 
 
 def _curves(metrics: Mapping[str, Any]) -> list[Panel]:
-    """Return a panel for each list of numbers that is more than a count."""
+    """Return a panel for each series, except for counters such as ``env_steps``."""
     series = series_of(metrics)
     curves = []
     for name, values in series.items():
@@ -230,7 +231,7 @@ def _curves(metrics: Mapping[str, Any]) -> list[Panel]:
 
 
 def _dimensions(trajectories: Mapping[str, Any]) -> list[Panel]:
-    """Return a panel for each dimension of (steps,) or (steps, dimensions), with a line for each name."""
+    """Return one panel per dimension, with one line per trajectory of shape (steps,) or (steps, dims)."""
     arrays = {str(name): _checked(name, values) for name, values in trajectories.items()}
     widest = max((array.shape[1] for array in arrays.values()), default=0)
     found = [
@@ -245,7 +246,7 @@ def _dimensions(trajectories: Mapping[str, Any]) -> list[Panel]:
 
 
 def _checked(name: str, values: Any) -> np.ndarray:
-    """Return (steps, dimensions) as an array."""
+    """Validate a trajectory and return it as an array of shape (steps, dimensions)."""
     try:
         array = np.asarray(values, np.float64)
     except (TypeError, ValueError):

@@ -1,6 +1,6 @@
-"""Statistics of few runs.
+"""Robust statistics for experiments with few runs.
 
-They get interquartile means with stratified bootstrap intervals instead of bare means.
+Results are reported as interquartile means with stratified bootstrap intervals instead of plain means.
 
 Source: Agarwal et al., "Deep Reinforcement Learning at the Edge of the Statistical Precipice", NeurIPS 2021.
 
@@ -17,16 +17,16 @@ from numpy.typing import ArrayLike
 
 from camac_dra.utils.errors import StatisticsError
 
-LEVEL = 0.95  # share of the bootstrap distribution that an interval holds
+LEVEL = 0.95  # confidence level of the bootstrap intervals
 RESAMPLES = 10_000
-CHUNK_VALUES = 4_000_000  # resampled values held at a time
+CHUNK_VALUES = 4_000_000  # maximum number of resampled values in memory
 
-Statistic = Callable[..., np.ndarray]  # of an array along ``axis``
+Statistic = Callable[..., np.ndarray]  # reduces an array along ``axis``
 
 
 @dataclass(frozen=True)
 class Interval:
-    """An estimate and the bounds of its interval at a level of confidence."""
+    """A point estimate with its confidence interval."""
 
     estimate: float
     low: float
@@ -34,7 +34,7 @@ class Interval:
     level: float = LEVEL
 
     def __str__(self) -> str:
-        """Return ``estimate [low, high]`` with four digits."""
+        """Return ``estimate [low, high]`` with four significant digits."""
         return f"{self.estimate:.4g} [{self.low:.4g}, {self.high:.4g}]"
 
 
@@ -50,8 +50,8 @@ def stratified_bootstrap_interval(
 ) -> Interval:
     """Return a statistic of all scores, (runs,) or (runs, tasks), and its percentile bootstrap interval.
 
-    Runs are drawn with replacement within each task (the strata), independently for every task. One run
-    alone does not say how far off it is: its interval has no width.
+    Runs are resampled with replacement, independently within each task (the strata). A single run gives no
+    estimate of uncertainty, so its interval has zero width.
 
     Raises:
         StatisticsError: there are no scores, or one is not finite.
@@ -64,13 +64,14 @@ def stratified_bootstrap_interval(
 
 
 def probability_of_improvement(first: ArrayLike, second: ArrayLike, rng: np.random.Generator) -> Interval:
-    """Return how likely a run of ``first`` is better than one of ``second``, and its bootstrap interval.
+    """Return the probability that a run of ``first`` beats a run of ``second``, with a bootstrap interval.
 
-    It is the share of pairs of runs in which that is so, the mean over tasks; a tie counts half (Mann and
-    Whitney's U). Both are (runs,) or (runs, tasks) of the same tasks, and may have other numbers of runs.
+    This is the fraction of run pairs won by ``first``, averaged over tasks, with ties counting half (the
+    Mann-Whitney U statistic). Both inputs have shape (runs,) or (runs, tasks). They must cover the same
+    tasks, but may differ in the number of runs.
 
     Raises:
-        StatisticsError: there are no scores, one is not finite, or the tasks are not as many.
+        StatisticsError: there are no scores, a score is not finite, or the numbers of tasks differ.
     """
     ours = _by_task(first)
     theirs = _by_task(second)
@@ -92,7 +93,7 @@ def probability_of_improvement(first: ArrayLike, second: ArrayLike, rng: np.rand
 def performance_profile(
     scores: ArrayLike, thresholds: Sequence[float], rng: np.random.Generator
 ) -> list[Interval]:
-    """Return for each threshold the share of all runs that score more, and its bootstrap interval.
+    """Return the fraction of runs that score above each threshold, with bootstrap intervals.
 
     Shapes and errors are those of `stratified_bootstrap_interval`.
     """
@@ -104,7 +105,7 @@ def performance_profile(
 
 
 def _by_task(scores: ArrayLike) -> list[np.ndarray]:
-    """Return the runs of each task."""
+    """Validate the scores and split them into one array of runs per task."""
     array = np.asarray(scores, np.float64)
     if array.ndim not in (1, 2) or array.size == 0 or not np.isfinite(array).all():
         raise StatisticsError(f"scores: must be finite, (runs,) or (runs, tasks), got {array!r:.200}")
@@ -112,7 +113,7 @@ def _by_task(scores: ArrayLike) -> list[np.ndarray]:
 
 
 def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random.Generator) -> Interval:
-    """Return a statistic of tasks, (runs,) each, and its interval: without a width where one has one run."""
+    """Bootstrap a statistic of per-task arrays (runs,). The interval has zero width if a task has one run."""
     from scipy.stats import bootstrap
 
     estimate = float(statistic(*tasks, axis=-1))
@@ -131,9 +132,9 @@ def _bootstrap(tasks: Sequence[np.ndarray], statistic: Statistic, rng: np.random
 
 
 def paired_difference_interval(first: ArrayLike, second: ArrayLike, rng: np.random.Generator) -> Interval:
-    """Return the mean of ``first - second`` over pairs (the same episodes) and its bootstrap interval.
+    """Return the mean of ``first - second`` over paired episodes, with a bootstrap interval.
 
-    Pairs are drawn, so that what makes both of a pair easy or hard cancels out. An interval on one side of
-    zero says that the two differ. Shapes and errors are those of `stratified_bootstrap_interval`.
+    Resampling whole pairs cancels out the difficulty of each episode. An interval that excludes zero
+    indicates a significant difference. Shapes and errors are those of `stratified_bootstrap_interval`.
     """
     return stratified_bootstrap_interval(np.subtract(first, second), rng, statistic=np.mean)

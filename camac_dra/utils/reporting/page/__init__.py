@@ -1,8 +1,8 @@
-"""One page for all reports: what was found, what speaks against it, then the figures.
+"""The HTML page shared by all reports: findings first, then caveats, then supporting data.
 
-The page is one file that loads nothing and runs nothing, which its own policy forbids. It reads on a phone,
-in the dark, on paper and aloud. Pictures stretch with it, their text does not. The templates beside this file
-have the looks. Text is escaped, always.
+The page is a single file whose content security policy forbids scripts and external resources. It supports
+phones, dark mode, printing and screen readers. Charts scale with the page, but their text does not. Styling
+is in the templates next to this file. Text is always escaped.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ OURS, BEFORE, OTHER = KINDS = (
     "ours",
     "before",
     "other",
-)  # the answer, what it is compared with, and all else
-MOST_RESOURCES, MOST_NAMES = 2, 20  # that reports show
-_POINTS, _FEWER = 240, 60  # of a line that are drawn, and of one in a table
-_WIDE = 5  # columns of a table that does not fit beside the words
-_FIGURE = 22  # characters of a cell that stays in one line
-_SHORT = 12  # letters of a name that stays in one line
-_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # between the numbers beside a picture, in powers of ten
-_FLAT = 0.1  # of the highest value: what differs by less looks flat
+)  # the main result, its baseline, and any other series
+MOST_RESOURCES, MOST_NAMES = 2, 20  # limits on the resources and names shown in a report
+_POINTS, _FEWER = 240, 60  # maximum points per chart line, and per sparkline in a table
+_WIDE = 5  # tables with at least this many columns do not fit next to the text
+_FIGURE = 22  # cells with up to this many characters never wrap
+_SHORT = 12  # names with up to this many characters never wrap
+_STEPS = (5.0, 2.0, 1.0, 0.5, 0.2, 0.1)  # candidate tick spacings, as multiples of a power of ten
+_FLAT = 0.1  # minimum y range as a fraction of the maximum, so that small differences look flat
 
 
 @dataclass(frozen=True)
@@ -43,26 +43,24 @@ class Line:
 
     label: str
     y: Any
-    x: Any = None  # rising; None: 0, 1, ...
-    band: tuple[Any, Any] | None = None  # lowest and highest, within which the true curve lies
+    x: Any = None  # increasing; defaults to 0, 1, ...
+    band: tuple[Any, Any] | None = None  # lower and upper bounds of the confidence band
 
 
 @dataclass(frozen=True)
 class Curves:
-    """A picture of at most three curves, the one that it is about first."""
+    """A chart of up to three curves, with the main curve first."""
 
-    name: str  # of its file
-    said: str  # what it shows, in a sentence
+    name: str  # file name without the extension
+    said: str  # one-sentence description
     lines: Sequence[Line]
-    across: str = "{:,.6g}"  # how values of x are written
-    down: str = "{:,.6g}"  # how values of y are written
-    marks: Sequence[
-        tuple[float, str, str]
-    ] = ()  # places on the x-axis in place of numbers: x, label and kind
+    across: str = "{:,.6g}"  # format of the x tick labels
+    down: str = "{:,.6g}"  # format of the y tick labels
+    marks: Sequence[tuple[float, str, str]] = ()  # custom x ticks, as (x, label, kind)
     backdrop: Line | None = None  # a shaded area behind the lines, over the same x, with an axis on the right
 
     def drawn(self, most: int = _POINTS) -> dict[str, Any]:
-        """Return what the template draws; places are in per cent, from the left and from above."""
+        """Return the chart's template data, with coordinates in per cent from the top left corner."""
         lines = [_finite(line, most) for line in self.lines]
         known = np.concatenate([np.concatenate(line[1:]) for line in lines])
         every = np.concatenate([line[0] for line in lines])
@@ -105,20 +103,20 @@ class Curves:
 
 @dataclass(frozen=True)
 class Table:
-    """Figures by name; beside each name may be a picture of them."""
+    """A table of named rows, each with an optional dot plot or sparkline."""
 
     caption: str
     headings: Sequence[str]
     rows: Sequence[Sequence[str]]
-    ours: str | None = None  # name of the row that stands out
-    meaning: Mapping[str, str] = field(default_factory=dict)  # what is said below a name
-    # For each row values that are drawn as dots on one scale for all, by `KINDS`, and joined by a line, which
-    # may go on to others.
+    ours: str | None = None  # name of the highlighted row
+    meaning: Mapping[str, str] = field(default_factory=dict)  # description shown below each name
+    # Per-row values, drawn on a shared scale. Keys in `KINDS` become dots, and a line spans all the values,
+    # including those under other keys.
     dots: Sequence[Mapping[str, float]] = ()
-    curves: Sequence[Line] = ()  # for each row one that is drawn, each on a scale of its own
+    curves: Sequence[Line] = ()  # one sparkline per row, each scaled independently
 
     def pictures(self) -> list[dict[str, Any]]:
-        """Return what the template draws beside each name; places are in per cent."""
+        """Return the template data for each row's plot, with coordinates in per cent."""
         if self.curves:
             return [Curves("", "", [line]).drawn(_FEWER)["lines"][0] for line in self.curves]
         values = [value for row in self.dots for value in row.values()]
@@ -135,7 +133,7 @@ class Table:
 
 @dataclass(frozen=True)
 class Section:
-    """A part of the page, whose heading says what was found."""
+    """A section of the page, whose heading states its conclusion."""
 
     heading: str
     words: Sequence[str] = ()
@@ -144,37 +142,37 @@ class Section:
 
     @property
     def is_wide(self) -> bool:
-        """Whether its table needs the page's whole width, with the words above it."""
+        """Whether the table needs the full page width, with the text above it."""
         return self.table is not None and self.curves is None and len(self.table.headings) >= _WIDE
 
 
 @dataclass(frozen=True)
 class Finding:
-    """What was found, from the answer to its figures."""
+    """One result of a report, with its headline, caveats and supporting data."""
 
     subject: str
-    title: Sequence[str]  # the answer, in one or two lines
-    lead: str = ""  # how it goes on
-    cautions: Sequence[str] = ()  # what speaks against it
-    facts: Sequence[tuple[str, str]] = ()  # two to four figures, and what they are
+    title: Sequence[str]  # the headline, in one or two lines
+    lead: str = ""  # introductory text below the headline
+    cautions: Sequence[str] = ()  # caveats
+    facts: Sequence[tuple[str, str]] = ()  # two to four key values with their labels
     sections: Sequence[Section] = ()
 
 
 @dataclass(frozen=True)
 class Page:
-    """A report; what is empty is left out."""
+    """A report. Empty parts are omitted."""
 
     findings: Sequence[Finding]
     assumed: Sequence[str] = ()
-    commands: Mapping[str, Sequence[str]] = field(default_factory=dict)  # by what they are for
-    settings: str = ""  # those that are not the default, as YAML
-    tables: Mapping[str, str] = field(default_factory=dict)  # figures behind the pictures: CSVs, by file name
+    commands: Mapping[str, Sequence[str]] = field(default_factory=dict)  # keyed by purpose
+    settings: str = ""  # non-default settings, as YAML
+    tables: Mapping[str, str] = field(default_factory=dict)  # chart data as CSV, by file name
 
     def write(self, path: Path) -> Path:
-        """Write the page and return where it is; beside it its tables, and its curves as SVG in ``pictures``.
+        """Write the page, its CSV tables and its SVG charts (in ``pictures``), and return the page's path.
 
         Raises:
-            OutputError: it cannot be written there, or the disk is full.
+            OutputError: a file cannot be written, or the disk is full.
         """
         for name, table in self.tables.items():
             atomic_write_text(path.parent / name, table)
@@ -185,7 +183,7 @@ class Page:
         return path
 
     def text(self) -> str:
-        """Return the page."""
+        """Render the page as HTML."""
         return _templates().get_template("page.html").render(page=self)
 
     def _curves(self) -> Iterator[Curves]:
@@ -194,13 +192,13 @@ class Page:
 
 
 def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], drawn: Sequence[str]) -> Table:
-    """Return a table of amounts for each name, of very many names those with the largest.
+    """Build a table with one row per name, keeping only the largest rows if there are too many.
 
     Args:
-        caption: what they are.
-        names: N of them.
-        columns: (N,) amounts by heading.
-        drawn: two of the headings, whose amounts are drawn: what is compared with, and the answer.
+        caption: the table caption.
+        names: the N row names.
+        columns: (N,) values, keyed by column heading.
+        drawn: the headings of the two columns to plot: the baseline, then the main result.
     """
     before, ours = (np.asarray(columns[heading], np.float64) for heading in drawn)
     shown = np.argsort(-np.maximum(before, ours), kind="stable")[:MOST_NAMES]
@@ -211,12 +209,12 @@ def by_name(caption: str, names: Sequence[str], columns: Mapping[str, Any], draw
 
 
 def dot(value: float, ends: Sequence[float] = (), *, ours: bool) -> dict[str, float]:
-    """Return the dot of a value for `Table`, with the ends of the interval in which the true value lies."""
+    """Return a `Table.dots` entry for a value and the optional bounds of its confidence interval."""
     return {OURS if ours else OTHER: value, **dict(zip(("low", "high"), ends, strict=False))}
 
 
 def brief(value: float, digits: int = 4) -> str:
-    """Return a number as a table has room for it."""
+    """Format a number compactly for a table cell."""
     if not math.isfinite(value):
         return "–"
     return f"{value:,.0f}" if abs(value) >= 10 ** (digits - 1) else f"{value:.{digits}g}"
@@ -240,18 +238,18 @@ def _templates() -> Environment:
 
 
 def _breakable(name: str) -> Markup:
-    """Return a name that may go on in the next line after a sign between its words, if it is long."""
+    """Escape a name and, if it is long, allow line breaks after underscores and slashes."""
     text = str(escape(name))
     return Markup(re.sub("([_/])", r"\1<wbr>", text) if len(name) > _SHORT else text)
 
 
 def _with_units(text: str) -> Markup:
-    """Return text in which a number and its per cent sign stay in one line."""
+    """Escape text and keep each number on the same line as its per cent sign."""
     return Markup(re.sub(r"-?[\d.,]*\d %", r'<span class="figure">\g<0></span>', str(escape(text))))
 
 
 def _area(line: Line, across: Callable[[Any], Any], most: int) -> dict[str, Any]:
-    """Return the outline and the axis of the area between a line and zero; places are in per cent."""
+    """Return the outline and y ticks of the area between a line and zero, with coordinates in per cent."""
     x, y, *_ = _finite(line, most)
     low = float(y.min(initial=0.0))
     high = float(y.max(initial=0.0))
@@ -266,7 +264,7 @@ def _area(line: Line, across: Callable[[Any], Any], most: int) -> dict[str, Any]
 
 
 def _finite(line: Line, most: int) -> tuple[np.ndarray, np.ndarray, np.ndarray, np.ndarray]:
-    """Return x, y, and the band of a line, of many points the means of neighbours."""
+    """Return a line's finite x, y and band values, downsampled by averaging to at most ``most`` points."""
     y = np.asarray(line.y, np.float64)
     x = np.arange(len(y)) if line.x is None else np.asarray(line.x, np.float64)
     columns = np.array([x, y, *(line.band or (y, y))])  # (4, points)
