@@ -20,7 +20,7 @@ PAGES = {
     "training": ("training",),
     "rllib": ("rllib",),
     "coordination": ("coordination", "coordination.agreement"),
-    "plants": ("deployment.plants",),
+    "plants": ("deployment.plants", "deployment.plants.kubernetes"),
     "planning": ("planning", "tables"),
     "utils": ("utils", "utils.schema"),
 }

@@ -4,11 +4,11 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 TESTS = """
 import time
 from pathlib import Path
-
-import pytest
 
 import pytest
 

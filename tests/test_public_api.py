@@ -187,6 +187,7 @@ def test_agents_share_their_states_once_per_sync_interval(
     config["coordination"]["sync_interval"] = interval
     env = Environment(config["environment"])
     model = DQNAgent(config["model"]["state_size"], config["model"]["action_size"])
+    Trainer(env, model, config)  # passes the coordination settings on to the environment
     history = []
     with MessageBus(backend="local"):
         agents = [Agent(name, env, model) for name in env.agent_ids]

@@ -234,7 +234,7 @@ def test_date_ranges_are_applied_and_validated(tmp_path: Path) -> None:
     [
         (
             "20,agent_2,cpu,1,0",
-            r"agent_id must be one of agent_0, agent_1 \(environment\.agent_prefix or agent_names name them\)"
+            r"agent_id must be one of agent_0, agent_1 \(set by environment\.agent_prefix or agent_names\)"
             r", got 'agent_2'\. Did you mean 'agent_1'\?",
         ),
         ("20,agent_0,gpu,1,0", "resource_type must be one of cpu, memory.*, got 'gpu'"),

@@ -553,7 +553,7 @@ def test_truncated_archive_is_rejected(tmp_path: Path) -> None:
 
 
 def test_missing_file_and_unknown_builtin_are_rejected() -> None:
-    with pytest.raises(ConfigurationError, match=r"must be a file, got 'nowhere\.csv', which is not"):
+    with pytest.raises(ConfigurationError, match=r"must be a file, got 'nowhere\.csv', which does not exist"):
         dynamics_of(problem("nowhere.csv"))
     with pytest.raises(TraceError, match=r"Did you mean 'builtin:ev_acn/sessions_2021\.csv\.gz'\?"):
         dynamics_of(problem("builtin:ev_acn/sessions_2018.csv.gz"))

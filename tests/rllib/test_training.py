@@ -113,6 +113,7 @@ def test_algorithm_trains_and_checkpoint_actions_match(
 def test_deployment_on_ten_processes_matches_evaluation(ray_cluster: Any, tmp_path: Path) -> None:
     problem = {"num_agents": 10, "max_episode_length": 30}
     config = small("PPOArrays", strategy="tests.rllib.small.smallest_first")
+    config.debugging(seed=0)  # some initial weights request too little to cause a conflict
     algorithm = config.environment(env_config=problem).multi_agent(**policies(problem)).build_algo()
     try:
         algorithm.train()

@@ -135,7 +135,7 @@ def test_heuristic_points_are_reproducible_and_inside_the_reference_box(root: Pa
 def test_study_folder_rejects_a_different_config(root: Path, tmp_path: Path) -> None:
     ParetoStudy(config(root), tmp_path)
     ParetoStudy(config(root, **{"training.seed": 7}), tmp_path)  # seeds are given to each run
-    with pytest.raises(ConfigurationError, match=r"which differ in model.gamma: give"):
+    with pytest.raises(ConfigurationError, match=r"which differ in model.gamma. Use the original"):
         ParetoStudy(config(root, **{"model.gamma": 0.5}), tmp_path)
 
 

@@ -69,7 +69,8 @@ def test_schema_is_written_to_the_screen_or_a_file(
 def test_settings_page_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["settings"]) == 0
     assert (
-        "| `num_agents` | `10` | a whole number of at least 1 | number of agents |" in capsys.readouterr().out
+        "| `num_agents` | `10` | a whole number of at least 1 | Set the number of agents. |"
+        in capsys.readouterr().out
     )
 
 

@@ -77,7 +77,7 @@ def test_files_must_exist(tmp_path: Path) -> None:
     replay = {"kind": "replay", "replay": {"demand": str(trace), "price": "builtin:price"}}
     config = {"environment": {"dynamics": replay}}
     with pytest.raises(
-        ConfigurationError, match=r"dynamics\.replay\.demand: must be a file, got .*, which is not"
+        ConfigurationError, match=r"dynamics\.replay\.demand: must be a file, got .*, which does not exist"
     ):
         EnvironmentValidator(config).validate()
     trace.touch()
