@@ -89,7 +89,7 @@ lint: $(installed_dev)  ## check format, lint, types and layers; all four run, w
 	$(bin)/ruff format --check $(code) || failed=1; \
 	$(bin)/ruff check $(code) || failed=1; \
 	$(bin)/mypy || failed=1; \
-	$(MAKE) --no-print-directory layers || failed=1; \
+	$(bin)/lint-imports --no-cache || failed=1; \
 	exit $$failed
 
 layers: $(installed_dev)  ## check that imports run one way
