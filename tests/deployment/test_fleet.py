@@ -59,6 +59,7 @@ def make_fleet() -> module.Fleet:
     return module.Fleet([None], None, PATIENCE, START)  # type: ignore[list-item, arg-type]
 
 
+@pytest.mark.usefixtures("ray_cluster")  # the fleet checks that the head node answers
 def test_failed_restarts_are_rate_limited(world: World) -> None:
     with make_fleet() as fleet:
         world.broken = True
