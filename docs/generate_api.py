@@ -118,7 +118,7 @@ def _unquote(annotation: Any) -> Any:
 def _format_signature(name: str, function: Any) -> str:
     """Return a code block with the signature, one parameter per line if it is long."""
     signature = inspect.signature(function)
-    parameters = []
+    parameters: list[str] = []
     for parameter in signature.parameters.values():
         if parameter.kind is parameter.KEYWORD_ONLY and not any(text[0] == "*" for text in parameters):
             parameters.append("*")
