@@ -63,6 +63,8 @@ MOVED = {  # {old module: {new module: names}}
     "camac_dra.utils.config_loader": {
         "camac_dra.utils.config.config_loader": "ConfigLoader EnvironmentValidator build_config"
     },
+    # Pickled configurations store this path.
+    "camac_dra.utils.loaded_config": {"camac_dra.utils.config.loaded_config": "LoadedConfig"},
     "camac_dra.utils.reports": {"camac_dra.utils.reporting.reports": "MetricsExporter Visualizer"},
 }
 

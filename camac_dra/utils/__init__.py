@@ -21,5 +21,5 @@ __all__ = [
 
 __getattr__ = moved_from(__name__)
 
-for _moved_module in ("config_loader", "reports"):
+for _moved_module in ("config_loader", "loaded_config", "reports"):
     keep_importable(f"{__name__}.{_moved_module}")
