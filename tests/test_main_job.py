@@ -26,7 +26,7 @@ def test_main_job_trains_deploys_and_compares(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(main_job, "build_config", lambda name: build_config(name, FOUR_DAYS))
     assert main_job.run_main_job() == 0
-    output = capsys.readouterr().out
+    output = "".join(capsys.readouterr())
     assert "Decisions:   96 in" in output
     assert "over capacity 0 times" in output
     (comparison,) = tmp_path.glob("runs/*/comparison.json")

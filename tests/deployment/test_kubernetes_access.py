@@ -119,6 +119,7 @@ def test_credential_plugin_is_rerun_when_its_token_expires(
         lists_namespaces()
 
 
+@pytest.mark.slow
 def test_token_renewed_in_the_kubeconfig_is_reloaded(kubernetes, log_in):
     log_in({"token": "expired"})
     with contextlib.closing(Api("")) as api:
@@ -126,6 +127,7 @@ def test_token_renewed_in_the_kubeconfig_is_reloaded(kubernetes, log_in):
         assert list(api.objects("namespaces"))
 
 
+@pytest.mark.slow
 def test_rotating_service_account_token_is_used_inside_a_pod(
     kubernetes: ControlPlane, tmp_path: Path, monkeypatch
 ) -> None:
