@@ -133,9 +133,7 @@ class VectorEnvironment:
         self._totals: Totals
         self._objective: Objective
         self._deferral_price: float | None = None
-        self._reward_objective: (
-            Objective  # the objective used for rewards; differs only with a deferral price
-        )
+        self._reward_objective: Objective  # differs from `_objective` only with a deferral price
         self._by_resource = False
         self._over = True
         self._log: EpisodeLog
