@@ -113,7 +113,7 @@ def test_invalid_or_unreachable_url_raises() -> None:
         pass
     for url, message in [
         (closed, "/state: must respond with JSON, got ConnectionRefusedError"),
-        ("http://a b", "must respond with JSON, got (InvalidURL|LocationParseError)"),
+        ("http://a b", "must respond with JSON, got LocationParseError"),
         ("http://127.0.0.1:port", "must look like http://HOST:PORT/PATH, got 'http://127.0.0.1:port'"),
         (closed.replace("//", "//me:secret@"), "^127.0.0.1: the URL must not include a user name"),
     ]:
