@@ -26,7 +26,7 @@ from camac_dra.models.heuristics import HEURISTICS
 from camac_dra.models.policy_loading import load_policy
 from camac_dra.training.evaluation.episodes import EvaluationResult, evaluate
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import METRICS, check_same_settings, comparable_settings
+from camac_dra.training.persistence.run_directory import METRICS, check_same_settings, comparable_settings
 from camac_dra.training.training_loop import Status
 from camac_dra.utils.config.validation import validated
 from camac_dra.utils.errors import ConfigurationError

@@ -47,7 +47,7 @@ def _evaluate(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     from camac_dra.models.heuristics import make_heuristic
     from camac_dra.models.policy_loading import RecordedPolicy, load_policy_for
     from camac_dra.training.evaluation.comparison import evaluate_against_baselines, select_heuristics
-    from camac_dra.training.runs.run_directory import REPORT
+    from camac_dra.training.persistence.run_directory import REPORT
     from camac_dra.utils.reporting.progress import show
 
     if args.record is not None and Path(args.record).suffix != ".hdf5":

@@ -9,7 +9,7 @@ from camac_dra.cli.options import CLUSTER, PROCESSES, TRUST, WAITING
 from camac_dra.cli.output import print_location
 from camac_dra.cli.session import cluster_address, local_path, prepare_session
 from camac_dra.cli.train import train_and_evaluate
-from camac_dra.training.runs.stores import is_url
+from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.command_line import SETTINGS_HELP, Command, path_option
 from camac_dra.utils.errors import ConfigurationError
 

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from camac_dra import __version__
-from camac_dra.training.runs.stores import check_no_credentials, is_url, working_copy
+from camac_dra.training.persistence.stores import check_no_credentials, is_url, working_copy
 from camac_dra.utils.cluster.ray_settings import job_address, lasting
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.errors import ConfigurationError
@@ -42,7 +42,7 @@ def local_path(path: str) -> str:
     """Return the local path of a run or checkpoint, downloading it first if ``path`` is a URL."""
     if not is_url(path):
         return path if os.path.exists(path) else lasting(path)
-    from camac_dra.training.runs.mirror import fetch
+    from camac_dra.training.persistence.mirror import fetch
 
     check_no_credentials(path, "--checkpoint")
     folder = working_copy(path, lasting("runs/fetched"))

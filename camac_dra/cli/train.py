@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from camac_dra.cli.options import CLUSTER, CONFIG, PROCESSES, WAITING
 from camac_dra.cli.output import current_command, curves_command, format_command, print_location
 from camac_dra.cli.session import cluster_address, prepare_session
-from camac_dra.training.runs.stores import is_url
+from camac_dra.training.persistence.stores import is_url
 from camac_dra.utils.cluster.ray_settings import lasting
 from camac_dra.utils.command_line import EXIT_SIGNAL_BASE, SETTINGS_HELP, Command, path_option
 from camac_dra.utils.config.config_loader import build_config
@@ -32,7 +32,7 @@ def _train(args: argparse.Namespace, overrides: dict[str, Any]) -> int:
     config = build_config(args.config, overrides, args.size)
     display = prepare_session(quiet=args.quiet)
     from camac_dra.training.experiment import Experiment, SessionOptions
-    from camac_dra.training.runs.storage import stored
+    from camac_dra.training.persistence.storage import stored
 
     options = SessionOptions(display, address=cluster_address(args))
     if args.storage is not None and not is_url(args.storage) and "training.output_dir" in overrides:
@@ -93,7 +93,7 @@ def train_and_evaluate(experiment: Experiment, display: Display, resume: str | N
 
 def format_run_summary(experiment: Experiment) -> str:
     """Return the locations of a run's results, and the commands that inspect them."""
-    from camac_dra.training.runs.run_directory import COMPARISON, REPORT
+    from camac_dra.training.persistence.run_directory import COMPARISON, REPORT
 
     run = experiment.run.path
     return "\n".join(

@@ -19,7 +19,7 @@ from camac_dra.training.evaluation.baselines import BaselineResults, run_baselin
 from camac_dra.training.evaluation.comparison import Comparison, evaluate_against_baselines, select_heuristics
 from camac_dra.training.evaluation.report import build_comparison_page
 from camac_dra.training.online_learning import LearningPolicy
-from camac_dra.training.runs.run_directory import REPORT
+from camac_dra.training.persistence.run_directory import REPORT
 from camac_dra.utils.schema import Config
 
 _GRACE_SECONDS = 60.0  # beyond the evaluation's time limit, for the process to start and to answer

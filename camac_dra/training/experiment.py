@@ -32,7 +32,7 @@ from camac_dra.training.evaluation.comparison import (
 )
 from camac_dra.training.evaluation.overview import write_reference
 from camac_dra.training.evaluation.result import ComparisonResult
-from camac_dra.training.runs.run_directory import (
+from camac_dra.training.persistence.run_directory import (
     COMPARISON,
     COMPARISON_TEXT,
     CONFIG,

@@ -27,7 +27,7 @@ from camac_dra.training.metrics import (
     policy_breakdown,
     training_score,
 )
-from camac_dra.training.runs.run_directory import RunDirectory
+from camac_dra.training.persistence.run_directory import RunDirectory
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import ConfigurationError, ModelError, OutOfTimeError, TrainingDivergedError
 from camac_dra.utils.reporting.progress import Display, EventWriter, StopRequest

@@ -217,7 +217,7 @@ def test_a_run_in_s3_is_resumed_on_another_machine(machines, needs):
     train = f"{RUN} {TINY} {options} --storage '{url}'"
     opened = f"fs.FileSystem.from_uri('{url}&allow_bucket_creation=true')[0]"
     make = f"from pyarrow import fs; {opened}.create_dir('bucket')"
-    listing = f"from camac_dra.training.runs.stores import Store; print(*Store('{url}').names())"
+    listing = f"from camac_dra.training.persistence.stores import Store; print(*Store('{url}').names())"
     weed = "~/weed server -dir=/tmp -ip=10.77.0.3 -s3 -s3.config=s3.json -master.volumeSizeLimitMB=64"
     with Job(machines, weed, 3) as s3:
         eventually(lambda: s3.check() and machines.run(1, f'python -c "{make}"', **keys)[0] == 0)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from camac_dra.training.runs.run_directory import LOCK, lock_directory
+from camac_dra.training.persistence.run_directory import LOCK, lock_directory
 from camac_dra.utils.errors import CheckpointError
 
 RELEASED = """

@@ -15,7 +15,7 @@ import pytest
 
 from camac_dra.run import main
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import lock_directory
+from camac_dra.training.persistence.run_directory import lock_directory
 from camac_dra.training.studies import benchmark
 from camac_dra.training.studies.benchmark import OWN, RULES, Run, execute_runs, grid, make_loggers
 from camac_dra.training.studies.benchmark_report import BenchmarkResults

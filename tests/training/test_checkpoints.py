@@ -35,7 +35,7 @@ from camac_dra.models.checkpoints import (
     write_checkpoint,
 )
 from camac_dra.models.team import Team
-from camac_dra.training.runs.run_directory import CheckpointStore
+from camac_dra.training.persistence.run_directory import CheckpointStore
 from camac_dra.utils import file_handler
 from camac_dra.utils.errors import CheckpointError, OutputError, TrainingDivergedError
 from camac_dra.utils.file_handler import json_bytes

@@ -10,8 +10,8 @@ from contextlib import closing
 
 import pytest
 
-from camac_dra.training.runs import mirror
-from camac_dra.training.runs.stores import Store
+from camac_dra.training.persistence import mirror
+from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import OutputError
 from tests.real_kubernetes import eventually
 from tests.training.test_storage import checkpoints, save
@@ -20,7 +20,7 @@ DEADLINE = 30.0  # PyArrow waits for a silent store three times as long
 # Leaves calls in progress, as an error or Ctrl-C would, and exits when its standard input closes.
 PROGRAM = """
 import atexit, sys, threading
-from camac_dra.training.runs.stores import Store
+from camac_dra.training.persistence.stores import Store
 atexit.register(print, "exit handler")
 store = Store(sys.argv[1])
 for call in (store.names, lambda: store.read("a"), lambda: store.write("a", b"a")):

@@ -8,8 +8,8 @@ import threading
 import pytest
 
 from camac_dra.run import main
-from camac_dra.training.runs import mirror
-from camac_dra.training.runs.stores import Store
+from camac_dra.training.persistence import mirror
+from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import CheckpointError, OutputError
 from camac_dra.utils.file_handler import atomic_write_text
 from tests.real_kubernetes import eventually

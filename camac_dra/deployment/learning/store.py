@@ -29,7 +29,7 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.files import arrays_of, fitting
 from camac_dra.training.online_learning import LearnerState, OnlineLearner, OnlineSettings, agent_networks
-from camac_dra.training.runs.run_directory import CheckpointStore, lock_directory
+from camac_dra.training.persistence.run_directory import CheckpointStore, lock_directory
 from camac_dra.utils.config.config_loader import as_yaml
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.file_handler import writable_directory

@@ -26,7 +26,7 @@ from camac_dra.models.checkpoints import find_checkpoint
 from camac_dra.models.heuristics import make_heuristic
 from camac_dra.models.policy_loading import load_policy_for
 from camac_dra.training.online_learning import learns_online, make_online_settings
-from camac_dra.training.runs.run_directory import find_run_directory
+from camac_dra.training.persistence.run_directory import find_run_directory
 from camac_dra.utils.cluster.ray_session import ray_session
 from camac_dra.utils.cluster.ray_settings import pinned
 from camac_dra.utils.errors import (

@@ -35,7 +35,7 @@ from camac_dra.training.evaluation.comparison import (
 )
 from camac_dra.training.evaluation.foreign import run_foreign_baselines
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import (
+from camac_dra.training.persistence.run_directory import (
     CONFIG,
     check_same_settings,
     comparable_settings,

@@ -27,7 +27,7 @@ import numpy as np
 import pandas as pd
 from rich.table import Table as ScreenTable
 
-from camac_dra.training.runs.run_directory import METRICS, REPORT
+from camac_dra.training.persistence.run_directory import METRICS, REPORT
 from camac_dra.training.studies.benchmark import RULES, Run, earned
 from camac_dra.utils.errors import OutputError
 from camac_dra.utils.file_handler import FileHandler

@@ -29,7 +29,12 @@ from ray.tune.search import BasicVariantGenerator
 from camac_dra.training.algorithms.learner import total_env_steps
 from camac_dra.training.environments import check_training_setup
 from camac_dra.training.experiment import Experiment
-from camac_dra.training.runs.run_directory import CONFIG, METRICS, check_same_settings, comparable_settings
+from camac_dra.training.persistence.run_directory import (
+    CONFIG,
+    METRICS,
+    check_same_settings,
+    comparable_settings,
+)
 from camac_dra.training.studies.tuning import run_tuner
 from camac_dra.utils.cluster.ray_session import in_short, quiet_ray, resources_of
 from camac_dra.utils.config.config_file import parse_yaml, read_config_file

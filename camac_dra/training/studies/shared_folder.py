@@ -11,8 +11,8 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from camac_dra.training.runs.mirror import mirrored
-from camac_dra.training.runs.stores import Store, StoreHost
+from camac_dra.training.persistence.mirror import mirrored
+from camac_dra.training.persistence.stores import Store, StoreHost
 from camac_dra.utils.cluster.ray_settings import pinned
 from camac_dra.utils.schema import Config
 

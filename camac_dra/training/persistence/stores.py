@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
-from camac_dra.training.runs.store_processes import StoreProcesses
-from camac_dra.training.runs.store_worker import ArrowFolder
+from camac_dra.training.persistence.store_processes import StoreProcesses
+from camac_dra.training.persistence.store_worker import ArrowFolder
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.file_handler import atomic_write_bytes
 

@@ -14,7 +14,7 @@ import threading
 from contextlib import suppress
 from typing import IO, Any, cast
 
-from camac_dra.training.runs import store_worker
+from camac_dra.training.persistence import store_worker
 
 
 class StoreProcesses:

@@ -23,8 +23,13 @@ from pathlib import Path, PurePosixPath
 from typing import TypeVar
 
 from camac_dra.models.checkpoints import FOLDER, MANIFEST
-from camac_dra.training.runs.run_directory import CONFIG, PROVENANCE, has_only_startup_files, parse_sessions
-from camac_dra.training.runs.stores import Store
+from camac_dra.training.persistence.run_directory import (
+    CONFIG,
+    PROVENANCE,
+    has_only_startup_files,
+    parse_sessions,
+)
+from camac_dra.training.persistence.stores import Store
 from camac_dra.utils.errors import CamacError, CheckpointError, OutputError
 from camac_dra.utils.file_handler import atomic_directory, atomic_write_bytes
 

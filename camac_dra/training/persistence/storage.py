@@ -17,8 +17,8 @@ from camac_dra.models.checkpoints import (
     settings_in,
     write_checkpoint,
 )
-from camac_dra.training.runs.mirror import mirrored
-from camac_dra.training.runs.run_directory import (
+from camac_dra.training.persistence.mirror import mirrored
+from camac_dra.training.persistence.run_directory import (
     CONFIG,
     PROVENANCE,
     check_name,
@@ -27,7 +27,7 @@ from camac_dra.training.runs.run_directory import (
     lock_directory,
     parse_sessions,
 )
-from camac_dra.training.runs.stores import Store, check_no_credentials, is_url, url_below, working_copy
+from camac_dra.training.persistence.stores import Store, check_no_credentials, is_url, url_below, working_copy
 from camac_dra.utils.cluster.ray_settings import lasting
 from camac_dra.utils.config.config_file import dump_yaml
 from camac_dra.utils.config.config_loader import build_config
