@@ -25,6 +25,13 @@ def test_ray_launcher_accepts_the_cluster_config(name):
         assert not any("http" in line for line in config[f"{kind}_setup_commands"])
 
 
+@pytest.mark.parametrize("name", ["local", "aws", "gcp"])
+def test_rsync_excludes_no_folder_of_the_package(name):
+    patterns = yaml.safe_load((FOLDER / f"{name}.yaml").read_text())["rsync_exclude"]
+    packages = [path.parent for path in (ROOT / "camac_dra").rglob("__init__.py")]
+    assert [folder for folder in packages if any(folder.match(pattern) for pattern in patterns)] == []
+
+
 def test_aws_gpu_head_has_its_own_image_and_only_samplers_autoscale():
     from ray.autoscaler._private.util import prepare_config, validate_config
 
