@@ -126,7 +126,7 @@ def unreachable(config: EnvironmentConfig, seed: int) -> None:
     raise ConnectionRefusedError("nobody listens")
 
 
-def talking_config(**environment: Any) -> Config:
+def communication_config(**environment: Any) -> Config:
     """Return a small problem whose agents communicate."""
     changes = {f"environment.{name}": value for name, value in environment.items()}
     plain = build_config(None, {**PROBLEM, "environment.observation_type": "graph", **changes}).model_dump()
@@ -134,8 +134,8 @@ def talking_config(**environment: Any) -> Config:
     return validated({**plain, "model": model, "coordination": {"message_timeout": 30.0}})
 
 
-def talking_policy(config: Config, seed: int = 0, **options: Any) -> JointPolicy:
-    """Return a seeded policy for `talking_config`, whose actions depend on the messages it receives."""
+def communication_policy(config: Config, seed: int = 0, **options: Any) -> JointPolicy:
+    """Return a seeded policy for `communication_config`, whose actions depend on the messages it receives."""
     env = SimulatedPlant(config.environment, 0).env
     torch.manual_seed(seed)
     team = Team.of(env)

@@ -12,21 +12,21 @@ import numpy as np
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
-from camac_dra.deployment.runtime.decision import Inputs
+from camac_dra.deployment.runtime.decision import DecisionInputs
 from camac_dra.environment.allocation.market import PRICES, clear_market
 from camac_dra.models import AttentionNetwork, as_policy
 from tests.deployment.small_deployments import Fixed, config_of
 
-HOMES = {"agent_0": "agent_0", "agent_1": "agent_0", "agent_2": "agent_2", "agent_3": "agent_2"}
+MAILBOXES = {"agent_0": "agent_0", "agent_1": "agent_0", "agent_2": "agent_2", "agent_3": "agent_2"}
 
 
 def test_absent_agents_request_nothing() -> None:
     config = config_of()
     state = SimulatedPlant(config.environment, 1).observe()
     with MessageBus(backend="local") as bus:
-        host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, Fixed(3), HOMES), bus)
+        host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, Fixed(3), MAILBOXES), bus)
         told = replace(state.of(host.numbers), present=np.array([True, False]))
-        requests = host.decide(Inputs(told, 1.0)).requests
+        requests = host.decide(DecisionInputs(told, 1.0)).requests
     assert requests[0].any()
     assert not requests[1].any()
 
@@ -39,8 +39,8 @@ def test_any_model_can_be_the_policy() -> None:
     expected = plant.env.requests_from_actions(policy.actions(state.observations[None]))[0]
     travelled = pickle.loads(pickle.dumps(policy))
     with MessageBus(backend="local") as bus:
-        spec = HostSpec((0, 1, 2, 3), config.environment, config.coordination, travelled, HOMES)
-        requests = AgentHost(spec, bus).decide(Inputs(state, 1.0)).requests
+        spec = HostSpec((0, 1, 2, 3), config.environment, config.coordination, travelled, MAILBOXES)
+        requests = AgentHost(spec, bus).decide(DecisionInputs(state, 1.0)).requests
     np.testing.assert_allclose(requests, expected)
     assert requests.any()
 
@@ -53,7 +53,7 @@ def test_neighbour_states_are_shared_every_sync_interval() -> None:
     with MessageBus(backend="local") as bus:
 
         def host(*agents: int) -> AgentHost:
-            return AgentHost(HostSpec(agents, config.environment, config.coordination, policy, HOMES), bus)
+            return AgentHost(HostSpec(agents, config.environment, config.coordination, policy, MAILBOXES), bus)
 
         first = host(0, 1)
         second = host(2, 3)
@@ -61,7 +61,7 @@ def test_neighbour_states_are_shared_every_sync_interval() -> None:
         for step in range(5):
             now = replace(state, step=step, askable=np.full_like(state.askable, step))
             for one in (first, second):
-                one.decide(Inputs(now.of(one.numbers), 1.0))
+                one.decide(DecisionInputs(now.of(one.numbers), 1.0))
         shared, newest = (dict.fromkeys(plant.env.resource_ids, amount) for amount in (3.0, 4.0))
         status = {
             "agent_id": "agent_1",
@@ -72,7 +72,7 @@ def test_neighbour_states_are_shared_every_sync_interval() -> None:
         }
         assert first.get_status(1) == status
         for cut, known in ((frozenset(["agent_0", "agent_1"]), 1), (frozenset(), 2)):
-            second.decide(Inputs(now.of(second.numbers), 1.0, cut=cut))
+            second.decide(DecisionInputs(now.of(second.numbers), 1.0, cut=cut))
             assert second.get_status(3)["known_states"] == known
         bus.unregister("agent_0")
         again = host(0, 1)
@@ -106,12 +106,12 @@ def test_gossip_price_matches_central_market_clearing() -> None:
     policies = [Bidder(), Bidder()]
     with MessageBus(backend="local") as bus, ThreadPoolExecutor(2) as threads:
         hosts = [
-            AgentHost(HostSpec(agents, config.environment, config.coordination, policy, HOMES), bus)
+            AgentHost(HostSpec(agents, config.environment, config.coordination, policy, MAILBOXES), bus)
             for agents, policy in zip([(0, 1), (2, 3)], policies, strict=True)
         ]
         for step in range(2):
             now = replace(state, step=step)
-            answers = threads.map(lambda host, now=now: host.decide(Inputs(now.of(host.numbers), 2.0)), hosts)
+            answers = threads.map(lambda host, now=now: host.decide(DecisionInputs(now.of(host.numbers), 2.0)), hosts)
             requests = np.concatenate([answer.requests for answer in answers])
     env = plant.env
     bids = Bidder().actions(state.observations[None], np.arange(4))

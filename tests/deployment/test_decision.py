@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import PlantState
-from camac_dra.deployment.runtime.decision import Answer, assemble
+from camac_dra.deployment.runtime.decision import AgentAnswer, merge_answers
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.errors import PlantError
 
@@ -33,12 +33,12 @@ def state(askable: float = 5.0, capacity: float = 8.0, present: list[bool] | Non
     )
 
 
-def answer(rows: list[float], **more) -> Answer:
-    return Answer(7, np.repeat(np.array(rows, float)[:, None], R, axis=1), **more)
+def answer(rows: list[float], **more) -> AgentAnswer:
+    return AgentAnswer(7, np.repeat(np.array(rows, float)[:, None], R, axis=1), **more)
 
 
 def put(answers, quorum=0.5, dead=(), **changes):
-    return assemble(state(**changes), MEMBERS, answers, dead, Groups.from_membership(np.ones((1, N))), quorum)
+    return merge_answers(state(**changes), MEMBERS, answers, dead, Groups.from_membership(np.ones((1, N))), quorum)
 
 
 def test_each_process_receives_only_its_agents_state() -> None:
@@ -52,14 +52,14 @@ def test_each_process_receives_only_its_agents_state() -> None:
 def test_valid_answers_are_accepted() -> None:
     decided = put(
         {
-            0: answer([3.0, 4.0], toll=CommunicationCost(5, 10, 99)),
-            1: answer([1.0], toll=CommunicationCost(6, 5)),
+            0: answer([3.0, 4.0], cost=CommunicationCost(5, 10, 99)),
+            1: answer([1.0], cost=CommunicationCost(6, 5)),
             2: answer([9.0]),
         }
     )
     assert decided.requests[:, 0].tolist() == [3.0, 4.0, 1.0, 5.0]  # the last is clipped to its maximum
     assert not decided.fallbacks
-    assert decided.toll == CommunicationCost(6, 15, 99)
+    assert decided.cost == CommunicationCost(6, 15, 99)
 
 
 def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
@@ -69,8 +69,8 @@ def test_dead_and_late_agents_fall_back_to_their_fair_share() -> None:
 
 
 def test_answers_may_be_at_most_one_step_old() -> None:
-    before = Answer(6, np.full((1, R), 1.0))
-    older = Answer(5, np.full((1, R), 1.0))
+    before = AgentAnswer(6, np.full((1, R), 1.0))
+    older = AgentAnswer(5, np.full((1, R), 1.0))
     decided = put({0: answer([1.0, 1.0]), 1: before, 2: older})
     assert decided.requests[:, 0].tolist() == [1.0, 1.0, 1.0, 2.0]
     assert decided.fallbacks == {"outdated": 1, "late": 1}
@@ -81,7 +81,7 @@ def test_only_the_agent_with_a_non_finite_observation_falls_back() -> None:
     seen.observations[1, 2] = np.nan
     assert np.isfinite(seen.of(MEMBERS[0]).observations).all()
     answers = {0: answer([1.0, 1.0]), 1: answer([1.0]), 2: answer([1.0])}
-    decided = assemble(seen, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
+    decided = merge_answers(seen, MEMBERS, answers, (), Groups.from_membership(np.ones((1, N))), 0.5)
     assert decided.requests[:, 0].tolist() == [1.0, 2.0, 1.0, 1.0]
     assert decided.fallbacks == {"not_finite": 1}
 
@@ -115,9 +115,9 @@ def test_requests_are_scaled_to_capacity_after_a_fallback() -> None:
 
 def test_requests_are_scaled_to_capacity_after_incomplete_agreement() -> None:
     decided = put(
-        {0: answer([4.0, 4.0], toll=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
+        {0: answer([4.0, 4.0], cost=CommunicationCost(residual=0.3)), 1: answer([4.0]), 2: answer([4.0])}
     )
-    assert decided.toll.residual == 0.3
+    assert decided.cost.residual == 0.3
     assert not decided.fallbacks
     np.testing.assert_allclose(decided.requests[:, 0], 2.0)
 

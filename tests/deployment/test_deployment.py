@@ -33,8 +33,8 @@ from tests.deployment.small_deployments import (
     Works,
     config_of,
     policy_for,
-    talking_config,
-    talking_policy,
+    communication_config,
+    communication_policy,
 )
 
 pytestmark = pytest.mark.usefixtures("ray_cluster")  # also checks that no actor is leaked
@@ -69,8 +69,8 @@ def test_deployment_matches_evaluation_and_leaks_no_actors(protocol: str, proces
 def policy_with_state(kind):
     """Return a configuration of short episodes, and agents whose decisions depend on earlier steps."""
     if kind == "messages":
-        config = talking_config(message_delay=2.0, max_episode_length=5)
-        return config, talking_policy(config)
+        config = communication_config(message_delay=2.0, max_episode_length=5)
+        return config, communication_policy(config)
     settings = {**PROBLEM, "environment.max_episode_length": 5, "coordination.message_timeout": 30.0}
     if kind != "recurrent":  # the protocol that finds the price
         config = build_config(None, {**settings, "coordination.protocol": kind})
@@ -101,8 +101,8 @@ def test_agent_state_is_reset_between_episodes(kind):
 
 @pytest.mark.slow
 def test_communicating_agents_match_evaluation() -> None:
-    config = talking_config(message_delay=1.0)
-    policy = talking_policy(config)
+    config = communication_config(message_delay=1.0)
+    policy = communication_policy(config)
     env = VectorEnvironment(config.environment, 1, autoreset=True)
     env.reset(3)
     with deploy(config, policy, agents_per_actor=2) as deployment:
@@ -125,7 +125,7 @@ def test_hung_or_dead_processes_affect_only_their_agents_and_recover(tmp_path: P
             """Step until there are no fallbacks and the agreement is complete."""
             deadline = time.monotonic() + 60.0
             deployment.step()
-            while deployment.last_decided.fallbacks or deployment.last_decided.toll.residual:
+            while deployment.last_decided.fallbacks or deployment.last_decided.cost.residual:
                 assert time.monotonic() < deadline
                 deployment.step()
 

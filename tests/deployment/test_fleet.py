@@ -33,7 +33,7 @@ class World:
             module, "AgentActor", SimpleNamespace(options=lambda **_: SimpleNamespace(remote=self.start))
         )
         patch.setattr(
-            module, "Placement", lambda: Mock(cut_off=lambda processes: [], place=lambda process: {})
+            module, "Placement", lambda: Mock(unreachable_processes=lambda processes: [], place=lambda process: {})
         )
         patch.setattr(module, "usable_cores", lambda: 1)
         patch.setattr(module.time, "monotonic", lambda: self.now)
@@ -66,7 +66,7 @@ def test_failed_restarts_are_rate_limited(world: World) -> None:
         fleet._replace(0)
         for tick in range(200):
             world.now = tick / 10
-            fleet.look_after()
+            fleet.supervise()
             assert fleet.free == []
             assert fleet.dead == [0]
         assert 3 <= world.starts <= 6
@@ -75,13 +75,13 @@ def test_failed_restarts_are_rate_limited(world: World) -> None:
 @pytest.mark.slow
 def test_a_process_that_hangs_for_too_long_is_replaced(world: World) -> None:
     with make_fleet() as fleet:
-        assert fleet.ask({0: None}, 1.0) == {}  # type: ignore[dict-item]
+        assert fleet.request_decisions({0: None}, 1.0) == {}  # type: ignore[dict-item]
         for world.now in (0.0, PATIENCE):
-            fleet.look_after()
+            fleet.supervise()
             assert (fleet.free, fleet.deaths) == ([], 0)
         world.now = PATIENCE + 0.1
-        fleet.look_after()
+        fleet.supervise()
         assert (fleet.deaths, fleet.dead, world.starts) == (1, [0], 2)
         world.now += 5.0
-        fleet.look_after()
+        fleet.supervise()
         assert (fleet.free, fleet.dead, fleet.recoveries) == ([0], [], [5.0])

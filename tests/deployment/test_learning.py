@@ -14,7 +14,7 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 
 from camac_dra import run
 from camac_dra.coordination.plant import Effect, MeasuredPlant, Measurement, SimulatedPlant
-from camac_dra.deployment.learning.background import BackgroundLearner, Progress
+from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
 from camac_dra.deployment.learning.store import SEEN_TIME, LearningStore
 from camac_dra.deployment.runtime.deployment import Deployment, Options
 from camac_dra.environment.observations.slack import Column
@@ -132,11 +132,11 @@ def test_missed_decisions_leave_a_gap_in_the_history(trained: Path, seen: np.nda
 # In the driver
 
 
-def progress_of(store: LearningStore, agent: int, steps: int) -> Progress:
-    state = store.state_of(np.array([agent]))
+def progress_of(store: LearningStore, agent: int, steps: int) -> LearningProgress:
+    state = store.get_agent_state(np.array([agent]))
     state["acting.output_bias"] += 1.0
     state["steps"][:] = steps
-    return Progress(state)
+    return LearningProgress(state)
 
 
 @pytest.mark.slow
@@ -147,8 +147,8 @@ def test_the_saved_agents_load_and_resume(trained: Path, tmp_path: Path) -> None
     assert (biases[1] - biases[0]).flatten().tolist() == pytest.approx([1.0] * 5)
     for checkpoint, folder in ((trained, tmp_path), (tmp_path, tmp_path), (tmp_path, None)):
         with store_of(checkpoint, folder) as again:
-            assert again.state_of(EVERYONE)["steps"].max() == 40
-            np.testing.assert_array_equal(again.state_of(EVERYONE)["acting.output_bias"][1], biases[1][0])
+            assert again.get_agent_state(EVERYONE)["steps"].max() == 40
+            np.testing.assert_array_equal(again.get_agent_state(EVERYONE)["acting.output_bias"][1], biases[1][0])
 
 
 @pytest.mark.slow
@@ -158,7 +158,7 @@ def test_only_the_latest_checkpoints_are_kept(trained: Path, tmp_path: Path) -> 
             store.add(np.array([0]), progress_of(store, 0, steps))
     assert len(checkpoints_in(tmp_path)) == 2
     with store_of(trained, tmp_path) as store:
-        assert store.state_of(EVERYONE)["steps"].max() == 30
+        assert store.get_agent_state(EVERYONE)["steps"].max() == 30
 
 
 @pytest.mark.slow
@@ -312,10 +312,10 @@ def test_killed_actor_restarts_with_its_learned_state(trained: Path) -> None:
         Deployment(plant, policy, policy.config.coordination, Options(3), learning=store) as deployment,
     ):
         deployment.run(125)
-        before = store.state_of(EVERYONE)
+        before = store.get_agent_state(EVERYONE)
         deployment.fleet.kill(0)
         summary = deployment.run(5)
-        after = store.state_of(EVERYONE)
+        after = store.get_agent_state(EVERYONE)
     assert before["accepted"].min() > 0
     assert (summary.restarts, summary.over_capacity) == (1, 0)
     assert summary.fallbacks.get("dead", 0) <= 3, "fast motion waits for the new process"
@@ -363,4 +363,4 @@ def test_real_plant_resumes_learning_and_defers_no_work_without_a_price(
     assert run.main(command) == 0
     assert "Resuming the agents' learning" in capsys.readouterr().err
     with store_of(log / "learned", None) as store:
-        assert store.state_of(EVERYONE)["steps"].tolist() == [10, 10, 10]
+        assert store.get_agent_state(EVERYONE)["steps"].tolist() == [10, 10, 10]

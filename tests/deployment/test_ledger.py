@@ -11,7 +11,7 @@ import pytest
 
 from camac_dra.coordination.plant import Effect, PlantState
 from camac_dra.deployment.runtime import ledger
-from camac_dra.deployment.runtime.decision import Answer, assemble
+from camac_dra.deployment.runtime.decision import AgentAnswer, merge_answers
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.errors import OutputError
 
@@ -23,9 +23,9 @@ def entry(asked, dead=(), capacity=6.0, step=0):
     """Return a decision for three single-agent processes, each with demand 4 and fair share 1."""
     ones = np.ones((3, 1))
     state = PlantState(step, ones, np.ones(3, bool), 4 * ones, ones, np.array([[capacity]]), np.ones(3))
-    answers = {n: Answer(step, np.array([[x]]), prices=0.5) for n, x in enumerate(asked) if x is not None}
-    decided = assemble(state, np.arange(3)[:, None], answers, dead, POOL, 0.5)
-    return ledger.Entry(state, decided, decided.requests, 0.25)
+    answers = {n: AgentAnswer(step, np.array([[x]]), prices=0.5) for n, x in enumerate(asked) if x is not None}
+    decided = merge_answers(state, np.arange(3)[:, None], answers, dead, POOL, 0.5)
+    return ledger.DecisionRecord(state, decided, decided.requests, 0.25)
 
 
 def column(*amounts):
@@ -128,10 +128,10 @@ def with_deadlines(decision, on_time, late):
 @pytest.mark.parametrize(
     ("decision", "why"),
     [
-        (entry([4.0, 2.0, 0.0]), ledger.USED_UP),
-        (entry([4.0, 1.0, 0.0]), ledger.ASKED_LESS),
+        (entry([4.0, 2.0, 0.0]), ledger.CAPACITY_EXHAUSTED),
+        (entry([4.0, 1.0, 0.0]), ledger.REQUESTED_LESS),
         (entry([3.0, None, 2.0], dead=[1]), "it was held to its fair share, since its process was dead"),
-        (replace(entry([4.0, 2.0, 0.0]), used=column(4, 0, 0)), ledger.ROUNDED),
+        (replace(entry([4.0, 2.0, 0.0]), used=column(4, 0, 0)), ledger.GRANT_UNUSABLE),
     ],
 )
 def test_only_late_work_is_a_shortfall_with_deadlines(decision, why):

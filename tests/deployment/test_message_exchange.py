@@ -13,12 +13,12 @@ from camac_dra.coordination.agreement import Channel, CommunicationCost, Message
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.plant import SimulatedPlant
 from camac_dra.deployment.runtime.agent_actor import AgentHost, HostSpec
-from camac_dra.deployment.runtime.decision import Inputs
-from camac_dra.deployment.runtime.message_exchange import MESSAGES, Heard, MessageExchange
+from camac_dra.deployment.runtime.decision import DecisionInputs
+from camac_dra.deployment.runtime.message_exchange import MESSAGES, ReceivedMessages, MessageExchange
 from camac_dra.environment.topology import Topology
 from camac_dra.environment.vector_environment import VectorEnvironment
 from tests.coordination.virtual_time import VirtualBus, VirtualTime
-from tests.deployment.small_deployments import talking_config, talking_policy
+from tests.deployment.small_deployments import communication_config, communication_policy
 
 F32 = np.dtype(np.float32)
 
@@ -40,8 +40,8 @@ class TestAgainstEvaluation:
         ids=["ring", "all", "late", "later", "nearest"],
     )
     def test_decisions_are_bit_identical(self, problem: dict[str, Any], per_actor: int) -> None:
-        config = talking_config(**problem)
-        policy = talking_policy(config)
+        config = communication_config(**problem)
+        policy = communication_policy(config)
         env = VectorEnvironment(config.environment, 1, autoreset=True)
         env.reset(3)
         distinct = set()
@@ -59,8 +59,8 @@ class TestAgainstEvaluation:
 
     def test_actions_depend_on_messages(self) -> None:
         """Otherwise the parity test would prove nothing about messages."""
-        config = talking_config()
-        policy = talking_policy(config)
+        config = communication_config()
+        policy = communication_policy(config)
         plant = SimulatedPlant(config.environment, 3)
         differs = 0
         for _ in range(10):
@@ -76,9 +76,9 @@ class TestAgainstEvaluation:
 def make_hosts(config: Any, policy: Any, bus: MessageBus, per_actor: int) -> list[AgentHost]:
     names = config.environment.agent_ids
     groups = [range(first, first + per_actor) for first in range(0, len(names), per_actor)]
-    homes = {names[agent]: names[group[0]] for group in groups for agent in group}
+    mailboxes = {names[agent]: names[group[0]] for group in groups for agent in group}
     return [
-        AgentHost(HostSpec(tuple(group), config.environment, config.coordination, policy, homes), bus)
+        AgentHost(HostSpec(tuple(group), config.environment, config.coordination, policy, mailboxes), bus)
         for group in groups
     ]
 
@@ -87,29 +87,29 @@ def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, C
     """Run all hosts concurrently, since each waits for the others' messages."""
     state = plant.observe()
     with ThreadPoolExecutor(len(hosts)) as pool:
-        answers = list(pool.map(lambda host: host.decide(Inputs(state.of(host.numbers), 20.0)), hosts))
-    return np.concatenate([a.requests for a in answers]), sum((a.toll for a in answers), CommunicationCost())
+        answers = list(pool.map(lambda host: host.decide(DecisionInputs(state.of(host.numbers), 20.0)), hosts))
+    return np.concatenate([a.requests for a in answers]), sum((a.cost for a in answers), CommunicationCost())
 
 
 class Ring:
     """Three single-agent processes in a ring, on a virtual clock."""
 
     def __init__(self, faults: MessageFaults | None = None, **problem: Any) -> None:
-        config = talking_config(num_agents=3, **problem).environment
+        config = communication_config(num_agents=3, **problem).environment
         names = config.agent_ids
         self.time = VirtualTime()
         self.bus = VirtualBus(self.time)
         self.step = 0
         topology = Topology.generate(config.topology, names, config.topology_options)
-        homes = dict(zip(names, names, strict=True))
+        mailboxes = dict(zip(names, names, strict=True))
         clock = self.time.clock
         channels = [
-            Channel([agent], homes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
+            Channel([agent], mailboxes, MESSAGES, self.bus, faults, clock=clock, sleep=self.time.sleep)
             for agent in range(3)
         ]
         self.exchanges = [MessageExchange(channel, config, topology, 2) for channel in channels]
 
-    def decide(self, *, silent: Collection[int] = (), **options: Any) -> tuple[float, dict[int, Heard]]:
+    def decide(self, *, silent: Collection[int] = (), **options: Any) -> tuple[float, dict[int, ReceivedMessages]]:
         """Run one exchange without the ``silent`` agents; return its duration and the received messages.
 
         Each agent sends ``agent + 10 * step``.
@@ -118,7 +118,7 @@ class Ring:
         step = self.step
         here = [agent for agent in range(3) if agent not in silent]
 
-        def run(agent: int) -> Heard:
+        def run(agent: int) -> ReceivedMessages:
             said = np.full((1, 2), agent + 10.0 * step, F32)
             return self.exchanges[agent].run(step, said, begun + 2.0, **options)
 
@@ -127,7 +127,7 @@ class Ring:
         return self.time.now - begun, dict(zip(here, heard, strict=True))
 
 
-def values(heard: Heard) -> list[float | None]:
+def values(heard: ReceivedMessages) -> list[float | None]:
     return [float(m[0]) if ok else None for m, ok in zip(heard.messages[0], heard.mask[0], strict=True)]
 
 
@@ -135,10 +135,10 @@ def test_silent_sender_is_awaited_once_and_its_last_message_is_reused() -> None:
     ring = Ring()
     _, first = ring.decide()
     assert values(first[0]) == [1.0, 2.0]
-    assert first[0].toll == CommunicationCost(learned_messages=2, learned_bytes=16)
+    assert first[0].cost == CommunicationCost(learned_messages=2, learned_bytes=16)
     late, second = ring.decide(silent=[2])
     assert values(second[0]) == [11.0, 2.0]
-    assert second[0].toll.missed_messages == 1
+    assert second[0].cost.missed_messages == 1
     again = [ring.decide(silent=[2])[0] for _ in range(3)]
     assert 0.1 < late < 0.5
     assert max(again) < 0.01
@@ -158,7 +158,7 @@ def test_dead_agents_are_not_awaited() -> None:
 def test_messages_arrive_after_the_configured_delay() -> None:
     ring = Ring(message_delay=2.0)
     heard = [ring.decide()[1][0] for _ in range(6)]
-    assert all(result.toll.missed_messages == 0 for result in heard)
+    assert all(result.cost.missed_messages == 0 for result in heard)
     assert [values(result) for result in heard] == [[None, None]] * 2 + [
         [10.0 * step + 1, 10.0 * step + 2] for step in range(4)
     ]
@@ -169,7 +169,7 @@ def test_consistently_slow_sender_is_still_awaited() -> None:
     ring = Ring(message_delay=1.0)
     ring.bus.late["agent_2"] = 0.02
     heard = [ring.decide()[1][0] for _ in range(6)]
-    assert [result.toll.missed_messages for result in heard] == [0] * 6
+    assert [result.cost.missed_messages for result in heard] == [0] * 6
 
 
 def test_malformed_messages_are_ignored() -> None:

@@ -26,7 +26,7 @@ def test_transient_failures_are_retried_and_counted(thread: PlantThread) -> None
             raise answer
         return answer
 
-    assert thread.insist(measure, 60.0) == 5
+    assert thread.call_with_retries(measure, 60.0) == 5
     assert thread.problems == {
         "ConnectionResetError: reset by peer": 1,
         "PlantError: measured demand is NaN": 1,
@@ -35,21 +35,21 @@ def test_transient_failures_are_retried_and_counted(thread: PlantThread) -> None
 
 def test_persistent_failure_raises_after_the_timeout(thread: PlantThread) -> None:
     with pytest.raises(PlantError, match=r"the plant must work, it failed for 0.5 s: ZeroDivisionError: "):
-        thread.insist(lambda: 1 // 0, 0.5)
+        thread.call_with_retries(lambda: 1 // 0, 0.5)
     assert thread.problems
 
 
 def test_hung_call_is_abandoned_on_timeout_or_stop(thread: PlantThread) -> None:
     with pytest.raises(PlantError, match=r"it failed for 0.1 s: TimeoutError: no answer"):
-        thread.insist(threading.Event().wait, 0.1)
+        thread.call_with_retries(threading.Event().wait, 0.1)
     another = PlantThread()
     another.stop = lambda: True
     with pytest.raises(PlantError, match="no answer"):
-        another.insist(threading.Event().wait, 1e6)  # hangs unless the stop is honoured
+        another.call_with_retries(threading.Event().wait, 1e6)  # hangs unless the stop is honoured
 
 
 def test_all_calls_come_from_one_thread(thread: PlantThread) -> None:
-    callers = {thread.insist(threading.get_ident, 60.0) for _ in range(5)}
+    callers = {thread.call_with_retries(threading.get_ident, 60.0) for _ in range(5)}
     assert len(callers) == 1
     assert threading.get_ident() not in callers
 
@@ -63,6 +63,6 @@ def test_number_of_distinct_problems_is_bounded(thread: PlantThread, monkeypatch
             raise ConnectionResetError(f"request {number} was reset")
         return 5
 
-    assert thread.insist(measure, 60.0) == 5
+    assert thread.call_with_retries(measure, 60.0) == 5
     assert len(thread.problems) <= 101
     assert sum(thread.problems.values()) == 1000

@@ -11,8 +11,8 @@ import pytest
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import Effect
 from camac_dra.deployment.runtime import telemetry as module
-from camac_dra.deployment.runtime.decision import Decided
-from camac_dra.deployment.runtime.ledger import NOT_IN_CHARGE, USED_UP, Shortfall
+from camac_dra.deployment.runtime.decision import Decision
+from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, CAPACITY_EXHAUSTED, Shortfall
 from camac_dra.deployment.runtime.telemetry import Telemetry, format_summary
 
 
@@ -27,14 +27,14 @@ def summary_of(telemetry: Telemetry):
 
 def test_metrics_match_the_recorded_decisions() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=True)
-    decided = Decided(np.zeros((2, 1)), Counter(late=1), toll=CommunicationCost(4, 10, 80, 0.5))
-    decided.toll += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
+    decided = Decision(np.zeros((2, 1)), Counter(late=1), cost=CommunicationCost(4, 10, 80, 0.5))
+    decided.cost += CommunicationCost(learned_messages=8, learned_bytes=4096, missed_messages=1)
     grants = np.array([[1.0], [2.0]])
     figures = telemetry.add(decided, grants, outcome([4.0, 2.0]), 0.1, 0.2, over_capacity=False)
     assert (figures["granted/cpu"], figures["applied/cpu"]) == (3.0, 6.0)
     assert (figures["decision/latency"], figures["fallback/late"]) == (0.1, 1)
     assert (figures["decision/learned_messages"], figures["decision/missed_messages"]) == (8, 1)
-    again = Decided(np.zeros((2, 1)))
+    again = Decision(np.zeros((2, 1)))
     telemetry.add(again, grants, outcome([4.0, 2.0], 1.5), 0.3, 0.1, over_capacity=True)
     summary = summary_of(telemetry)
     assert (summary.decisions, summary.reward) == (2, 6.0)
@@ -59,7 +59,7 @@ def test_latency_history_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "_KEPT", 3)
     telemetry = Telemetry(["cpu"], ["a", "b"])
     for number in range(5):
-        decided = Decided(np.zeros((2, 1)))
+        decided = Decision(np.zeros((2, 1)))
         grants = np.zeros((2, 1))
         telemetry.add(decided, grants, outcome([4.0, 4.0]), float(number), 0.1, over_capacity=False)
     assert summary_of(telemetry).decisions == 5
@@ -74,7 +74,7 @@ def test_summary_without_decisions_has_default_values() -> None:
 
 @pytest.mark.parametrize(
     ("shadow", "line", "why"),
-    [(False, "99.9% of the work", USED_UP), (True, "99.9% of the work, as the plant ran it", NOT_IN_CHARGE)],
+    [(False, "99.9% of the work", CAPACITY_EXHAUSTED), (True, "99.9% of the work, as the plant ran it", SHADOW_ONLY)],
 )
 def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: str) -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"], shadow=shadow)
@@ -82,11 +82,11 @@ def test_on_time_share_is_reported_with_deadlines(shadow: bool, line: str, why: 
     shares = []
     for on_time, late in [(0.0, 0.0), (9_999.0, 0.0), (0.0, 1.0)]:
         effect = replace(outcome([0.0, 0.0]), on_time=nothing + on_time, late=nothing + late)
-        shares.append(telemetry.add(Decided(nothing), nothing, effect, 0.1, 0.1, False)["allocation/on_time"])
+        shares.append(telemetry.add(Decision(nothing), nothing, effect, 0.1, 0.1, False)["allocation/on_time"])
     assert shares == [1.0, 1.0, 0.9999]
-    summary = telemetry.summary(1.0, 0, [], {}, [Shortfall("b", "cpu", 0.75, USED_UP)])
+    summary = telemetry.summary(1.0, 0, [], {}, [Shortfall("b", "cpu", 0.75, CAPACITY_EXHAUSTED)])
     assert summary.on_time == 0.9999
-    lines = module.described(summary)
+    lines = module.summary_lines(summary)
     assert lines["On time"] == line
     assert lines["Got least"] == f"b: 75% of its cpu work on time; late mostly because {why}"
 
@@ -95,7 +95,7 @@ def test_on_time_share_is_omitted_without_deadlines() -> None:
     telemetry = Telemetry(["cpu"], ["a", "b"])
     nothing = np.zeros((2, 1))
     assert "allocation/on_time" not in telemetry.add(
-        Decided(nothing), nothing, outcome([1.0, 1.0]), 0, 0, False
+        Decision(nothing), nothing, outcome([1.0, 1.0]), 0, 0, False
     )
     assert summary_of(telemetry).on_time is None
     assert "On time" not in format_summary(summary_of(telemetry))

@@ -14,7 +14,7 @@ from camac_dra.training.online_learning import LearnerState, OnlineLearner, Upda
 
 
 @dataclass(frozen=True)
-class Progress:
+class LearningProgress:
     """An actor's learning progress. The driver keeps the state, since the actor may die."""
 
     state: LearnerState | None = None  # None if the update failed
@@ -32,7 +32,7 @@ class BackgroundLearner:
     def __init__(self, learner: OnlineLearner) -> None:
         self._learner = learner
         self._executor = ThreadPoolExecutor(1, "camac-learning")
-        self._running: Future[Progress] | None = None
+        self._running: Future[LearningProgress] | None = None
         self._idle = threading.Event()
         self._idle.set()
         self._next_step: int | None = None
@@ -61,7 +61,7 @@ class BackgroundLearner:
         self._learner.observe(observations)
         return self._learner.act(observations)
 
-    def collect(self, seconds: float = 0.0) -> Progress | None:
+    def collect(self, seconds: float = 0.0) -> LearningProgress | None:
         """Return the result of the running update, or None if there is none within ``seconds``."""
         if self._running is None or not wait([self._running], seconds).done:
             return None
@@ -69,15 +69,15 @@ class BackgroundLearner:
         self._running = None
         return finished.result()
 
-    def finish(self, seconds: float) -> Progress | None:
+    def finish(self, seconds: float) -> LearningProgress | None:
         """Return the result of the running update as `collect` does, or else the current state."""
-        return self.collect(seconds) if self.updating else Progress(self._learner.get_state())
+        return self.collect(seconds) if self.updating else LearningProgress(self._learner.get_state())
 
-    def _update(self) -> Progress:
+    def _update(self) -> LearningProgress:
         self._idle.wait()
         try:
             update = self._learner.update(self._idle.wait)
             self._idle.wait()
-            return Progress(self._learner.get_state(), update)
+            return LearningProgress(self._learner.get_state(), update)
         except Exception as error:  # noqa: BLE001 - the agents keep deciding, and the driver reports it
-            return Progress(error=f"an update failed: {type(error).__name__}: {error}")
+            return LearningProgress(error=f"an update failed: {type(error).__name__}: {error}")

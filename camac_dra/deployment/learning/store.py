@@ -17,7 +17,7 @@ from pathlib import Path
 import numpy as np
 import torch
 
-from camac_dra.deployment.learning.background import Progress
+from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import (
     METRICS,
@@ -131,11 +131,11 @@ class LearningStore:
             with fitting(source):
                 learner.set_state(arrays_of(stored.state["online"]))
 
-    def state_of(self, agents: np.ndarray) -> LearnerState:
+    def get_agent_state(self, agents: np.ndarray) -> LearnerState:
         """Return a copy of the latest state of these agents (n,)."""
         return {name: values[agents] for name, values in self._state.items()}
 
-    def add(self, agents: np.ndarray, progress: Progress) -> None:
+    def add(self, agents: np.ndarray, progress: LearningProgress) -> None:
         """Record the progress of these agents (n,)."""
         if progress.error is not None:
             self._note(progress.error)
@@ -154,7 +154,7 @@ class LearningStore:
             if np.isfinite(loss):
                 self._figures[f"agent_loss/{name}"] = loss
 
-    def take_figures(self) -> dict[str, float]:
+    def pop_metrics(self) -> dict[str, float]:
         """Return the TensorBoard metrics of the updates since the last call."""
         figures = self._figures
         self._figures = {}
@@ -170,7 +170,7 @@ class LearningStore:
             self._unsaved = False
             self._saved_at = time.monotonic()
             self._saving = self._executor.submit(
-                self._try_to_save, self.state_of(np.arange(len(self._team.agent_ids)))
+                self._try_to_save, self.get_agent_state(np.arange(len(self._team.agent_ids)))
             )
 
     def close(self) -> None:

@@ -29,8 +29,8 @@ from camac_dra.coordination.agreement import (
 )
 from camac_dra.coordination.message_bus import MessageBus
 from camac_dra.coordination.state_sync import StateSync
-from camac_dra.deployment.learning.background import BackgroundLearner, Progress
-from camac_dra.deployment.runtime.decision import Answer, Inputs
+from camac_dra.deployment.learning.background import BackgroundLearner, LearningProgress
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.message_exchange import MESSAGES, MessageExchange
 from camac_dra.environment.agreement import in_fair_shares
 from camac_dra.environment.allocation.constraints import Constraints
@@ -67,7 +67,7 @@ class HostSpec:
     environment: EnvironmentConfig
     coordination: CoordinationConfig
     policy: BatchPolicy
-    homes: Mapping[str, str]  # maps each agent to its process's mailbox on the bus
+    mailboxes: Mapping[str, str]  # maps each agent to its process's mailbox on the bus
     faults: MessageFaults | None = None
     learning: OnlineSettings | None = None  # None: the weights are frozen
     learned: LearnerState | None = None  # learner state to resume from
@@ -98,14 +98,14 @@ class AgentHost:
         self._listener = Listener.of(self._policy)
         self._environment = environment
         self._topology = topology
-        self._homes = spec.homes
-        self._home = spec.homes[environment.agent_ids[agents[0]]]
+        self._homes = spec.mailboxes
+        self._home = spec.mailboxes[environment.agent_ids[agents[0]]]
         bus.register(self._home)
         self._sync = StateSync(self._home, bus, coordination.sync_interval)
         self._decisions = 0
         self._cut: frozenset[str] = frozenset()
         self._episode_start = 0
-        voice = partial(Channel, agents, spec.homes, bus=bus, faults=spec.faults)
+        voice = partial(Channel, agents, spec.mailboxes, bus=bus, faults=spec.faults)
         if self._listener is not None:
             size = self._listener.message_size
             self._exchange = MessageExchange(voice(topic=MESSAGES), environment, topology, size)
@@ -115,7 +115,7 @@ class AgentHost:
                 voice(topic=TOPIC), coordination, topology, constraints, bids=self._bids
             )
 
-    def decide(self, inputs: Inputs) -> Answer:
+    def decide(self, inputs: DecisionInputs) -> AgentAnswer:
         """Return the hosted agents' requests and any learning progress."""
         if inputs.episode_start != self._episode_start:
             self._begin_episode(inputs.episode_start)
@@ -126,7 +126,7 @@ class AgentHost:
             answer = self._decide(inputs)
         return replace(answer, progress=progress, updating=self._learner.updating)
 
-    def finish_update(self, seconds: float) -> Progress | None:
+    def finish_update(self, seconds: float) -> LearningProgress | None:
         """Wait at most ``seconds`` for a running update; return the agents' latest state."""
         return None if self._learner is None else self._learner.finish(seconds)
 
@@ -140,7 +140,7 @@ class AgentHost:
         if self._listener is not None:
             self._exchange.episode_start = step
 
-    def _decide(self, inputs: Inputs) -> Answer:
+    def _decide(self, inputs: DecisionInputs) -> AgentAnswer:
         """Observe, exchange messages, act, agree."""
         begun = time.monotonic()
         state = inputs.state
@@ -155,16 +155,16 @@ class AgentHost:
         )  # (n, R) or (n, P, R)
         intended[~state.present] = 0.0
         if self._negotiator is None:
-            return Answer(state.step, intended, learned)
+            return AgentAnswer(state.step, intended, learned)
         if not self._bids:
             queues = in_fair_shares(state.askable, self._fair_share)
             intended = self._objective.demand(intended, state.weights, queues)
         deadline = begun + inputs.seconds
         apart = {"gone": inputs.gone, "cut": inputs.cut}
         play = self._negotiator.agree(state.step, intended, state.capacity, deadline, **apart)
-        ((requests, toll),) = play_together([play])
-        return Answer(
-            state.step, requests, toll + learned, price_at(self._negotiator.level) if self._bids else np.nan
+        ((requests, cost),) = play_together([play])
+        return AgentAnswer(
+            state.step, requests, cost + learned, price_at(self._negotiator.level) if self._bids else np.nan
         )
 
     def get_status(self, agent: int) -> dict[str, Any]:
@@ -172,11 +172,11 @@ class AgentHost:
         names = self._environment.agent_ids
         resources = self._environment.resource_ids
         neighbors = self._topology.get_neighbors(names[agent])
-        homes = {self._homes[name] for name in neighbors}
-        self._sync.read(home for home in homes if (home in self._cut) == (self._home in self._cut))
+        mailboxes = {self._homes[name] for name in neighbors}
+        self._sync.read(home for home in mailboxes if (home in self._cut) == (self._home in self._cut))
         known = {
             names[number]: dict(zip(resources, amounts, strict=True))
-            for shared in map(self._sync.get, homes)
+            for shared in map(self._sync.get, mailboxes)
             if shared
             for number, amounts in zip(shared["agents"], shared["askable"].tolist(), strict=True)
         }
@@ -189,7 +189,7 @@ class AgentHost:
             "neighbor_states": states,
         }
 
-    def _act(self, inputs: Inputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
+    def _act(self, inputs: DecisionInputs, deadline: float) -> tuple[np.ndarray, CommunicationCost]:
         """Return actions (n, *action_shape), exchanging learned messages first if the policy uses them."""
         state = inputs.state
         seen = inputs.state.observations
@@ -205,7 +205,7 @@ class AgentHost:
         rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): own features only; the rest comes by message
         said = self._listener.speak(rows)
         heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
-        return self._listener.act(rows, heard.messages, heard.mask, self.numbers), heard.toll
+        return self._listener.act(rows, heard.messages, heard.mask, self.numbers), heard.cost
 
 
 def _learner_of(spec: HostSpec) -> BackgroundLearner | None:

@@ -13,13 +13,13 @@ import numpy as np
 
 from camac_dra.coordination.agreement import CommunicationCost
 from camac_dra.coordination.plant import PlantState
-from camac_dra.deployment.learning.background import Progress
+from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.environment.allocation import get_mechanism
 from camac_dra.environment.allocation.groups import Groups
 
 # The source of an agent's request
 AGENTS = "agents"
-RULE = "rule"
+BASELINE = "rule"
 OUTDATED = "outdated"
 ABSENT = "absent"
 DEAD = "dead"
@@ -35,7 +35,7 @@ FALLBACKS = {  # reasons for falling back to the fair share
 
 
 @dataclass(frozen=True, slots=True)
-class Inputs:
+class DecisionInputs:
     """The inputs sent to one agent process for a decision."""
 
     state: PlantState  # see `PlantState.of`
@@ -46,39 +46,39 @@ class Inputs:
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
+class AgentAnswer:
     """One process's requests after the agreement protocol."""
 
     step: int
     requests: np.ndarray  # (n, R)
-    toll: CommunicationCost = field(default_factory=CommunicationCost)
+    cost: CommunicationCost = field(default_factory=CommunicationCost)
     prices: np.ndarray | float = np.nan  # (n or 1, R) clearing prices, if the agents bid
-    progress: Progress | None = None  # result of an update that finished since the last answer
+    progress: LearningProgress | None = None  # result of an update that finished since the last answer
     updating: bool = False  # whether an update is running
 
 
 @dataclass(slots=True)
-class Decided:
+class Decision:
     """The requests of all agents, with their sources and communication cost."""
 
     requests: np.ndarray  # (N, R), finite, from 0 to each agent's maximum request
     fallbacks: Counter[str] = field(default_factory=Counter)  # agents without a usable answer, by reason
-    toll: CommunicationCost = field(default_factory=CommunicationCost)
-    by: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) source of each request
+    cost: CommunicationCost = field(default_factory=CommunicationCost)
+    sources: np.ndarray = field(default_factory=lambda: np.empty(0, object))  # (N,) source of each request
     prices: np.ndarray | float = np.nan  # (N or 1, R) over the tariff, in mean weights; NaN: none
 
 
-def assemble(
+def merge_answers(
     state: PlantState,
     members: Sequence[np.ndarray],
-    answers: Mapping[int, Answer],
+    answers: Mapping[int, AgentAnswer],
     dead: Collection[int],
     groups: Groups,
     quorum: float,
     coordinate: Callable[[np.ndarray], np.ndarray] | None = None,
     *,
     prices: int | None = None,
-) -> Decided:
+) -> Decision:
     """Merge the processes' answers into requests for all agents, with fallbacks for unusable answers.
 
     An agent whose process is dead requests its fair share, since the team or machine it represents is still
@@ -100,36 +100,36 @@ def assemble(
     safe, most = np.minimum(state.askable, state.fair_share), state.askable  # (N, R)
     if prices is not None:
         safe, most = (np.repeat(amounts[:, None], prices, axis=1) for amounts in (safe, most))  # (N, P, R)
-    decided = Decided(safe.copy(), by=np.full(len(safe), NOT_FINITE, object))
+    decided = Decision(safe.copy(), sources=np.full(len(safe), NOT_FINITE, object))
     decided.prices = found = np.full(state.askable.shape, np.nan)
-    by, sighted = decided.by, np.isfinite(state.observations).reshape(len(safe), -1).all(axis=1)  # (N,)
+    sources, sighted = decided.sources, np.isfinite(state.observations).reshape(len(safe), -1).all(axis=1)  # (N,)
     for process, agents in enumerate(members):
         answer = answers.get(process)
         if process in dead:
-            by[agents] = DEAD
+            sources[agents] = DEAD
         elif answer is None or answer.step < state.step - 1:
-            by[agents] = LATE
+            sources[agents] = LATE
         elif answer.requests.shape == (len(agents), *safe.shape[1:]):
             given = answer.requests.reshape(len(agents), -1)
             sound = sighted[agents] & ((given >= 0.0) & (given < np.inf)).all(axis=1)
-            by[agents[sound]] = OUTDATED if answer.step < state.step else AGENTS
+            sources[agents[sound]] = OUTDATED if answer.step < state.step else AGENTS
             decided.requests[agents[sound]] = answer.requests[sound]
             found[agents] = answer.prices
-            decided.toll += answer.toll
-    by[~state.present] = ABSENT
-    decided.fallbacks = Counter(who for who in by.tolist() if who not in (AGENTS, ABSENT))
+            decided.cost += answer.cost
+    sources[~state.present] = ABSENT
+    decided.fallbacks = Counter(who for who in sources.tolist() if who not in (AGENTS, ABSENT))
     asked = int(state.present.sum())
-    if ((by == AGENTS) | (by == OUTDATED)).sum() < quorum * asked:
+    if ((sources == AGENTS) | (sources == OUTDATED)).sum() < quorum * asked:
         decided.fallbacks[NO_QUORUM] = asked
         decided.requests = safe
-        by[(by == AGENTS) | (by == OUTDATED)] = NO_QUORUM
+        sources[(sources == AGENTS) | (sources == OUTDATED)] = NO_QUORUM
     decided.requests = np.minimum(decided.requests, most)
     decided.requests[~state.present] = 0.0
     if coordinate is not None:
         told = decided.requests.nbytes
         decided.requests = coordinate(decided.requests)
-        decided.toll += CommunicationCost(2, 2 * len(answers), told + decided.requests.nbytes)  # round trip
-    elif decided.fallbacks or decided.toll.residual:
+        decided.cost += CommunicationCost(2, 2 * len(answers), told + decided.requests.nbytes)  # round trip
+    elif decided.fallbacks or decided.cost.residual:
         fit = get_mechanism("proportional")
         decided.requests = fit(decided.requests[None], state.capacity[None], groups)[0]
     return decided

@@ -19,7 +19,7 @@ from camac_dra.deployment.learning.store import LEARNED, LearningStore, weights_
 from camac_dra.deployment.runtime.agent_actor import BatchPolicy
 from camac_dra.deployment.runtime.connection import close_plant, describe_plant, open_plant
 from camac_dra.deployment.runtime.deployment import Deployment, Options
-from camac_dra.deployment.runtime.report import Deployed, Learned
+from camac_dra.deployment.runtime.report import Deployed, LearningResult
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.models.acting import JointPolicy, mode_notes
 from camac_dra.models.checkpoints import find_checkpoint
@@ -127,7 +127,7 @@ def deploy(config: Config, request: Request, say: Callable[[str], None] = lambda
     learned = None
     if learning is not None:
         saved = None if learning.folder is None else str(learning.folder)
-        learned = Learned(learning.updates, learning.accepted, saved)
+        learned = LearningResult(learning.updates, learning.accepted, saved)
     failure = next(iter(failures), None)
     simulated = request.plant is None
     return Deployed(

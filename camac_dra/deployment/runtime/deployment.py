@@ -24,9 +24,9 @@ from camac_dra.coordination.plant import Effect, Plant, PlantState, SimulatedPla
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import BatchPolicy, HostSpec
 from camac_dra.deployment.runtime.chaos import Chaos, ChaosSpec
-from camac_dra.deployment.runtime.decision import ABSENT, RULE, Decided, Inputs, assemble
+from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, DecisionInputs, merge_answers
 from camac_dra.deployment.runtime.fleet import Fleet
-from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, Entry, Shortfalls
+from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, Shortfalls
 from camac_dra.deployment.runtime.placement import usable_cores
 from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, note
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
@@ -48,7 +48,7 @@ from camac_dra.utils.errors import (
 from camac_dra.utils.schema import CoordinationConfig
 
 _ROUNDING = 1e-9
-_LOOK = 0.2  # seconds between checks for a stop request
+_STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _STARTING = 5.0  # approximate startup time in seconds; a shorter silence never triggers a replacement
 _RESTARTING = 60.0  # seconds that a simulation waits for a lost process
 _FOR_AGENTS = 0.8  # share of the message timeout allowed for agreement, so that answers arrive in time
@@ -160,7 +160,7 @@ class Deployment:
         self._started = time.monotonic()
         self._chaos = Chaos(chaos, env.agent_ids, len(self.fleet), self.bus.num_shards)
         self._cut: frozenset[str] = frozenset()
-        self.last_decided: Decided | None = None
+        self.last_decided: Decision | None = None
         self.on_effect: Callable[[Effect], None] = lambda effect: None
 
     def _host_specs(self, policy: BatchPolicy, coordination: CoordinationConfig) -> list[HostSpec]:
@@ -168,9 +168,9 @@ class Deployment:
         env = self.plant.env
         names = env.agent_ids
         # Each process uses the mailbox of its first agent.
-        homes = {names[agent]: names[agents[0]] for agents in self._members for agent in agents}
+        mailboxes = {names[agent]: names[agents[0]] for agents in self._members for agent in agents}
         return [
-            HostSpec(tuple(agents.tolist()), env.config, coordination, policy, homes, self.options.chaos)
+            HostSpec(tuple(agents.tolist()), env.config, coordination, policy, mailboxes, self.options.chaos)
             for agents in self._members
         ]
 
@@ -227,7 +227,7 @@ class Deployment:
             PlantError: see `run`.
         """
         self._play_chaos()
-        self.fleet.look_after()
+        self.fleet.supervise()
         if self._learning is not None:
             self._between_decisions(self._learning)
         begun = time.monotonic()
@@ -237,7 +237,7 @@ class Deployment:
         grants = self._call(partial(self.plant.allocate, decided.requests), np.ndarray)
         over = self._exceeds(grants, state.capacity)
         latency = time.monotonic() - observed
-        entry = Entry(state, decided, grants, latency)
+        entry = DecisionRecord(state, decided, grants, latency)
         worth = 0.0
         try:
             if self.options.shadow:
@@ -261,7 +261,7 @@ class Deployment:
             figures["processes/deaths"], figures["processes/restarts"] = fleet.deaths, len(fleet.recoveries)
             bus = {f"bus/{name}": float(value) for name, value in self.bus.stats(shards=False).items()}
             if self._learning is not None:
-                figures |= self._learning.take_figures()
+                figures |= self._learning.pop_metrics()
             with self._despite_output_errors():
                 self._report(state.step, {**figures, **bus})
         return outcome
@@ -276,7 +276,7 @@ class Deployment:
             self.fleet.await_replacements(_RESTARTING, self._plant_thread.stop)
         learning.save_if_due()
 
-    def _record(self, entry: Entry) -> None:
+    def _record(self, entry: DecisionRecord) -> None:
         self._shortfalls.add(entry)
         if self._metrics is not None:
             self._metrics.add(entry)
@@ -322,7 +322,7 @@ class Deployment:
     def _pause(until: float, stop: Callable[[], bool]) -> None:
         """Sleep until the monotonic time ``until``, or until ``stop()`` is true."""
         while (left := until - time.monotonic()) > 0.0 and not stop():
-            time.sleep(min(left, _LOOK))
+            time.sleep(min(left, _STOP_POLL_SECONDS))
 
     def summary(self) -> Summary:
         """Return a summary of all decisions so far."""
@@ -343,15 +343,15 @@ class Deployment:
 
     def _call(self, work: Callable[[], Result], kind: type[Result]) -> Result:
         """Call the plant with retries, and check that the result is an instance of ``kind``."""
-        found = self._plant_thread.insist(work, self.options.outage + self.plant.interval)
+        found = self._plant_thread.call_with_retries(work, self.options.outage + self.plant.interval)
         return check_instance("what the plant returns", found, kind, PlantError)
 
-    def _decide(self, state: PlantState) -> Decided:
+    def _decide(self, state: PlantState) -> Decision:
         """Query all idle processes and merge their answers."""
         env = self.plant.env
         if self._rule is not None:
             requests = np.minimum(env.agreed(self._rule_requests(self._rule, state))[0], state.askable)
-            return Decided(requests, by=np.where(state.present, RULE, ABSENT))
+            return Decision(requests, sources=np.where(state.present, BASELINE, ABSENT))
         names = env.agent_ids
         seconds = _FOR_AGENTS * self._timeout
         if not state.price_known and env.config.observation_type == "slack":
@@ -360,11 +360,11 @@ class Deployment:
             state = replace(state, observations=with_premium(state.observations, self._paid[0]))
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])
         inputs = {
-            process: Inputs(state.of(self._members[process]), seconds, gone, self._cut, self._episode_start)
+            process: DecisionInputs(state.of(self._members[process]), seconds, gone, self._cut, self._episode_start)
             for process in self.fleet.free
         }
-        answers = self.fleet.ask(inputs, self._timeout)
-        decided = assemble(
+        answers = self.fleet.request_decisions(inputs, self._timeout)
+        decided = merge_answers(
             state,
             self._members,
             answers,

@@ -14,17 +14,17 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from camac_dra.coordination.message_bus import MessageBus
-from camac_dra.deployment.learning.background import Progress
+from camac_dra.deployment.learning.background import LearningProgress
 from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
-from camac_dra.deployment.runtime.decision import Answer, Inputs
-from camac_dra.deployment.runtime.placement import Placement, head_answers, usable_cores
+from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
+from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
 from camac_dra.deployment.runtime.plant_thread import note
 from camac_dra.utils.errors import FleetError
 
 _LEAST_AT_ONCE = 4  # lower bound on the limit of concurrent process starts
 _SILENT = 1.0  # seconds without an answer after which a process's node is checked
-_TELLING = 5.0  # seconds between startup progress messages
+_PROGRESS_SECONDS = 5.0  # seconds between startup progress messages
 _POLL = 0.05  # seconds between two checks for a replacement
 _PAUSE = 5.0  # seconds between attempts to restart a failing process
 
@@ -109,7 +109,7 @@ class Fleet:
                 starting.add(waiting[0])
                 self._start(waiting.pop(0))
             calls = {self._processes[number].call: number for number in starting}
-            ready, _ = ray.wait(list(calls), num_returns=1, timeout=min(self._start_timeout, _TELLING))
+            ready, _ = ray.wait(list(calls), num_returns=1, timeout=min(self._start_timeout, _PROGRESS_SECONDS))
             now = time.monotonic()
             progressed = now if ready else progressed
             if now - progressed >= self._start_timeout:
@@ -118,7 +118,7 @@ class Fleet:
             for call in ready:
                 self._processes[calls[call]].call = None
                 starting.discard(calls[call])
-            if now - said >= _TELLING:
+            if now - said >= _PROGRESS_SECONDS:
                 said = now
                 self._say(f"{len(self) - len(waiting) - len(starting)} of {len(self)} processes are up")
 
@@ -135,15 +135,15 @@ class Fleet:
         """The processes that are lost, and whose replacements have not started yet."""
         return [number for number, process in enumerate(self._processes) if process.lost is not None]
 
-    def look_after(self) -> None:
+    def supervise(self) -> None:
         """Collect finished calls, and replace unreachable or hung processes."""
         self._collect(range(len(self)), 0.0)
         now = time.monotonic()
         busy = [(number, one) for number, one in enumerate(self._processes) if one.call is not None]
         silent = [number for number, one in busy if now - one.asked > _SILENT]
-        for number in self._placement.cut_off(silent):
+        for number in self._placement.unreachable_processes(silent):
             self._replace(number)
-        self._placement.knock(silent)
+        self._placement.probe(silent)
         for number, process in enumerate(self._processes):
             waited = now - process.asked
             limit = self._patience
@@ -152,7 +152,7 @@ class Fleet:
             if waited > limit and (process.call is not None or process.lost is not None):
                 self._replace(number)
 
-    def ask(self, inputs: Mapping[int, Inputs], seconds: float) -> dict[int, Answer]:
+    def request_decisions(self, inputs: Mapping[int, DecisionInputs], seconds: float) -> dict[int, AgentAnswer]:
         """Request a decision from these idle processes; return the answers received within ``seconds``.
 
         Processes still busy with the previous decision are awaited only if no process is idle, and then for
@@ -169,7 +169,7 @@ class Fleet:
         silent = [
             n for n in inputs if self._processes[n].call is not None and self._processes[n].lost is None
         ]
-        self._placement.knock(silent)
+        self._placement.probe(silent)
         answers |= self._collect(silent, max(0.0, deadline - time.monotonic()))
         return {**self._collect(busy, grace), **answers}
 
@@ -190,7 +190,7 @@ class Fleet:
             for process in self._processes
         ):
             time.sleep(_POLL)
-            self.look_after()
+            self.supervise()
 
     def get_status(self, number: int, agent: int, seconds: float) -> dict[str, Any] | None:
         """Return an agent's status from its process, or None if there is no answer within ``seconds``."""
@@ -231,7 +231,7 @@ class Fleet:
         placed = AgentActor.options(**self._placement.place(number))  # type: ignore[attr-defined]
         spec = self._specs[number]
         if self._learning is not None:
-            learned = self._learning.state_of(np.array(spec.agents))
+            learned = self._learning.get_agent_state(np.array(spec.agents))
             spec = replace(spec, learning=self._learning.settings, learned=learned)
         process.actor = placed.remote(spec, self._bus)
         process.updating = False
@@ -244,13 +244,13 @@ class Fleet:
             process.lost = time.monotonic()
             self.deaths += 1
             self._say(f"Process {number + 1} on {self._placement.host(number)} is lost; replacing it")
-        if head_answers():
+        if is_head_reachable():
             ray.kill(process.actor)
             self._start(number)
-        else:  # `look_after` tries again
+        else:  # `supervise` tries again
             process.call, process.asked = None, time.monotonic()
 
-    def _collect(self, numbers: Collection[int], seconds: float) -> dict[int, Answer]:
+    def _collect(self, numbers: Collection[int], seconds: float) -> dict[int, AgentAnswer]:
         """Wait for these processes' pending calls, handle failures and return the answers."""
         calls = {self._processes[n].call: n for n in numbers if self._processes[n].call is not None}
         if not calls:
@@ -261,11 +261,11 @@ class Fleet:
             number = calls[call]
             process = self._processes[number]
             process.call = None
-            if isinstance(result, Answer):
+            if isinstance(result, AgentAnswer):
                 answers[number] = result
                 process.updating = result.updating
                 self._keep(number, result.progress)
-            elif isinstance(result, Progress):
+            elif isinstance(result, LearningProgress):
                 self._keep(number, result)
             elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised
                 note(self.problems, _last_line(result.cause) or type(result.cause).__name__)
@@ -280,7 +280,7 @@ class Fleet:
                 self._say(f"Process {number + 1} is back on {host} after {self.recoveries[-1]:.0f} s")
         return answers
 
-    def _keep(self, number: int, progress: Progress | None) -> None:
+    def _keep(self, number: int, progress: LearningProgress | None) -> None:
         if progress is not None and self._learning is not None:
             self._learning.add(np.array(self._specs[number].agents), progress)
 

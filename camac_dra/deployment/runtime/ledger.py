@@ -18,7 +18,7 @@ import numpy as np
 from ray.util import metrics
 
 from camac_dra.coordination.plant import Effect, PlantState
-from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decided
+from camac_dra.deployment.runtime.decision import ABSENT, FALLBACKS, Decision
 from camac_dra.deployment.runtime.gauges import Gauges
 from camac_dra.environment.allocation.groups import Groups
 from camac_dra.utils.file_handler import output_errors
@@ -26,22 +26,22 @@ from camac_dra.utils.reporting.reports import as_cell
 
 FILE = "decisions.csv"
 COLUMNS = "time step agent resource wanted asked granted limit used decided_by price seconds".split()  # noqa: SIM905
-MOST_BYTES = 64 * 2**20  # size at which the file is rotated to decisions.1.csv, and so on
-OLDER_FILES = 7
-USED_UP = "the capacity was used up"
-ASKED_LESS = "it asked for less, though there was room"
-ROUNDED = "the plant could not use all of its grant, as with pods that do not fit"
-NOT_IN_CHARGE = "the plant did not run it in time; the agents only watched"
+MAX_FILE_BYTES = 64 * 2**20  # size at which the file is rotated to decisions.1.csv, and so on
+MAX_ROTATED_FILES = 7
+CAPACITY_EXHAUSTED = "the capacity was used up"
+REQUESTED_LESS = "it asked for less, though there was room"
+GRANT_UNUSABLE = "the plant could not use all of its grant, as with pods that do not fit"
+SHADOW_ONLY = "the plant did not run it in time; the agents only watched"
 _FULL = 1.0 - 1e-6
 _NEGLIGIBLE = 1e-6  # fair shares of work: rounding errors stay far below
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class DecisionRecord:
     """The record of one decision."""
 
     state: PlantState
-    decided: Decided
+    decided: Decision
     grants: np.ndarray  # (N, R)
     seconds: float  # decision latency
     used: np.ndarray | None = None  # (N, R), see `Effect`
@@ -93,7 +93,7 @@ class Shortfalls:
         )  # by reason
         self._has_deadlines = False
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: DecisionRecord) -> None:
         """Count a decision."""
         effect = entry.effect
         if effect is not None and effect.on_time is not None and effect.late is not None:
@@ -102,7 +102,7 @@ class Shortfalls:
         elif not self._has_deadlines:
             self._add_unmet_demand(entry)
 
-    def _add_unmet_demand(self, entry: Entry) -> None:
+    def _add_unmet_demand(self, entry: DecisionRecord) -> None:
         """Count the share of its demand that each agent did not get."""
         wanted = entry.wanted
 
@@ -113,37 +113,37 @@ class Shortfalls:
         self._wants += wanted > 0.0
         self._attribute(entry, missed, np.minimum(missed, lacking(entry.grants)))
 
-    def _add_late_work(self, entry: Entry, on_time: np.ndarray, late: np.ndarray) -> None:
+    def _add_late_work(self, entry: DecisionRecord, on_time: np.ndarray, late: np.ndarray) -> None:
         """Count late work (N, R), and blame the decision at its deadline."""
         self._wants += on_time + late
         if late.any():
             got = entry.got if entry.used is None else np.minimum(entry.got, entry.used)
             self._attribute(entry, late, late * (got >= _FULL * entry.grants))
 
-    def _attribute(self, entry: Entry, missed: np.ndarray, denied: np.ndarray) -> None:
+    def _attribute(self, entry: DecisionRecord, missed: np.ndarray, denied: np.ndarray) -> None:
         """Attribute ``missed`` (N, R): the ``denied`` part to the decision, the rest to the plant."""
-        by = entry.decided.by
+        sources = entry.decided.sources
         full = self._groups.load(entry.grants[None]) >= _FULL * entry.state.capacity  # (1, K, R)
         scarce = (self._groups.sum_over_groups(full.astype(float))[0] > 0.0) | (
             entry.grants < _FULL * entry.decided.requests
         )  # (N, R)
         self._scarce += scarce
-        for who in set(by.tolist()) - {ABSENT}:
-            own = denied * (by == who)[:, None]
+        for who in set(sources.tolist()) - {ABSENT}:
+            own = denied * (sources == who)[:, None]
             if who in FALLBACKS:
                 self._missed[f"it was held to its fair share, since {FALLBACKS[who]}"] += own
             else:
-                self._missed[USED_UP] += own * scarce
-                self._missed[ASKED_LESS] += own * ~scarce
+                self._missed[CAPACITY_EXHAUSTED] += own * scarce
+                self._missed[REQUESTED_LESS] += own * ~scarce
         if (missed > denied).any():
             self._missed[self._why_withheld(entry)] += missed - denied
 
-    def _why_withheld(self, entry: Entry) -> str:
+    def _why_withheld(self, entry: DecisionRecord) -> str:
         """Return why the plant gave less than was granted."""
         if entry.used is not None and (excess := entry.used * _FULL - entry.grants).max() > 0.0:
             shares = excess / np.maximum(entry.used.sum(axis=0), 1e-12)
             return f"{self._agents[shares.max(axis=1).argmax()]} held more than its own grant"
-        return ROUNDED
+        return GRANT_UNUSABLE
 
     def worst(self, count: int = 3) -> list[Shortfall]:
         """Return up to ``count`` agents with unmet demand, the worst served first."""
@@ -172,25 +172,25 @@ class DecisionLog:
         self.path = folder / FILE
         self._cells = [(as_cell(agent), as_cell(resource)) for agent in agents for resource in resources]
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: DecisionRecord) -> None:
         """Write a decision; raise `OutputError` if that fails, and leave no part of it in the file."""
         now = entry.time.isoformat(timespec="milliseconds")
         *amounts, paid = (
             [f"{value:.6g}" if math.isfinite(value) else "" for value in column.ravel().tolist()]
             for column in entry.columns().values()
         )
-        by = entry.decided.by.repeat(entry.grants.shape[1]).tolist()
+        sources = entry.decided.sources.repeat(entry.grants.shape[1]).tolist()
         text = io.StringIO()
         csv.writer(text, lineterminator="\n").writerows(
             (now, entry.state.step, *who, *rest, f"{entry.seconds:.4f}")
-            for who, *rest in zip(self._cells, *amounts, by, paid, strict=True)
+            for who, *rest in zip(self._cells, *amounts, sources, paid, strict=True)
         )
         with output_errors(self.path):
             self._append(text.getvalue())
 
     def _append(self, rows: str) -> None:
-        if self.path.exists() and self.path.stat().st_size >= MOST_BYTES:
-            files = [self.path, *(self.path.with_suffix(f".{n + 1}.csv") for n in range(OLDER_FILES))]
+        if self.path.exists() and self.path.stat().st_size >= MAX_FILE_BYTES:
+            files = [self.path, *(self.path.with_suffix(f".{n + 1}.csv") for n in range(MAX_ROTATED_FILES))]
             for newer, older in reversed(list(zip(files, files[1:], strict=False))):  # noqa: RUF007
                 if newer.exists():
                     newer.replace(older)
@@ -213,7 +213,7 @@ class DecisionMetrics:
 
     def __init__(self, agents: Sequence[str], resources: Sequence[str]) -> None:
         self._agents = agents
-        described = {
+        summary_lines = {
             "wanted": "Units that an agent could ask for",
             "asked": "Units that it asked for, after agreement",
             "granted": "Units that it was granted",
@@ -221,7 +221,7 @@ class DecisionMetrics:
             "used": "Units that it used or held",
             "price": "Price over the tariff, where agents trade",
         }
-        self._gauges = Gauges(described, agents, resources)
+        self._gauges = Gauges(summary_lines, agents, resources)
         self._fallbacks = metrics.Counter(
             "camac_dra_fallbacks", "Decisions in which an agent fell back", tag_keys=("agent", "reason")
         )
@@ -229,10 +229,10 @@ class DecisionMetrics:
             "camac_dra_decision_seconds", "From observation to grants", [0.01, 0.03, 0.1, 0.3, 1, 3, 10]
         )
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: DecisionRecord) -> None:
         """Record a decision and update the gauges."""
         self._seconds.observe(entry.seconds)
-        for agent, who in zip(self._agents, entry.decided.by.tolist(), strict=True):
+        for agent, who in zip(self._agents, entry.decided.sources.tolist(), strict=True):
             if who in FALLBACKS:
                 self._fallbacks.inc(tags={"agent": agent, "reason": who})
         self._gauges.show(np.array(list(entry.columns().values())))

@@ -19,12 +19,12 @@ MESSAGES = "messages"
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class ReceivedMessages:
     """The latest message from each neighbour, subject to the configured delay."""
 
     messages: np.ndarray  # (n, M, C)
     mask: np.ndarray  # (n, M) bool, false where none was received in this episode, and for padding
-    toll: CommunicationCost
+    cost: CommunicationCost
 
 
 class MessageExchange:
@@ -72,7 +72,7 @@ class MessageExchange:
         *,
         gone: frozenset[str] = frozenset(),
         cut: frozenset[str] = frozenset(),
-    ) -> Heard:
+    ) -> ReceivedMessages:
         """Send the messages (n, C) for decision ``step`` and return the neighbours' messages.
 
         Waits for at most a fifth of the time until ``deadline``, and never for the dead agents in ``gone``.
@@ -97,8 +97,8 @@ class MessageExchange:
         messages = np.where(mask[..., None], self._said[places, self._senders], 0)  # (n, M, C)
         missed = int(((self._senders >= 0) & (step >= self._delay) & (newest < step - self._delay)).sum())
         size = self._listeners * said[0].nbytes
-        toll = CommunicationCost(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
-        return Heard(messages, mask, toll)
+        cost = CommunicationCost(learned_messages=self._listeners, learned_bytes=size, missed_messages=missed)
+        return ReceivedMessages(messages, mask, cost)
 
     def _take(self, party: int, version: int, said: object) -> None:
         """Store another process's messages, unless they are stale or malformed."""

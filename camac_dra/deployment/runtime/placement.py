@@ -47,14 +47,14 @@ class Placement:
         """Return the name of the node that a process was placed on."""
         return str(self._nodes[process]["NodeManagerHostname"])
 
-    def knock(self, processes: list[int]) -> None:
+    def probe(self, processes: list[int]) -> None:
         """Try to connect to the nodes of these processes, in the background."""
         for node in (self._nodes[process] for process in processes):
             if node["NodeID"] not in self._knocks:
                 self._knocks[node["NodeID"]] = self._threads.submit(answers, node)
 
-    def cut_off(self, processes: list[int]) -> list[int]:
-        """Return the given processes whose node has failed a `knock` probe since the last call."""
+    def unreachable_processes(self, processes: list[int]) -> list[int]:
+        """Return the given processes whose node has failed a `probe` probe since the last call."""
         over = {key: self._knocks.pop(key).result() for key in list(self._knocks) if self._knocks[key].done()}
         return [process for process in processes if not over.get(self._nodes[process]["NodeID"], True)]
 
@@ -63,7 +63,7 @@ class Placement:
         self._threads.shutdown(wait=False, cancel_futures=True)
 
 
-def head_answers() -> bool:
+def is_head_reachable() -> bool:
     """Return whether Ray's head can be reached; calls that need it block while it is down."""
     host, _, port = ray.get_runtime_context().gcs_address.rpartition(":")
     return answers({"NodeManagerAddress": host.strip("[]"), "NodeManagerPort": int(port)})

@@ -15,10 +15,10 @@ from camac_dra.utils.errors import PlantError
 
 Result = TypeVar("Result")
 
-_LOOK = 0.2  # seconds between checks for a stop request
+_STOP_POLL_SECONDS = 0.2  # seconds between checks for a stop request
 _LEAVE = 2.0  # seconds that a call may keep running after a stop request
 _KINDS = 100  # maximum distinct problems; messages with timestamps would grow without bound
-_AGAIN = 0.2  # seconds from a failure to the next attempt
+_RETRY_SECONDS = 0.2  # seconds from a failure to the next attempt
 
 _log = logging.getLogger(__name__)
 
@@ -45,7 +45,7 @@ class PlantThread:
         self._calls: SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = SimpleQueue()
         threading.Thread(target=self._serve, name="plant", daemon=True).start()
 
-    def insist(self, call: Callable[[], Result], seconds: float) -> Result:
+    def call_with_retries(self, call: Callable[[], Result], seconds: float) -> Result:
         """Return the result of ``call()``, retrying on errors for at most ``seconds``.
 
         Raises:
@@ -57,13 +57,13 @@ class PlantThread:
                 return self.call(call, end - time.monotonic())
             except Exception as error:  # a user-defined plant may raise anything
                 problem = f"{type(error).__name__}: {error}"
-                if time.monotonic() + _AGAIN >= end or self.stop():
+                if time.monotonic() + _RETRY_SECONDS >= end or self.stop():
                     raise PlantError(
                         f"the plant must work, it failed for {seconds:g} s: {problem}"
                     ) from error
                 if note(self.problems, problem):
                     _log.warning("The plant failed, trying again for %g s: %s", seconds, problem)
-            time.sleep(_AGAIN)
+            time.sleep(_RETRY_SECONDS)
 
     def call(self, call: Callable[[], Result], seconds: float) -> Result:
         """Run ``call()`` on the plant thread and return its result, or re-raise its exception.
@@ -83,7 +83,7 @@ class PlantThread:
                 stopping = True
             if now >= end:
                 raise TimeoutError("no answer")
-            wait([future], min(_LOOK, end - now))
+            wait([future], min(_STOP_POLL_SECONDS, end - now))
         return future.result()
 
     def close(self) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from camac_dra.deployment.runtime.telemetry import Summary, described, format_summary
+from camac_dra.deployment.runtime.telemetry import Summary, summary_lines, format_summary
 from camac_dra.utils.errors import CamacError
 from camac_dra.utils.reporting.page import (
     MOST_RESOURCES,
@@ -25,7 +25,7 @@ _AS_GOOD = 0.005  # fraction of the reward below which a difference counts as a 
 
 
 @dataclass(frozen=True)
-class Learned:
+class LearningResult:
     """The result of online learning. Updates are counted per agent."""
 
     updates: int
@@ -55,7 +55,7 @@ class Deployed:
     failure: CamacError | None = None  # error that stopped it early or broke the shutdown
     figures: Sequence[Mapping[str, float]] = ()  # metrics of the last decisions, by TensorBoard tag
     simulated: bool = True  # whether there was no real plant
-    learned: Learned | None = None  # None: the agents were frozen
+    learned: LearningResult | None = None  # None: the agents were frozen
     grants: Sequence[np.ndarray] = ()  # (N, R) in each step of a trial on held-out data
 
     @property
@@ -79,7 +79,7 @@ class Deployed:
     def page(self, title: str, again: str, configuration: str) -> Page:
         """Return the report page."""
         summary = self.summary
-        lines = described(self.summary)
+        lines = summary_lines(self.summary)
         if self.learned is not None:
             lines["Learning"] = self.learned.text()
         answer = f"The agents decided {summary.decisions:,} times."

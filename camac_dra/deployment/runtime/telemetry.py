@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 
 from camac_dra.coordination.plant import Effect
-from camac_dra.deployment.runtime.decision import LATE, Decided
-from camac_dra.deployment.runtime.ledger import NOT_IN_CHARGE, Shortfall
+from camac_dra.deployment.runtime.decision import LATE, Decision
+from camac_dra.deployment.runtime.ledger import SHADOW_ONLY, Shortfall
 from camac_dra.environment.rewards.metrics import jain_index
 
 _KEPT = 100_000  # latencies and episodes kept for the summary, since a deployment may run indefinitely
@@ -89,7 +89,7 @@ class Telemetry:
 
     def add(
         self,
-        decided: Decided,
+        decided: Decision,
         grants: np.ndarray,
         outcome: Effect,
         latency: float,
@@ -116,7 +116,7 @@ class Telemetry:
         figures = {
             "decision/latency": latency,
             "decision/step_seconds": duration,
-            **{f"decision/{name}": figure for name, figure in asdict(decided.toll).items()},
+            **{f"decision/{name}": figure for name, figure in asdict(decided.cost).items()},
             "allocation/reward": float(outcome.rewards.sum()),
             "allocation/conflict": float(outcome.conflict),
             "allocation/over_capacity": float(over_capacity),
@@ -159,7 +159,7 @@ class Telemetry:
         sums = self._sums
         each = max(self.decisions, 1)
         if self._shadow and self._late_work is not None:
-            got_least = [replace(one, why=NOT_IN_CHARGE) for one in got_least]
+            got_least = [replace(one, why=SHADOW_ONLY) for one in got_least]
         return Summary(
             shadow=self._shadow,
             decisions=self.decisions,
@@ -201,7 +201,7 @@ class Telemetry:
         return {prefix + name: total for name, total in zip(self._resources, totals, strict=True)}
 
 
-def described(summary: Summary) -> dict[str, str]:
+def summary_lines(summary: Summary) -> dict[str, str]:
     """Return the summary as readable lines, keyed by label."""
     fallbacks = ", ".join(f"{count} {reason}" for reason, count in sorted(summary.fallbacks.items()))
     back = f", back after {summary.recovery_p50:.1f} s (p50) and {summary.recovery_p99:.1f} s (p99)"
@@ -260,7 +260,7 @@ def _share_on_time(share: float) -> str:
 def format_summary(summary: Summary) -> str:
     """Return the summary as text."""
     return "\n".join(
-        f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in described(summary).items()
+        f"{name + ':':12} {text}".replace("\n", "\n" + " " * 13) for name, text in summary_lines(summary).items()
     )
 
 
