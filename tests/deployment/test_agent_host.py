@@ -25,7 +25,7 @@ def test_absent_agents_request_nothing() -> None:
     state = SimulatedPlant(config.environment, 1).observe()
     with MessageBus(backend="local") as bus:
         host = AgentHost(HostSpec((0, 1), config.environment, config.coordination, Fixed(3), MAILBOXES), bus)
-        told = replace(state.of(host.numbers), present=np.array([True, False]))
+        told = replace(state.of(host.agent_indices), present=np.array([True, False]))
         requests = host.decide(DecisionInputs(told, 1.0)).requests
     assert requests[0].any()
     assert not requests[1].any()
@@ -61,7 +61,7 @@ def test_neighbour_states_are_shared_every_sync_interval() -> None:
         for step in range(5):
             now = replace(state, step=step, askable=np.full_like(state.askable, step))
             for one in (first, second):
-                one.decide(DecisionInputs(now.of(one.numbers), 1.0))
+                one.decide(DecisionInputs(now.of(one.agent_indices), 1.0))
         shared, newest = (dict.fromkeys(plant.env.resource_ids, amount) for amount in (3.0, 4.0))
         status = {
             "agent_id": "agent_1",
@@ -72,7 +72,7 @@ def test_neighbour_states_are_shared_every_sync_interval() -> None:
         }
         assert first.get_status(1) == status
         for cut, known in ((frozenset(["agent_0", "agent_1"]), 1), (frozenset(), 2)):
-            second.decide(DecisionInputs(now.of(second.numbers), 1.0, cut=cut))
+            second.decide(DecisionInputs(now.of(second.agent_indices), 1.0, cut=cut))
             assert second.get_status(3)["known_states"] == known
         bus.unregister("agent_0")
         again = host(0, 1)
@@ -111,7 +111,7 @@ def test_gossip_price_matches_central_market_clearing() -> None:
         ]
         for step in range(2):
             now = replace(state, step=step)
-            answers = threads.map(lambda host, now=now: host.decide(DecisionInputs(now.of(host.numbers), 2.0)), hosts)
+            answers = threads.map(lambda host, now=now: host.decide(DecisionInputs(now.of(host.agent_indices), 2.0)), hosts)
             requests = np.concatenate([answer.requests for answer in answers])
     env = plant.env
     bids = Bidder().actions(state.observations[None], np.arange(4))

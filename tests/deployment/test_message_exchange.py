@@ -87,7 +87,7 @@ def decide(hosts: list[AgentHost], plant: SimulatedPlant) -> tuple[np.ndarray, C
     """Run all hosts concurrently, since each waits for the others' messages."""
     state = plant.observe()
     with ThreadPoolExecutor(len(hosts)) as pool:
-        answers = list(pool.map(lambda host: host.decide(DecisionInputs(state.of(host.numbers), 20.0)), hosts))
+        answers = list(pool.map(lambda host: host.decide(DecisionInputs(state.of(host.agent_indices), 20.0)), hosts))
     return np.concatenate([a.requests for a in answers]), sum((a.cost for a in answers), CommunicationCost())
 
 

@@ -84,11 +84,11 @@ class AgentHost:
         environment = spec.environment
         coordination = spec.coordination
         agents = spec.agents
-        self.numbers = np.array(agents)  # (n,)
+        self.agent_indices = np.array(agents)  # (n,)
         self._policy = spec.policy
         self._learner = _learner_of(spec)
         constraints = Constraints.from_config(environment)
-        self._fair_share = constraints.fair_share[self.numbers]  # (n, R), nominal
+        self._fair_share = constraints.fair_share[self.agent_indices]  # (n, R), nominal
         topology = Topology.generate(
             environment.topology, environment.agent_ids, environment.topology_options
         )
@@ -145,13 +145,13 @@ class AgentHost:
         begun = time.monotonic()
         state = inputs.state
         self._cut = inputs.cut
-        self._sync.update({"agents": self.numbers, "askable": state.askable})
+        self._sync.update({"agents": self.agent_indices, "askable": state.askable})
         with contextlib.suppress(BusClosedError):  # a closed bus must not block the decision
             self._sync.tick(self._decisions)
         self._decisions += 1
         actions, learned = self._act(inputs, begun + _TALKING * inputs.seconds)
         intended = self._reader.from_agent_actions(
-            actions, self.numbers, state.askable, state.fair_share, state.menu, state.pending
+            actions, self.agent_indices, state.askable, state.fair_share, state.menu, state.pending
         )  # (n, R) or (n, P, R)
         intended[~state.present] = 0.0
         if self._negotiator is None:
@@ -201,11 +201,11 @@ class AgentHost:
                 seen = with_premium(seen, price_at(self._negotiator.level) * needed)
             if self._learner is not None:
                 return self._learner.act(state.step, seen), CommunicationCost()
-            return self._policy.actions(seen[None], self.numbers)[0], CommunicationCost()
+            return self._policy.actions(seen[None], self.agent_indices)[0], CommunicationCost()
         rows = np.ascontiguousarray(seen[:, 0])  # (n, F + 1): own features only; the rest comes by message
         said = self._listener.speak(rows)
         heard = self._exchange.run(state.step, said, deadline, gone=inputs.gone, cut=inputs.cut)
-        return self._listener.act(rows, heard.messages, heard.mask, self.numbers), heard.cost
+        return self._listener.act(rows, heard.messages, heard.mask, self.agent_indices), heard.cost
 
 
 def _learner_of(spec: HostSpec) -> BackgroundLearner | None:
