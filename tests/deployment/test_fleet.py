@@ -67,7 +67,7 @@ def test_failed_restarts_are_rate_limited(world: World) -> None:
         for tick in range(200):
             world.now = tick / 10
             fleet.supervise()
-            assert fleet.free == []
+            assert fleet.idle == []
             assert fleet.dead == [0]
         assert 3 <= world.starts <= 6
 
@@ -78,10 +78,10 @@ def test_a_process_that_hangs_for_too_long_is_replaced(world: World) -> None:
         assert fleet.request_decisions({0: None}, 1.0) == {}  # type: ignore[dict-item]
         for world.now in (0.0, PATIENCE):
             fleet.supervise()
-            assert (fleet.free, fleet.deaths) == ([], 0)
+            assert (fleet.idle, fleet.deaths) == ([], 0)
         world.now = PATIENCE + 0.1
         fleet.supervise()
         assert (fleet.deaths, fleet.dead, world.starts) == (1, [0], 2)
         world.now += 5.0
         fleet.supervise()
-        assert (fleet.free, fleet.dead, fleet.recoveries) == ([0], [], [5.0])
+        assert (fleet.idle, fleet.dead, fleet.recoveries) == ([0], [], [5.0])

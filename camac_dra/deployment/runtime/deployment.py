@@ -28,7 +28,7 @@ from camac_dra.deployment.runtime.decision import ABSENT, BASELINE, Decision, De
 from camac_dra.deployment.runtime.fleet import Fleet
 from camac_dra.deployment.runtime.ledger import DecisionLog, DecisionMetrics, DecisionRecord, Shortfalls
 from camac_dra.deployment.runtime.placement import usable_cores
-from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, note
+from camac_dra.deployment.runtime.plant_thread import PlantThread, Result, count_problem
 from camac_dra.deployment.runtime.telemetry import Summary, Telemetry
 from camac_dra.environment.agreement import AgreementContext
 from camac_dra.environment.allocation.market import PRICES, clear_market
@@ -290,7 +290,7 @@ class Deployment:
         try:
             yield
         except OutputError as error:
-            if note(self.fleet.problems, str(error)):
+            if count_problem(self.fleet.problems, str(error)):
                 _log.warning("%s", error)
 
     @property
@@ -361,7 +361,7 @@ class Deployment:
         gone = frozenset(names[agent] for process in self.fleet.dead for agent in self._members[process])
         inputs = {
             process: DecisionInputs(state.of(self._members[process]), seconds, gone, self._cut, self._episode_start)
-            for process in self.fleet.free
+            for process in self.fleet.idle
         }
         answers = self.fleet.request_decisions(inputs, self._timeout)
         decided = merge_answers(

@@ -19,7 +19,7 @@ from camac_dra.deployment.learning.store import LearningStore
 from camac_dra.deployment.runtime.agent_actor import AgentActor, HostSpec
 from camac_dra.deployment.runtime.decision import AgentAnswer, DecisionInputs
 from camac_dra.deployment.runtime.placement import Placement, is_head_reachable, usable_cores
-from camac_dra.deployment.runtime.plant_thread import note
+from camac_dra.deployment.runtime.plant_thread import count_problem
 from camac_dra.utils.errors import FleetError
 
 _LEAST_AT_ONCE = 4  # lower bound on the limit of concurrent process starts
@@ -126,7 +126,7 @@ class Fleet:
         return len(self._processes)
 
     @property
-    def free(self) -> list[int]:
+    def idle(self) -> list[int]:
         """Indices of the processes that are ready for a call."""
         return [n for n, one in enumerate(self._processes) if one.call is None and one.lost is None]
 
@@ -175,7 +175,7 @@ class Fleet:
 
     def finish_updates(self, seconds: float, *, everyone: bool = False) -> None:
         """Collect running updates within ``seconds``; with ``everyone``, the state of idle processes too."""
-        numbers = [number for number in self.free if everyone or self._processes[number].updating]
+        numbers = [number for number in self.idle if everyone or self._processes[number].updating]
         for number in numbers:
             process = self._processes[number]
             process.call = process.actor.finish_update.remote(seconds)
@@ -194,7 +194,7 @@ class Fleet:
 
     def get_status(self, number: int, agent: int, seconds: float) -> dict[str, Any] | None:
         """Return an agent's status from its process, or None if there is no answer within ``seconds``."""
-        if number not in self.free:
+        if number not in self.idle:
             return None
         try:
             found: dict[str, Any] = ray.get(
@@ -268,12 +268,12 @@ class Fleet:
             elif isinstance(result, LearningProgress):
                 self._keep(number, result)
             elif isinstance(result, RayTaskError):  # the actor is alive, but the call raised
-                note(self.problems, _last_line(result.cause) or type(result.cause).__name__)
+                count_problem(self.problems, _last_line(result.cause) or type(result.cause).__name__)
             elif isinstance(result, RayError):
                 if process.lost is None:
                     self._replace(number)
                 else:  # the replacement died during startup
-                    note(self.problems, _last_line(result))
+                    count_problem(self.problems, _last_line(result))
             elif process.lost is not None:
                 self.recoveries.append(time.monotonic() - process.lost)
                 process.lost, host = None, self._placement.host(number)
@@ -306,9 +306,9 @@ def _last_line(error: object) -> str:
 
 def _why_not_started(error: Exception, up: int, processes: int, timeout: float) -> str:
     if isinstance(error, GetTimeoutError):
-        free = {name: amount for name, amount in ray.available_resources().items() if ":" not in name}
+        idle = {name: amount for name, amount in ray.available_resources().items() if ":" not in name}
         return (
             f"{processes} processes of agents must start, the next within {timeout:g} s of the one before, "
-            f"got {up} that did; Ray has left: {free}. Host more agents in each (--agents_per_actor)"
+            f"got {up} that did; Ray has left: {idle}. Host more agents in each (--agents_per_actor)"
         )
     return f"processes of agents must start, one did not: {_last_line(error)}"

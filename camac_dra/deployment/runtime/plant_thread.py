@@ -23,7 +23,7 @@ _RETRY_SECONDS = 0.2  # seconds from a failure to the next attempt
 _log = logging.getLogger(__name__)
 
 
-def note(problems: Counter[str], problem: str) -> bool:
+def count_problem(problems: Counter[str], problem: str) -> bool:
     """Count a problem and return whether it is new. Beyond 100 kinds, new ones count as ``others``."""
     new = problem not in problems and len(problems) < _KINDS
     problems[problem if new or problem in problems else "others"] += 1
@@ -61,7 +61,7 @@ class PlantThread:
                     raise PlantError(
                         f"the plant must work, it failed for {seconds:g} s: {problem}"
                     ) from error
-                if note(self.problems, problem):
+                if count_problem(self.problems, problem):
                     _log.warning("The plant failed, trying again for %g s: %s", seconds, problem)
             time.sleep(_RETRY_SECONDS)
 
