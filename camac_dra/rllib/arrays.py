@@ -26,10 +26,10 @@ from ray.rllib.core.columns import Columns
 from ray.rllib.evaluation.postprocessing import Postprocessing
 from ray.rllib.utils import force_list
 
-from camac_dra.rllib.env_runner import NO_MEMORY, ArrayEnvRunner
-from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, members
+from camac_dra.rllib.env_runner import RECURRENT_UNSUPPORTED, ArrayEnvRunner
+from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module
 from camac_dra.rllib.failures import raise_reported_errors
-from camac_dra.rllib.learners import in_step
+from camac_dra.rllib.learners import with_synchronization
 from camac_dra.rllib.modules import is_recurrent
 from camac_dra.training.algorithms.learner import as_tensor
 from camac_dra.training.algorithms.ppo import generalized_advantages
@@ -40,7 +40,7 @@ NEVER_CALLED = ("on_episode_created", "on_episode_start", "on_episode_step")
 # Fill values for the row after an episode's last step. V-trace does not mask that row's TD error and would
 # propagate it backwards, so a huge behaviour log-probability sets its importance weight to 0.
 _FILLERS = {MASK: True, Columns.ACTION_LOGP: 50.0}
-VALUED_AT_ONCE = 2048  # rows per value pass: keeps activations in the cache and bounds memory use
+VALUE_BATCH_SIZE = 2048  # rows per value pass: keeps activations in the cache and bounds memory use
 
 
 class _Arrays(AlgorithmConfig):
@@ -64,7 +64,7 @@ class _Arrays(AlgorithmConfig):
     @property
     def learner_class(self) -> Any:
         """Return the default or custom learner class, extended to synchronise with other learners."""
-        return in_step(super().learner_class)
+        return with_synchronization(super().learner_class)
 
     def validate(self) -> None:
         """Reject settings that would have no effect or would leave a learner without data.
@@ -76,7 +76,7 @@ class _Arrays(AlgorithmConfig):
         for problem in (*self._without_effect(), *self._unfit_sizes()):
             raise ConfigurationError(problem)
         if is_recurrent(self.rl_module_spec):  # checked here because RLlib hides remote env runner errors
-            raise CapabilityError(NO_MEMORY)
+            raise CapabilityError(RECURRENT_UNSUPPORTED)
 
     def _without_effect(self) -> Iterator[str]:
         name = type(self).__name__
@@ -222,8 +222,8 @@ class ArraysToBatch(ConnectorV2):
 
         A module without any active agent keeps all its rows, masked out.
         """
-        for name, who in members(episodes[0].modules):
-            parts = [self._columns(rl_module[name].unwrapped(), each, who) for each in episodes if len(each)]
+        for name, agents in agents_by_module(episodes[0].modules):
+            parts = [self._columns(rl_module[name].unwrapped(), each, agents) for each in episodes if len(each)]
             columns = {key: torch.cat([part[key] for part in parts]) for key in parts[0]}
             present = columns.pop(Columns.LOSS_MASK)  # (rows,)
             if not present.any():
@@ -243,17 +243,17 @@ class ArraysToBatch(ConnectorV2):
         return batch
 
     @torch.no_grad()
-    def _columns(self, module: Any, episodes: ArrayEpisodes, who: Any) -> dict[str, torch.Tensor]:
+    def _columns(self, module: Any, episodes: ArrayEpisodes, agents: Any) -> dict[str, torch.Tensor]:
         device = next(module.parameters()).device
-        arrays = {name: column[:, :, who] for name, column in episodes.columns.items()}
+        arrays = {name: column[:, :, agents] for name, column in episodes.columns.items()}
         observations = as_tensor(arrays.pop(Columns.OBS), device)  # (T + 1, B, n, ...)
-        finals = as_tensor(episodes.finals[:, who], device)  # (D, n, ...)
+        finals = as_tensor(episodes.finals[:, agents], device)  # (D, n, ...)
 
         def values(seen: torch.Tensor, axes: int) -> np.ndarray:
             cells = seen.shape[:axes]
             if not len(seen):
                 return np.zeros(cells, np.float32)
-            parts = seen.flatten(0, axes - 1).split(VALUED_AT_ONCE)
+            parts = seen.flatten(0, axes - 1).split(VALUE_BATCH_SIZE)
             found = torch.cat([module.compute_values({Columns.OBS: part}) for part in parts])
             return found.reshape(cells).cpu().numpy()
 
@@ -282,12 +282,12 @@ class ArraysToSequences(ConnectorV2):
         self, *, batch: dict[str, Any], episodes: list[ArrayEpisodes], **kwargs: Any
     ) -> dict[str, Any]:
         """Return the columns of each module."""
-        for name, who in members(episodes[0].modules):
-            parts = [self._columns(each, who) for each in episodes]
+        for name, agents in agents_by_module(episodes[0].modules):
+            parts = [self._columns(each, agents) for each in episodes]
             batch[name] = {key: torch.from_numpy(np.concatenate([p[key] for p in parts])) for key in parts[0]}
         return batch
 
-    def _columns(self, episodes: ArrayEpisodes, who: Any) -> dict[str, np.ndarray]:
+    def _columns(self, episodes: ArrayEpisodes, agents: Any) -> dict[str, np.ndarray]:
         after = episodes.columns[Columns.OBS][1:].copy()  # (T, B, N, ...)
         after[episodes.done] = episodes.finals
         ends = episodes.done.copy()  # (T, B)
@@ -296,10 +296,10 @@ class ArraysToSequences(ConnectorV2):
         observations = columns.pop(Columns.OBS)[:-1]
         active = columns.pop(ACTIVE)
         kept = np.stack([active, np.broadcast_to(ends[..., None], active.shape)], axis=-1)  # (T, B, N, 2)
-        rows = kept[:, :, who].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
+        rows = kept[:, :, agents].transpose(1, 2, 0, 3)  # (B, n, T, 2): a step and its optional extra row
 
         def in_a_row(steps: np.ndarray, following: np.ndarray) -> np.ndarray:
-            both = np.stack([steps[:, :, who], following[:, :, who]], axis=3)  # (T, B, n, 2, ...)
+            both = np.stack([steps[:, :, agents], following[:, :, agents]], axis=3)  # (T, B, n, 2, ...)
             return both.transpose(1, 2, 0, *range(3, both.ndim))[rows]
 
         columns[Columns.LOSS_MASK] = np.ones_like(active)

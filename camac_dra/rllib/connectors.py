@@ -61,7 +61,7 @@ class Connectors:
     normalize_actions: bool
 
 
-def connectors_of(runner: Any) -> Connectors:
+def inspect_connectors(runner: Any) -> Connectors:
     """Return the effect of the connectors that an env runner calls.
 
     Raises:
@@ -129,7 +129,7 @@ def _scalers_of(connector: env_to_module.MeanStdFilter) -> dict[str, Weights]:
     return scalers
 
 
-def check_filter_fits(actor: Actor, scales: bool) -> None:
+def check_filter_is_supported(actor: Actor, scales: bool) -> None:
     """Check that the actor's observation scaler can replace a `MeanStdFilter`.
 
     ``scales`` is True if the scaler is already in use.

@@ -29,12 +29,12 @@ from ray.rllib.utils.metrics import (
 from ray.rllib.utils.spaces.space_utils import clip_action, unsquash_action
 
 from camac_dra.environment.vector_api import StepResult, VectorMultiAgentEnvironment
-from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, members, modules_of
+from camac_dra.rllib.episodes import ACTIVE, MASK, ArrayEpisodes, agents_by_module, get_agent_modules
 from camac_dra.rllib.failures import ReportingEnvRunner
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
 from camac_dra.utils.machine import keep_freed_memory
 
-NO_MEMORY = (
+RECURRENT_UNSUPPORTED = (
     "model.recurrent_size: must be null with arrays; RLlib's own configuration, such as PPOConfig, trains "
     "recurrent networks"
 )
@@ -101,7 +101,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         core = self.config.env.vectorized(dict(given), self.num_envs, int(seed))
         self.env = ArrayEnv(core)
         self._needs_initial_reset = True
-        self._modules = modules_of(self.config, core.agent_ids)  # (N,)
+        self._modules = get_agent_modules(self.config, core.agent_ids)  # (N,)
         context = EnvContext(given, worker_index=self.worker_index, num_workers=runners)
         self._call("on_environment_created", env_context=context)
 
@@ -117,7 +117,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
         """Create the networks. Recurrent ones are rejected: their hidden state needs RLlib's episodes."""
         super().make_module()
         if self.module is not None and self.module.is_stateful():
-            raise CapabilityError(NO_MEMORY)
+            raise CapabilityError(RECURRENT_UNSUPPORTED)
         for network in self.module.values() if self.module is not None else ():
             network.eval()  # otherwise RLlib toggles every layer's mode at every step
 
@@ -193,10 +193,10 @@ class ArrayEnvRunner(ReportingEnvRunner):
     ) -> dict[str, np.ndarray]:
         """Return the actions (B, N, ...) and the other policy outputs that the learners need."""
         whole: dict[str, np.ndarray] = {} if masks is None else {MASK: masks}
-        for name, who in members(self._modules):
-            batch = {Columns.OBS: torch.from_numpy(observations[:, who]).flatten(0, 1).to(self._device)}
+        for name, agents in agents_by_module(self._modules):
+            batch = {Columns.OBS: torch.from_numpy(observations[:, agents]).flatten(0, 1).to(self._device)}
             if masks is not None:
-                batch[MASK] = torch.from_numpy(masks[:, who]).flatten(0, 1).to(self._device)
+                batch[MASK] = torch.from_numpy(masks[:, agents]).flatten(0, 1).to(self._device)
             module = self.module[name]
             decided = (module.forward_exploration if explore else module.forward_inference)(batch)
             kind = (
@@ -211,7 +211,7 @@ class ArrayEnvRunner(ReportingEnvRunner):
                 part = values.cpu().unflatten(0, (self.num_envs, -1)).numpy()
                 if column not in whole:
                     whole[column] = np.empty((*observations.shape[:2], *part.shape[2:]), part.dtype)
-                whole[column][:, who] = part
+                whole[column][:, agents] = part
         return whole
 
     # Metrics and callbacks
@@ -251,9 +251,9 @@ class ArrayEnvRunner(ReportingEnvRunner):
             counts[NUM_AGENT_STEPS_SAMPLED, NUM_AGENT_STEPS_SAMPLED_LIFETIME, (agent,)] = len(rows)
             key = (NUM_MODULE_STEPS_SAMPLED, NUM_MODULE_STEPS_SAMPLED_LIFETIME, (rows.module_id,))
             counts[key] = counts.get(key, 0) + len(rows)
-        for (now, lifetime, who), number in counts.items():
-            self.metrics.log_value((now, *who), number, reduce="sum")
-            self.metrics.log_value((lifetime, *who), number, reduce="lifetime_sum", with_throughput=not who)
+        for (now, lifetime, agents), number in counts.items():
+            self.metrics.log_value((now, *agents), number, reduce="sum")
+            self.metrics.log_value((lifetime, *agents), number, reduce="lifetime_sum", with_throughput=not agents)
 
     def _call(self, name: str, **facts: Any) -> None:
         functions = getattr(self.config, f"callbacks_{name}")

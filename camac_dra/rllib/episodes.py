@@ -78,7 +78,7 @@ class ArrayEpisodes(MultiAgentEpisode):
         """Keep an inactive agent, which RLlib 2.61 would remove. Its rows are masked out anyway."""
 
 
-def modules_of(config: Any, agents: Sequence[str]) -> list[str]:
+def get_agent_modules(config: Any, agents: Sequence[str]) -> list[str]:
     """Return each agent's module; raise `ConfigurationError` if the mapping depends on the episode."""
     try:
         return [config.policy_mapping_fn(agent, None) for agent in agents]
@@ -89,7 +89,7 @@ def modules_of(config: Any, agents: Sequence[str]) -> list[str]:
         ) from error
 
 
-def members(modules: Sequence[str]) -> list[tuple[str, Any]]:
+def agents_by_module(modules: Sequence[str]) -> list[tuple[str, Any]]:
     """Return (module, agent indices) pairs, given the module of each agent (N,).
 
     A module shared by all agents gets a slice, which indexes without copying.
@@ -99,7 +99,7 @@ def members(modules: Sequence[str]) -> list[tuple[str, Any]]:
     return [(name, slice(None) if len(names) == 1 else np.flatnonzero(each == name)) for name in names]
 
 
-def unmasked(seen: Any) -> Any:
+def without_mask(seen: Any) -> Any:
     """Return an observation or observation space with the action mask removed, if it is a Dict."""
     if not isinstance(seen, Mapping | spaces.Dict):
         return seen

@@ -124,7 +124,7 @@ def _valid_rows(batch: Any) -> int:
 
 
 @cache
-def in_step(learner: type[TorchLearner]) -> type[TorchLearner]:
+def with_synchronization(learner: type[TorchLearner]) -> type[TorchLearner]:
     """Return the learner class with `InStep` mixed in."""
     if issubclass(learner, InStep):
         return learner

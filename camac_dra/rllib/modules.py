@@ -42,8 +42,8 @@ from camac_dra.models.layers import linear
 from camac_dra.models.team import SHARED, Team
 from camac_dra.models.value_networks import ValueNetwork
 from camac_dra.rllib.distributions import Categorical
-from camac_dra.rllib.episodes import MASK, unmasked
-from camac_dra.rllib.scaling import scaler_for
+from camac_dra.rllib.episodes import MASK, without_mask
+from camac_dra.rllib.scaling import make_scaler
 from camac_dra.utils.config.config_loader import ScriptPath, as_portable_dict, build_config, import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CapabilityError, ConfigurationError
@@ -71,7 +71,7 @@ def network_spec(*, max_seq_len: int = 20, **model: Any) -> RLModuleSpec:
     """
     if "type" in model:
         model["type"] = _portable(model["type"])
-    config = described(model)
+    config = network_config(model)
     defaults = Config().model
     kind = config.model.type
     learned = ("learning_rate", "gamma", "double", "dueling")
@@ -109,7 +109,7 @@ def is_recurrent(spec: Any) -> bool:
     return isinstance(settings, dict) and bool(settings.get(NETWORK, {}).get("recurrent_size"))
 
 
-def described(model: dict[str, Any]) -> Config:
+def network_config(model: dict[str, Any]) -> Config:
     """Return the `Config` used to build networks from these ``model`` settings."""
     config = build_config({"model": model, "training": {"normalize_observations": False}})
     # Validation turns a `ScriptPath` into a plain string.
@@ -151,7 +151,7 @@ class _Catalog:
 
 def _team_of(module: TorchRLModule) -> Team:
     """Return a single-agent `Team`, since all agents of a module have the same spaces."""
-    shown = unmasked(module.observation_space)
+    shown = without_mask(module.observation_space)
     rows = module.model_config.get("shows_rows", True)
     return Team(("agent",), (SHARED,), (0,), tuple(shown.shape), module.action_space, rows=rows)
 
@@ -164,7 +164,7 @@ def _actor_of(module: TorchRLModule, config: Config) -> Actor:
             f"model.type: {kind!r} sees others row by row, but the environment shows one row of numbers: "
             "observation_type 'graph' in env_config shows a row for each neighbour"
         )
-    actor.observation_scaler = scaler_for(actor.input_shape)
+    actor.observation_scaler = make_scaler(actor.input_shape)
     return actor
 
 
@@ -172,7 +172,7 @@ def _seen(batch: dict[str, Any]) -> tuple[torch.Tensor, torch.Tensor | None]:
     """Return the observations (rows, *shape) and the bool action mask (rows, A), or None for no mask."""
     seen = batch[Columns.OBS]
     masks = seen[MASK].bool() if isinstance(seen, dict) else batch.get(MASK)
-    return unmasked(seen).float(), masks
+    return without_mask(seen).float(), masks
 
 
 class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, InferenceOnlyAPI):
@@ -183,7 +183,7 @@ class NetworkModule(TorchRLModule, ValueFunctionAPI, TargetNetworkAPI, Inference
 
     def setup(self) -> None:
         """Build the actor and critic as the project's own trainer does."""
-        config = described(self.model_config[NETWORK])
+        config = network_config(self.model_config[NETWORK])
         self.actor = _actor_of(self, config)
         self.critic = make_critic(config, _team_of(self), 1)
         head = self.actor.head
@@ -257,7 +257,7 @@ class QNetworkModule(DefaultDQNTorchRLModule):
 
     def setup(self) -> None:
         """Use the network as RLlib's encoder, adding only a state-value head for dueling."""
-        config = described(self.model_config[NETWORK])
+        config = network_config(self.model_config[NETWORK])
         self.uses_double_q, self.uses_dueling = (self.model_config[name] for name in ("double_q", "dueling"))
         self.num_atoms = self.model_config["num_atoms"]
         if self.num_atoms > 1:
@@ -295,7 +295,7 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
     def setup(self) -> None:
         """Build the policy and critics."""
         model = self.model_config[NETWORK]
-        config = described(model)
+        config = network_config(model)
         if config.model.type not in _PLAIN:
             raise CapabilityError(
                 "model.type: must be left out with RLlib's SAC, which takes fully connected layers, got "
@@ -309,7 +309,7 @@ class SoftActorCriticModule(DefaultSACTorchRLModule):
             )
         self.twin_q = self.model_config["twin_q"]
         self.action_dist_cls = TorchSquashedGaussian
-        self.actor = _actor_of(self, described({**model, "type": "sac"}))
+        self.actor = _actor_of(self, network_config({**model, "type": "sac"}))
         self.pi_encoder, self.pi = _Policy(self.actor), nn.Identity()
         if not self.inference_only:
             for name in ("qf", "qf_twin") if self.twin_q else ("qf",):

@@ -20,14 +20,14 @@ from camac_dra.rllib.connectors import (
     USE_RLLIB,
     Connectors,
     Weights,
-    check_filter_fits,
-    connectors_of,
+    check_filter_is_supported,
+    inspect_connectors,
     with_normalized_actions,
 )
 from camac_dra.rllib.env_runner import ArrayEnvRunner
-from camac_dra.rllib.episodes import modules_of
-from camac_dra.rllib.modules import MODULES, NETWORK, QNetworkModule, SoftActorCriticModule, described
-from camac_dra.rllib.wrappers import problem_of
+from camac_dra.rllib.episodes import get_agent_modules
+from camac_dra.rllib.modules import MODULES, NETWORK, QNetworkModule, SoftActorCriticModule, network_config
+from camac_dra.rllib.wrappers import get_environment_config
 from camac_dra.utils.config.config_loader import as_yaml, build_config, unimportable_functions
 from camac_dra.utils.errors import CapabilityError, ConfigurationError, check_one_of
 from camac_dra.utils.file_handler import StrPath
@@ -110,7 +110,7 @@ def _ask_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors
 
     def inspect(runner: Any) -> tuple[EnvironmentConfig, Connectors] | CapabilityError:
         try:
-            return problem_of(runner), connectors_of(runner)
+            return get_environment_config(runner), inspect_connectors(runner)
         except CapabilityError as error:  # RLlib would terminate a remote runner that raises
             return error
 
@@ -123,7 +123,7 @@ def _ask_env_runner(algorithm: Algorithm) -> tuple[EnvironmentConfig, Connectors
 
 def _constant_mapping(config: Any, agents: list[str]) -> list[str]:
     """Return the module of each agent (N,), which must be the same in every episode."""
-    mapping = modules_of(config, agents)
+    mapping = get_agent_modules(config, agents)
     for _ in range(MAPPING_TRIALS):
         episode = MultiAgentEpisode()
         for agent, name in zip(agents, mapping, strict=True):
@@ -147,7 +147,7 @@ def _trained_modules(algorithm: Algorithm, mapping: list[str]) -> dict[str, Any]
             )
         network = module.model_config[NETWORK]
         first = modules[mapping[0]].model_config[NETWORK]
-        if described(network).model != described(first).model:
+        if network_config(network).model != network_config(first).model:
             raise CapabilityError(
                 f"rl_module_spec: must be the same network for all policies of a checkpoint, got {first} for "
                 f"{mapping[0]!r} and {network} for {name!r}; {USE_RLLIB}"
@@ -167,7 +167,7 @@ def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
     """Return the actor weights for a checkpoint, omitting the scaler if observations are not scaled."""
     actor = module.actor
     scales = actor.observation_scaler.scales
-    expected = input_shape(described(module.model_config[NETWORK]).model, team)
+    expected = input_shape(network_config(module.model_config[NETWORK]).model, team)
     if actor.input_shape != expected or module.action_space != team.action_space:
         raise CapabilityError(
             f"rl_module_spec: a checkpoint's network must take observations of shape {expected} and decide "
@@ -175,7 +175,7 @@ def _acting_weights(module: Any, team: Team, connectors: Connectors) -> Weights:
             f"FlattenObservations and spaces of your own, or {USE_RLLIB}"
         )
     if connectors.scalers:
-        check_filter_fits(actor, scales)
+        check_filter_is_supported(actor, scales)
     known = ("observation_scaler.mean", "observation_scaler.scale") if scales else ()
     weights = {
         name: value

@@ -15,7 +15,7 @@ from ray.rllib.core.rl_module.multi_rl_module import MultiRLModule
 from camac_dra.models.actor import Actor
 from camac_dra.models.robust_moments import RobustMoments
 from camac_dra.models.scaling import EntityScaler, ObservationScaler, RunningMoments
-from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes, members, unmasked
+from camac_dra.rllib.episodes import ACTIVE, ArrayEpisodes, agents_by_module, without_mask
 from camac_dra.utils.errors import CapabilityError, TrainingDivergedError
 
 _NO_LIMIT = 1e9  # finite, because target networks track it by Polyak averaging
@@ -64,7 +64,7 @@ class _EntitiesFromRaw(_FromRaw, EntityScaler):
     """Variant of `_FromRaw` for observations with one row per entity."""
 
 
-def scaler_for(shape: tuple[int, ...]) -> _FromRaw:
+def make_scaler(shape: tuple[int, ...]) -> _FromRaw:
     """Return a scaler for `ObservationScaling`, for inputs (F,) or rows (E, F + 1) that end in a mask."""
     return _EntitiesFromRaw(shape[1] - 1) if len(shape) == 2 else _FromRaw(shape[0])
 
@@ -151,8 +151,8 @@ def _observations(samples: list[Any]) -> Iterator[tuple[str, np.ndarray]]:
     for episode in samples:
         if isinstance(episode, ArrayEpisodes):
             observations = episode.columns[Columns.OBS][:-1]  # (T, B, N, *shape)
-            for name, who in members(episode.modules):
-                yield name, observations[:, :, who][episode.columns[ACTIVE][:, :, who]]
+            for name, agents in agents_by_module(episode.modules):
+                yield name, observations[:, :, agents][episode.columns[ACTIVE][:, :, agents]]
             continue
         for single in episode.agent_episodes.values():
-            yield single.module_id, np.asarray(unmasked(single.get_observations()), np.float32)
+            yield single.module_id, np.asarray(without_mask(single.get_observations()), np.float32)

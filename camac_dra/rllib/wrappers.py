@@ -25,7 +25,7 @@ from camac_dra.utils.schema import EnvironmentConfig
 MAX_TRIAL_STEPS = 32
 
 
-def problem_of(runner: Any) -> EnvironmentConfig:
+def get_environment_config(runner: Any) -> EnvironmentConfig:
     """Return the settings of an env runner's environment, including its conflict resolution mechanism.
 
     Raises:
