@@ -18,7 +18,7 @@ from camac_dra.models.scaling import (  # noqa: F401 (pickles of released versio
     ObservationScaler,
     ReturnScaler,
 )
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.validation import shown, warn_once
 from camac_dra.utils.errors import (
     ConfigurationError,
@@ -64,7 +64,7 @@ class JointPolicy:
     def __init__(
         self,
         actors: Sequence[Actor],
-        team: Team | None = None,
+        team: PolicyMapping | None = None,
         config: Config | None = None,
         action_mode: str = MOST_LIKELY,
     ) -> None:
@@ -353,7 +353,7 @@ class JointPolicy:
     def _observation_shape(self) -> tuple[int, ...]:
         return self.actors[0].input_shape if self.team is None else self.team.observation_shape
 
-    def _number(self, team: Team, agent_id: Hashable | None) -> int:
+    def _number(self, team: PolicyMapping, agent_id: Hashable | None) -> int:
         known = team.agent_ids
         if agent_id is not None and str(agent_id) in known:
             return known.index(str(agent_id))

@@ -32,7 +32,7 @@ from gymnasium import spaces
 
 from camac_dra.migrations import checkpoints as earlier
 from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import parts_of_today
 from camac_dra.utils.config.config_file import MOST_BYTES, parse_yaml
 from camac_dra.utils.config.validation import shown
@@ -78,7 +78,7 @@ class Checkpoint:
     state: dict[str, Any]
     config: str
     metrics: dict[str, Any]
-    team: Team
+    team: PolicyMapping
     iteration: int
     env_steps: int
     score: float | None = None
@@ -94,7 +94,7 @@ class Manifest:
     iteration: int
     env_steps: int
     score: float | None
-    team: Team  # version 1 lacks the policies; `read_checkpoint` fills them in
+    team: PolicyMapping  # version 1 lacks the policies; `read_checkpoint` fills them in
     hashes: dict[str, str]  # SHA-256 by file
     version: int = VERSION
     action_mode: str = MOST_LIKELY
@@ -175,7 +175,7 @@ def read_manifest(path: StrPath) -> Manifest:
             iteration=int(record["iteration"]),
             env_steps=int(record["env_steps"]),
             score=None if record["score"] is None else float(record["score"]),
-            team=Team.from_description(record["team"]),
+            team=PolicyMapping.from_description(record["team"]),
             hashes=dict(record["files"]),
             version=record["version"],
             action_mode=check_one_of(

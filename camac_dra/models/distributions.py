@@ -256,7 +256,7 @@ class SquashedGaussianHead(GaussianHead):
         return SquashedGaussianDistribution(inputs)
 
 
-class CertainDistribution(ActionDistribution):
+class DeterministicDistribution(ActionDistribution):
     """A deterministic distribution that always returns the given actions."""
 
     def __init__(self, actions: torch.Tensor) -> None:
@@ -271,30 +271,30 @@ class CertainDistribution(ActionDistribution):
         return self.actions
 
 
-class CertainHead(ActionHead):
+class DeterministicHead(ActionHead):
     """Deterministic head for `bids` (a 2-D ``Box`` in [0, 1]): the network's outputs are the action."""
 
     def __init__(self, shape: tuple[int, ...]) -> None:
         self.action_shape = shape
         self.num_outputs = math.prod(shape)
 
-    def distribution(self, inputs: torch.Tensor) -> CertainDistribution:
+    def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:
         """Read ``inputs`` (O, rows) as actions."""
-        return CertainDistribution(inputs.t().unflatten(1, self.action_shape))
+        return DeterministicDistribution(inputs.t().unflatten(1, self.action_shape))
 
 
-class CertainLevelHead(CategoricalHead):
+class DeterministicLevelHead(CategoricalHead):
     """Deterministic head for ordered levels: one network output per component, rounded to a level."""
 
     def __init__(self, sizes: list[int], *, scalar: bool) -> None:
         super().__init__(sizes, scalar=scalar)
         self.num_outputs = len(sizes)
 
-    def distribution(self, inputs: torch.Tensor) -> CertainDistribution:  # type: ignore[override]
+    def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:  # type: ignore[override]
         """Return a deterministic distribution over the levels for ``inputs`` (D, rows)."""
         return self._certain(self._levels(inputs))
 
-    def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> CertainDistribution:
+    def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> DeterministicDistribution:
         """Select the nearest valid level."""
         distance = (torch.arange(self.width)[:, None] - self._levels(inputs)[:, None]).abs()  # (D, W, rows)
         impossible = ~masks.unflatten(0, distance.shape[:2]) | self.impossible
@@ -304,20 +304,20 @@ class CertainLevelHead(CategoricalHead):
         """Convert ``inputs`` (D, rows) to integer levels (D, rows)."""
         return (self.last * torch.sigmoid(inputs)).round().long()
 
-    def _certain(self, levels: torch.Tensor) -> CertainDistribution:
-        return CertainDistribution(levels[0] if self.scalar else levels.t())
+    def _certain(self, levels: torch.Tensor) -> DeterministicDistribution:
+        return DeterministicDistribution(levels[0] if self.scalar else levels.t())
 
 
-class CertainNumberHead(GaussianHead):
+class DeterministicBoxHead(GaussianHead):
     """Deterministic head for bounded ``Box`` spaces: outputs are squashed into the bounds by tanh."""
 
     def __init__(self, low: np.ndarray, high: np.ndarray) -> None:
         super().__init__(low, high)
         self.num_deviations = 0
 
-    def distribution(self, inputs: torch.Tensor) -> CertainDistribution:
+    def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:
         """Return a deterministic distribution at the tanh of ``inputs`` (D, rows)."""
-        return CertainDistribution(inputs.t().tanh())
+        return DeterministicDistribution(inputs.t().tanh())
 
 
 def make_action_head(space: spaces.Space) -> ActionHead:
@@ -327,7 +327,7 @@ def make_action_head(space: spaces.Space) -> ActionHead:
     bounded one-dimensional Box, and `bids`.
     """
     if isinstance(space, spaces.Box) and len(space.shape) == 2:
-        return CertainHead(space.shape)
+        return DeterministicHead(space.shape)
     if isinstance(space, spaces.Discrete) and space.start == 0:
         return CategoricalHead([int(space.n)], scalar=True)
     if isinstance(space, spaces.MultiDiscrete) and space.nvec.ndim == 1 and not np.any(space.start):
@@ -344,10 +344,10 @@ def certain_head(space: spaces.Space) -> ActionHead:
     """Return the head for a deterministic policy. Raises the same errors as `make_action_head`."""
     head = make_action_head(space)
     if isinstance(head, CategoricalHead):
-        return CertainLevelHead(head.sizes, scalar=head.scalar)
+        return DeterministicLevelHead(head.sizes, scalar=head.scalar)
     if isinstance(head, GaussianHead):
         assert isinstance(space, spaces.Box)
-        return CertainNumberHead(space.low, space.high)
+        return DeterministicBoxHead(space.low, space.high)
     return head
 
 

@@ -18,7 +18,7 @@ from camac_dra.models.actor import Actor
 from camac_dra.models.base import BaseModel, EntityModel, class_path, has_own_forward
 from camac_dra.models.distributions import (
     ActionHead,
-    CertainHead,
+    DeterministicHead,
     bid_head,
     certain_head,
     make_action_head,
@@ -36,14 +36,14 @@ from camac_dra.models.layers import (
     linear,
 )
 from camac_dra.models.networks.attention import AttentionNetwork
-from camac_dra.models.networks.bidding import BesideOthers, BiddingNetwork
+from camac_dra.models.networks.bidding import CrossResourceTorso, BiddingNetwork
 from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.networks.communication import CommunicationNetwork
 from camac_dra.models.networks.graph import GraphNeuralNetwork
 from camac_dra.models.networks.slack import SlackNetwork
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.scaling import EntityScaler, ObservationScaler
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import import_callable
 from camac_dra.utils.config.validation import warn_once
 from camac_dra.utils.errors import CamacError, ConfigurationError, ModelError
@@ -55,7 +55,7 @@ _HEADS = {"sac": squashed_head, "evolution": certain_head, "auction": bid_head}
 Generator = torch.Generator | None  # for weight initialisation; None uses torch's global generator
 
 
-def make_actor(config: Config, team: Team, generator: Generator = None) -> Actor:
+def make_actor(config: Config, team: PolicyMapping, generator: Generator = None) -> Actor:
     """Build the actor network that the configuration describes."""
     head = _HEADS.get(config.model.type, make_action_head)(team.action_space)
     shape = input_shape(config.model, team)
@@ -63,7 +63,7 @@ def make_actor(config: Config, team: Team, generator: Generator = None) -> Actor
     return Actor(head, shape, torso, output, _scaler(config, shape))
 
 
-def make_critic(config: Config, team: Team, values: int, generator: Generator = None) -> nn.Sequential:
+def make_critic(config: Config, team: PolicyMapping, values: int, generator: Generator = None) -> nn.Sequential:
     """Build a critic with ``values`` outputs for the configured policy (see `critic_of`).
 
     A centralised critic takes the features of all agents, and the critic of a recurrent policy takes that
@@ -99,7 +99,7 @@ def _is_own(model: ModelConfig) -> bool:
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
 
-def input_shape(model: ModelConfig, team: Team) -> tuple[int, ...]:
+def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
     """Return the shape of one network input: (E, F + 1) for entity rows, otherwise (F,)."""
     shape = tuple(team.observation_shape)
     by_row = model.type in ENTITY_MODELS or (_is_own(model) and (team.rows or _reads_rows(model)))
@@ -111,7 +111,7 @@ def _reads_rows(model: ModelConfig) -> bool:
     return issubclass(_class_of(model), EntityModel | ChoiceNetwork)
 
 
-def _whole(team: Team) -> tuple[int, ...] | None:
+def _whole(team: PolicyMapping) -> tuple[int, ...] | None:
     """Return the shape of a third-party environment's image or grid, or None if observations are rows."""
     return None if team.rows else tuple(team.observation_shape)
 
@@ -132,7 +132,7 @@ def _scaler(config: Config, shape: tuple[int, ...]) -> ObservationScaler | None:
 
 
 def _policy(
-    model: ModelConfig, team: Team, head: ActionHead, generator: Generator
+    model: ModelConfig, team: PolicyMapping, head: ActionHead, generator: Generator
 ) -> tuple[Any, nn.Linear | None]:
     """Return the torso and the output layer of a policy."""
     shape = input_shape(model, team)
@@ -143,7 +143,7 @@ def _policy(
             return SlackNetwork(resources, math.prod(shape), *layers, generator), None
         body = partial(_bidding_body, model, resources, generator)
         return BiddingNetwork(resources, math.prod(shape), body, generator), None
-    if isinstance(head, CertainHead):
+    if isinstance(head, DeterministicHead):
         raise ConfigurationError(f"environment.action_type: 'bids' needs model.type market, got {model.type}")
     if _is_own(model):
         return _own(model, shape, head.num_outputs, generator, whole=_whole(team)), None
@@ -161,7 +161,7 @@ def _bidding_body(model: ModelConfig, resources: int, generator: Generator, size
         return MLP(size, model.hidden_sizes, model.activation, generator)
     chosen = model.with_value("type", model.body)
     if model.body in ENTITY_MODELS:
-        return BesideOthers(_torso(chosen, (resources, size + 1), generator))
+        return CrossResourceTorso(_torso(chosen, (resources, size + 1), generator))
     body = _own(chosen, (size,), model.hidden_sizes[-1], generator, "model.body").model
     body.register_forward_pre_hook(EvaluationMode())  # a torso around it would rename the stored weights
     return body

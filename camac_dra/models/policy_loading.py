@@ -28,7 +28,7 @@ from camac_dra.models.checkpoints import (
 )
 from camac_dra.models.factory import actor_of, make_actor
 from camac_dra.models.policy_network import PolicyNetwork
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.models.version_1 import exactly
 from camac_dra.utils import shell
 from camac_dra.utils.config.config_file import inline_yaml
@@ -88,7 +88,7 @@ def _saved_policy(path: StrPath, trust: Trust, problem: EnvironmentConfig | None
 
 def joint_policy(
     config: Config,
-    team: Team,
+    team: PolicyMapping,
     weights: Mapping[str, Mapping[str, torch.Tensor]],
     action_mode: str = MOST_LIKELY,
 ) -> JointPolicy:
@@ -123,7 +123,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
     assert policy.team is not None
     assert policy.config is not None
-    now = Team.of(env)
+    now = PolicyMapping.of(env)
     differing = policy.team.differences(now)
     if not differing:
         return policy
@@ -145,7 +145,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     )
 
 
-def _missing(trained: Config, team: Team, problem: EnvironmentConfig, after: tuple[int, ...]) -> str | None:
+def _missing(trained: Config, team: PolicyMapping, problem: EnvironmentConfig, after: tuple[int, ...]) -> str | None:
     """Return the reason why a policy cannot transfer to other agents, or None if it can."""
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null: what others' agents see may depend on who there is"

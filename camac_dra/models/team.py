@@ -18,7 +18,7 @@ SHARED = "shared"  # name of the one policy of all agents
 
 
 @dataclass(frozen=True)
-class Team:
+class PolicyMapping:
     """A mapping of N agents to the M policies that control them."""
 
     agent_ids: tuple[str, ...]  # N
@@ -32,7 +32,7 @@ class Team:
     own_spaces: AgentSpaces | None = field(default=None, compare=False)
 
     @classmethod
-    def of(cls, env: Any, sharing: str = SHARED) -> Team:
+    def of(cls, env: Any, sharing: str = SHARED) -> PolicyMapping:
         """Map an environment's agents to policies according to ``training.policies``.
 
         ``shared`` gives one policy for all agents. ``per_agent`` gives one per agent, named after the agent.
@@ -79,7 +79,7 @@ class Team:
             return slice(None)
         return np.flatnonzero(np.asarray(self.assignment) == self.policies.index(policy))
 
-    def differences(self, other: Team) -> dict[str, str]:
+    def differences(self, other: PolicyMapping) -> dict[str, str]:
         """Return a message for each aspect in which ``other`` differs. Policies are not compared."""
         pairs = {
             "agents": (self.agent_ids, other.agent_ids),
@@ -94,7 +94,7 @@ class Team:
         }
         return found or self._space_differences(other)
 
-    def _space_differences(self, other: Team) -> dict[str, str]:
+    def _space_differences(self, other: PolicyMapping) -> dict[str, str]:
         """Describe the first agent whose own spaces differ, which padding to common spaces would hide."""
         if self.own_spaces is None or other.own_spaces is None:
             return {}
@@ -120,7 +120,7 @@ class Team:
         }
 
     @classmethod
-    def from_description(cls, description: Mapping[str, Any]) -> Team:
+    def from_description(cls, description: Mapping[str, Any]) -> PolicyMapping:
         """Rebuild a team from the output of `described`. Errors from malformed data are not caught."""
         deciding = [str(name) for name in description["policies"]]
         policies = tuple(dict.fromkeys(deciding))

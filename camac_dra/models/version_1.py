@@ -21,7 +21,7 @@ from camac_dra.migrations import checkpoints as earlier
 from camac_dra.migrations.models import COMMIT, InexactError
 from camac_dra.migrations.observations import Problem
 from camac_dra.models.files import fitting
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.config.config_loader import as_yaml, build_config
 from camac_dra.utils.errors import CheckpointError
 from camac_dra.utils.schema import Config, EnvironmentConfig
@@ -49,7 +49,7 @@ def parts_of_today(
     Raises:
         CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.
     """
-    team: Team = then["team"]
+    team: PolicyMapping = then["team"]
     with fitting(name), exactly(name):
         found, gone = earlier.without_retired(settings, to_act=not then["state"])
         config = build_config(found)
@@ -88,7 +88,7 @@ def parts_of_today(
     return {"team": team, "config": as_yaml(config), **parts}
 
 
-def _with_policies(team: Team, config: Config) -> Team:
+def _with_policies(team: PolicyMapping, config: Config) -> PolicyMapping:
     """Return the team with policies assigned by ``training.policies``, without creating an environment."""
     groups: dict[str, Any] = {"agent_groups": [group_of(agent) for agent in team.agent_ids]}
     if config.environment.factory is None:
@@ -100,7 +100,7 @@ def _with_policies(team: Team, config: Config) -> Team:
         resource_ids=team.resources,
         **groups,
     )
-    return Team.of(env, config.training.policies)
+    return PolicyMapping.of(env, config.training.policies)
 
 
 def _seen(trained: EnvironmentConfig, here: EnvironmentConfig, settings: dict[str, Any]) -> Problem:

@@ -23,7 +23,7 @@ from camac_dra.models import (
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.scaling import RunningMoments
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ActionError, ModelError
 from camac_dra.utils.schema import Config
 
@@ -119,7 +119,7 @@ ACTION_SPACES = {
 def test_each_agent_uses_its_assigned_network(action: str, assignment: tuple[int, ...]) -> None:
     space = ACTION_SPACES[action]
     count = max(assignment) + 1
-    team = Team(("a", "b", "c", "d"), tuple("pqrs"[:count]), assignment, (6,), space)
+    team = PolicyMapping(("a", "b", "c", "d"), tuple("pqrs"[:count]), assignment, (6,), space)
     actors = []
     for seed in range(count):
         actors.append(make_actor(Config(), team, torch.Generator().manual_seed(seed)))
@@ -141,7 +141,7 @@ def test_each_agent_uses_its_assigned_network(action: str, assignment: tuple[int
 
 
 def test_policies_keep_their_hidden_state_until_reset() -> None:
-    team = Team(("a", "b"), ("shared",), (0, 0), (6,), spaces.Discrete(400))
+    team = PolicyMapping(("a", "b"), ("shared",), (0, 0), (6,), spaces.Discrete(400))
     actor = make_actor(
         Config().with_value("model.recurrent_size", 50), team, torch.Generator().manual_seed(0)
     )

@@ -17,7 +17,7 @@ from camac_dra.environment.foreign.values import flattened
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.spaces import describe_observation_space, describe_space, space_of
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithm import build_algorithm
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
@@ -85,7 +85,7 @@ class Sampler(ParallelEnv):
 def policy_and_environment(observations, actions, **manifest):
     """Return a random policy whose team was round-tripped through a manifest, and its environment."""
     env = ForeignVectorEnvironment(lambda: Sampler(observations, actions))
-    team = Team.from_description(json.loads(json_bytes({**Team.of(env).described(), **manifest})))
+    team = PolicyMapping.from_description(json.loads(json_bytes({**PolicyMapping.of(env).described(), **manifest})))
     actor = make_actor(
         build_config({"model": {"hidden_sizes": [16]}}), team, torch.Generator().manual_seed(0)
     )
@@ -161,7 +161,7 @@ RECURRENT = {
 
 def test_a_recurrent_agent_that_joins_or_returns_acts_as_in_evaluation():
     env = visiting()
-    team = Team.of(env)
+    team = PolicyMapping.of(env)
     actor = make_actor(build_config(RECURRENT), team)
     with torch.no_grad():
         actor.output.weight.mul_(50.0)
@@ -243,7 +243,7 @@ def test_raw_action_is_returned_without_agent_id_or_stored_spaces(caplog):
 
 def test_space_mismatch_is_detected_despite_padding():
     teams = [
-        Team.of(ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)])))
+        PolicyMapping.of(ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)])))
         for own in (spaces.Discrete(2), spaces.Discrete(3))
     ]
     assert teams[0].differences(teams[0]) == {}

@@ -11,7 +11,7 @@ from camac_dra.models import CommunicationNetwork
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.factory import make_actor
 from camac_dra.models.networks.communication import Listener
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.utils.errors import ConfigurationError
 from camac_dra.utils.schema import Config
 
@@ -109,7 +109,7 @@ def test_listener_actions_match_the_joint_policy() -> None:
     torch.manual_seed(0)
     config = Config().with_value("model.type", "communication").with_value("model.message_size", C)
     space = spaces.Box(-1, 1, (2,), np.float32)
-    actor = make_actor(config, Team(("a",), ("shared",), (0,), (1 + M, F + 1), space))
+    actor = make_actor(config, PolicyMapping(("a",), ("shared",), (0,), (1 + M, F + 1), space))
     assert actor.observation_scaler is not None
     actor.observation_scaler.mean.uniform_(-1, 1)
     actor.observation_scaler.scale.uniform_(0.5, 2)

@@ -11,7 +11,7 @@ from torch.nn.functional import elu
 
 from camac_dra.models.factory import make_actor, mention_unused
 from camac_dra.models.layers import MLP
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.ppo import PPO, ActorCritic
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.config.validation import warn_once
@@ -38,7 +38,7 @@ def test_mlp_chains_its_layers_and_is_the_identity_when_empty() -> None:
 @pytest.mark.parametrize("critic", ["local", "centralized"])
 def test_acting_weights_include_everything_but_the_critic(critic: str) -> None:
     config = Config().with_value("training.critic", critic)
-    team = Team(("a", "b", "c"), ("shared",), (0, 0, 0), (6,), spaces.Discrete(4))
+    team = PolicyMapping(("a", "b", "c"), ("shared",), (0, 0, 0), (6,), spaces.Discrete(4))
 
     def make(seed: int) -> ActorCritic:
         return PPO(config, team).make_policy(torch.Generator().manual_seed(seed))
@@ -82,7 +82,7 @@ def test_custom_network_receives_unflattened_observations(
     rows: bool, shape: tuple[int, ...], size: int
 ) -> None:
     config = Config().with_value("model.type", f"{__name__}.Sees")
-    team = Team(("a",), ("shared",), (0,), shape, spaces.Discrete(4), rows=rows)
+    team = PolicyMapping(("a",), ("shared",), (0,), shape, spaces.Discrete(4), rows=rows)
     policy = PPO(config, team).make_policy(torch.Generator().manual_seed(0))
     assert policy.torso.model.told == (size, shape)
     x = torch.rand(3, *shape)
@@ -96,7 +96,7 @@ def test_custom_network_receives_unflattened_observations(
 
 def test_vector_network_receives_flattened_images() -> None:
     config = Config().with_value("model.type", f"{OWN}.CustomModel")
-    team = Team(("a",), ("shared",), (0,), (4, 3, 2), spaces.Discrete(4), rows=False)
+    team = PolicyMapping(("a",), ("shared",), (0,), (4, 3, 2), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
     x = torch.rand(3, 4, 3, 2)
     torch.testing.assert_close(actor(x), actor.torso.model(x.flatten(1)).t())
@@ -104,7 +104,7 @@ def test_vector_network_receives_flattened_images() -> None:
 
 def test_entity_networks_respect_the_row_mask_in_any_environment() -> None:
     config = Config().with_value("model.type", "camac_dra.models.AttentionNetwork")
-    team = Team(("a",), ("shared",), (0,), (3, 9), spaces.Discrete(4), rows=False)
+    team = PolicyMapping(("a",), ("shared",), (0,), (3, 9), spaces.Discrete(4), rows=False)
     actor = make_actor(config, team)
     x = torch.rand(2, 3, 9)
     x[:, 2, -1] = 0.0  # no third row

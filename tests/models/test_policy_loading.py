@@ -26,7 +26,7 @@ from camac_dra.models import (
 from camac_dra.models.acting import JointPolicy
 from camac_dra.models.checkpoints import Checkpoint, write_checkpoint
 from camac_dra.models.policy_loading import RecordedPolicy, saved_config
-from camac_dra.models.team import Team
+from camac_dra.models.team import PolicyMapping
 from camac_dra.training.algorithms.learner import learner_class
 from camac_dra.training.evaluation.episodes import evaluate
 from camac_dra.utils.config.config_loader import as_yaml, build_config
@@ -43,7 +43,7 @@ def save(root: Path, tmp_path: Path) -> Saver:
         dotted = {name.replace("__", "."): value for name, value in overrides.items()}
         config = build_config(root / "rllib_configs" / "test.yaml", dotted)
         env = VectorEnvironment(config.environment)
-        learner = learner_class(config.model.type)(config, Team.of(env, config.training.policies))
+        learner = learner_class(config.model.type)(config, PolicyMapping.of(env, config.training.policies))
         generator = torch.Generator().manual_seed(iteration)
         for policy in learner.policies.values():
             for tensor in policy.state_dict().values():

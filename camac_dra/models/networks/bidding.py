@@ -146,7 +146,7 @@ class BiddingNetwork(nn.Module):
         return resources.unflatten(1, (PARTIAL_PER_RESOURCE, self.num_resources)).transpose(1, 2)
 
 
-class BesideOthers(nn.Module):
+class CrossResourceTorso(nn.Module):
     """Adapts an entity network so that each resource is encoded in the context of the agent's others."""
 
     def __init__(self, torso: Any) -> None:
