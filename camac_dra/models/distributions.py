@@ -381,3 +381,10 @@ def factored_head(space: spaces.Space) -> CategoricalHead:
     raise ConfigurationError(
         f"training.factored_credit: actions must be MultiDiscrete to be credited by component, got {space}"
     )
+
+
+# Former names, still referenced by pickles of released versions
+CertainDistribution = DeterministicDistribution
+CertainHead = DeterministicHead
+CertainLevelHead = DeterministicLevelHead
+CertainNumberHead = DeterministicBoxHead

@@ -36,7 +36,7 @@ from camac_dra.models.layers import (
     linear,
 )
 from camac_dra.models.networks.attention import AttentionNetwork
-from camac_dra.models.networks.bidding import CrossResourceTorso, BiddingNetwork
+from camac_dra.models.networks.bidding import BiddingNetwork, CrossResourceTorso
 from camac_dra.models.networks.choice import ChoiceNetwork
 from camac_dra.models.networks.communication import CommunicationNetwork
 from camac_dra.models.networks.graph import GraphNeuralNetwork
@@ -63,7 +63,9 @@ def make_actor(config: Config, team: PolicyMapping, generator: Generator = None)
     return Actor(head, shape, torso, output, _scaler(config, shape))
 
 
-def make_critic(config: Config, team: PolicyMapping, values: int, generator: Generator = None) -> nn.Sequential:
+def make_critic(
+    config: Config, team: PolicyMapping, values: int, generator: Generator = None
+) -> nn.Sequential:
     """Build a critic with ``values`` outputs for the configured policy (see `critic_of`).
 
     A centralised critic takes the features of all agents, and the critic of a recurrent policy takes that

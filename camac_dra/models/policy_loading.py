@@ -145,7 +145,9 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     )
 
 
-def _missing(trained: Config, team: PolicyMapping, problem: EnvironmentConfig, after: tuple[int, ...]) -> str | None:
+def _missing(
+    trained: Config, team: PolicyMapping, problem: EnvironmentConfig, after: tuple[int, ...]
+) -> str | None:
     """Return the reason why a policy cannot transfer to other agents, or None if it can."""
     if trained.environment.factory is not None or problem.factory is not None:
         return "environment.factory must be null: what others' agents see may depend on who there is"

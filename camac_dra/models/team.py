@@ -160,3 +160,6 @@ def _groups(env: Any) -> list[str]:
         constraints.group_names[group] if membership[group, agent] else "ungrouped"
         for agent, group in enumerate(smallest)
     ]
+
+
+Team = PolicyMapping  # former name, still referenced by pickles of released versions

@@ -85,7 +85,9 @@ class Sampler(ParallelEnv):
 def policy_and_environment(observations, actions, **manifest):
     """Return a random policy whose team was round-tripped through a manifest, and its environment."""
     env = ForeignVectorEnvironment(lambda: Sampler(observations, actions))
-    team = PolicyMapping.from_description(json.loads(json_bytes({**PolicyMapping.of(env).described(), **manifest})))
+    team = PolicyMapping.from_description(
+        json.loads(json_bytes({**PolicyMapping.of(env).described(), **manifest}))
+    )
     actor = make_actor(
         build_config({"model": {"hidden_sizes": [16]}}), team, torch.Generator().manual_seed(0)
     )
@@ -243,7 +245,9 @@ def test_raw_action_is_returned_without_agent_id_or_stored_spaces(caplog):
 
 def test_space_mismatch_is_detected_despite_padding():
     teams = [
-        PolicyMapping.of(ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)])))
+        PolicyMapping.of(
+            ForeignVectorEnvironment(lambda own=own: Sampler([UNIT] * 2, [own, spaces.Discrete(5)]))
+        )
         for own in (spaces.Discrete(2), spaces.Discrete(3))
     ]
     assert teams[0].differences(teams[0]) == {}

@@ -177,3 +177,6 @@ def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> to
     beyond = pending[..., None] - steps
     each = torch.cat([beyond[..., :-1].clamp(0.0, 1.0), beyond[..., -1:].clamp(min=0.0)], -1)
     return (between * each).sum(-1)
+
+
+BesideOthers = CrossResourceTorso  # former name, still referenced by pickles of released versions
