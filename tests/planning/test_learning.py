@@ -7,9 +7,9 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from camac_dra.planning.optimum import best_worth
 from camac_dra.planning.queues import play
 from camac_dra.planning.rules import WAYS
+from experiments.benchmarks._optimum import best_worth
 from tests.planning.test_queues import work_of
 
 
