@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from camac_dra.models.value_networks import QNetwork as QNetwork
     from camac_dra.models.value_networks import ValueNetwork as ValueNetwork
 
-_PLACES = {
+_MODULES = {
     "AttentionNetwork": "networks.attention",
     "BaseModel": "base",
     "CommunicationNetwork": "networks.communication",
@@ -40,17 +40,17 @@ _PLACES = {
     "load_policy": "policy_loading",
 }
 
-__all__ = list(_PLACES)
+__all__ = list(_MODULES)
 
 
 def __getattr__(name: str) -> Any:
-    place = _PLACES.get(name) or _file_of(name)
+    place = _MODULES.get(name) or _module_named_after(name)
     if place is None:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     return getattr(import_module(f"{__name__}.{place}"), name)
 
 
-def _file_of(name: str) -> str | None:
+def _module_named_after(name: str) -> str | None:
     """Return the name of the submodule that is named after a class, or None if it does not exist."""
     if not re.fullmatch(r"[A-Z][A-Za-z0-9]*", name):
         return None

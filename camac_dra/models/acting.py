@@ -94,9 +94,9 @@ class JointPolicy:
 
     @action_mode.setter
     def action_mode(self, mode: str) -> None:
-        self._action_mode = self._checked_mode(mode)
+        self._action_mode = self._validate_mode(mode)
 
-    def _checked_mode(self, mode: str) -> str:
+    def _validate_mode(self, mode: str) -> str:
         check_one_of("action_mode", mode, ACTION_MODES, ConfigurationError)
         if self.config is not None and mode not in self.action_modes:
             raise ConfigurationError(
@@ -129,7 +129,7 @@ class JointPolicy:
             )
             actions.append((who, action))
             log_probs.append((who, log_prob))
-        return _together(actions, observations), _together(log_probs, observations)
+        return _scatter(actions, observations), _scatter(log_probs, observations)
 
     @torch.no_grad()
     def actions(
@@ -151,13 +151,13 @@ class JointPolicy:
         Raises:
             ModelError: the network's outputs are not finite.
         """
-        mode = self.action_mode if action_mode is None else self._checked_mode(action_mode)
+        mode = self.action_mode if action_mode is None else self._validate_mode(action_mode)
         for actor in self.actors:
             if actor.training:  # dropout and population perturbations apply only in training
                 actor.eval()
         rows = torch.from_numpy(np.ascontiguousarray(observations, np.float32)).to(self.actors[0].device)
         numbers = None if agents is None else np.asarray(agents, int)
-        inputs = _together(self._head_inputs(rows, numbers), rows)
+        inputs = _scatter(self._head_inputs(rows, numbers), rows)
         return self.choose(inputs.cpu(), numbers, masks, mode)
 
     def choose(
@@ -183,8 +183,8 @@ class JointPolicy:
         """
         if agents is not None and self.team is not None:
             size = len(self.team.agent_ids)
-            padded_masks = None if masks is None else _padded(masks, agents, size)
-            return self._draw(_padded(inputs, agents, size), None, padded_masks)[:, agents]
+            padded_masks = None if masks is None else _pad_agents(masks, agents, size)
+            return self._draw(_pad_agents(inputs, agents, size), None, padded_masks)[:, agents]
         if self._generator is None:
             self._generator = torch.Generator()
             self._generator.seed()
@@ -203,7 +203,7 @@ class JointPolicy:
     ) -> list[tuple[Any, torch.Tensor]]:
         """Return each policy's agent selector and outputs (rows, O), and advance the hidden state."""
         parts = []
-        for who, mine, actor in self._deciding(agents):
+        for who, mine, actor in self._agents_by_actor(agents):
             rows = observations[:, who].flatten(0, 1)
             if actor.memory_size:
                 remembered = self.remembered(len(observations))
@@ -214,7 +214,7 @@ class JointPolicy:
             parts.append((who, inputs.t()))
         return parts
 
-    def _deciding(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
+    def _agents_by_actor(self, agents: np.ndarray | None) -> Iterator[tuple[Any, Any, Actor]]:
         """Yield, per actor, its agents' indices in the batch, their indices in the team, and the actor."""
         if len(self.actors) == 1:
             yield slice(None), slice(None) if agents is None or self.team is None else agents, self.actors[0]
@@ -255,7 +255,7 @@ class JointPolicy:
 
     def to_forget(self, present: np.ndarray) -> np.ndarray:
         """Return a mask (B, N) of the absent agents whose hidden state must be cleared after a step."""
-        return ~present & (self.team is not None and self.team.blind_while_absent)
+        return ~present & (self.team is not None and self.team.resets_absent_agents)
 
     # One agent
 
@@ -284,10 +284,10 @@ class JointPolicy:
             ActionError: the mask allows no action or does not match the action space.
         """
         index = 0 if self.team is None else self._number(self.team, agent_id)
-        spaces = self._own_spaces(agent_id)
+        spaces = self._spaces_for(agent_id)
         row, mask = self._read(observation, agent_id, index, spaces)
         if action_mask is not None:
-            mask = self._restricted(mask, action_mask, index, spaces)
+            mask = self._combine_masks(mask, action_mask, index, spaces)
         agents = None if self.team is None else [index]
         masks = None if mask is None else mask[None, None]
         action = self.actions(row[None, None], agents, masks, action_mode=action_mode)[0, 0]
@@ -295,7 +295,7 @@ class JointPolicy:
             return spaces.own_action(index, action)
         return int(action) if action.ndim == 0 else action
 
-    def _own_spaces(self, agent_id: Hashable | None) -> AgentSpaces | None:
+    def _spaces_for(self, agent_id: Hashable | None) -> AgentSpaces | None:
         """Return the per-agent spaces, or None if they are unavailable or the agent is ambiguous."""
         spaces = None if self.team is None else self.team.own_spaces
         if spaces is None or agent_id is not None or spaces.same_actions:
@@ -319,7 +319,7 @@ class JointPolicy:
                     raise
         return self._flat(observation, agent_id), spaces.possible_actions(index)
 
-    def _restricted(
+    def _combine_masks(
         self, possible: np.ndarray | None, action_mask: Any, index: int, spaces: AgentSpaces | None
     ) -> np.ndarray:
         """Intersect ``possible`` with a mask over either the agent's action space or the common one."""
@@ -388,7 +388,7 @@ def mode_notes(action_mode: str | None) -> list[str]:
     return [f"The trained agents sample their actions (--action_mode {SAMPLED})."] * (action_mode == SAMPLED)
 
 
-def _together(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
+def _scatter(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor) -> torch.Tensor:
     """Scatter per-policy ``(agent selector, tensor (rows, ...))`` pairs into one tensor (B, n, ...)."""
     cells = observations.shape[:2]
     first = parts[0][1]
@@ -400,7 +400,7 @@ def _together(parts: list[tuple[Any, torch.Tensor]], observations: torch.Tensor)
     return whole
 
 
-def _padded(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor:
+def _pad_agents(values: torch.Tensor, agents: np.ndarray, size: int) -> torch.Tensor:
     """Return (B, size, ...) with the values (B, n, ...) at these agents, and zeros elsewhere."""
     whole = values.new_zeros(len(values), size, *values.shape[2:])
     whole[:, agents] = values

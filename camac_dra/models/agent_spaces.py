@@ -29,7 +29,7 @@ class AgentSpaces:
         actions = [own["action"] for own in descriptions]
         self.same_observations = all(own == observations[0] for own in observations)
         self.same_actions = all(own == actions[0] for own in actions)
-        self._common = CommonSpaces(agent_ids, _spaces_of(observations), _spaces_of(actions))
+        self._common = CommonSpaces(agent_ids, _build_spaces(observations), _build_spaces(actions))
 
     @classmethod
     def of(cls, agent_ids: Sequence[str], common: CommonSpaces) -> AgentSpaces:
@@ -72,7 +72,7 @@ class AgentSpaces:
         return self._common.own_action(index, action)
 
 
-def _spaces_of(descriptions: Sequence[Description]) -> list[Any]:
+def _build_spaces(descriptions: Sequence[Description]) -> list[Any]:
     """Build spaces from descriptions. Duplicates are built only once, since image spaces are large."""
     distinct = {repr(description): description for description in descriptions}
     built = {key: space_of(description) for key, description in distinct.items()}

@@ -28,7 +28,7 @@ from typing import Any
 import torch
 from torch import nn
 
-from camac_dra.models.checkpoints import TrainedPolicy, folder_of_weights, read_policy
+from camac_dra.models.checkpoints import TrainedPolicy, checkpoint_folder_of, read_policy
 from camac_dra.models.files import fitting, load_weights, read_model_file, write_model_file
 from camac_dra.utils.errors import CheckpointError, ConfigurationError, ModelError, check_integer
 from camac_dra.utils.file_handler import StrPath
@@ -103,7 +103,7 @@ class BaseModel(nn.Module, ABC):
         Raises:
             CheckpointError: the file is missing, unrecognised or corrupt, or belongs to a different model.
         """
-        if (folder := folder_of_weights(path)) is not None:
+        if (folder := checkpoint_folder_of(path)) is not None:
             with fitting(path):
                 self.act_as(read_policy(folder, policy))
             return
@@ -129,7 +129,7 @@ class BaseModel(nn.Module, ABC):
         name = type(self).__name__
         path = class_path(type(self))
         types = [path, *(kind for kind, network in NETWORKS.items() if network == path)]
-        trained.must_fit(name, types, {key: (own[key], said[key]) for key in own if key in said})
+        trained.check_compatible(name, types, {key: (own[key], said[key]) for key in own if key in said})
         if trained.scales_observations or "torso.places" in trained.weights:
             raise CheckpointError(
                 f"{trained.path}: must be weights for observations as they are, which a {name} sees, "
@@ -176,7 +176,7 @@ def load_model(path: StrPath) -> BaseModel:
         CheckpointError: the file is missing, unrecognised or corrupt, or its model class is unknown.
     """
     content = read_model_file(path)
-    found = known_class(str(content["class"]))
+    found = find_model_class(str(content["class"]))
     if found is None:
         raise CheckpointError(
             f"{path}: the class of a model must be known before its file is read, got {content['class']!r}: "
@@ -191,7 +191,7 @@ def load_model(path: StrPath) -> BaseModel:
     return model
 
 
-def known_class(path: str) -> type[BaseModel] | None:
+def find_model_class(path: str) -> type[BaseModel] | None:
     """Return the model class at a dotted path, or None. Only this package's modules are ever imported."""
     package, _, name = path.rpartition(".")
     if package.startswith("camac_dra.models."):

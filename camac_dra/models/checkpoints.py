@@ -33,7 +33,7 @@ from gymnasium import spaces
 from camac_dra.migrations import checkpoints as earlier
 from camac_dra.models.files import dump_tensors, fitting, load_tensors, plain
 from camac_dra.models.team import PolicyMapping
-from camac_dra.models.version_1 import parts_of_today
+from camac_dra.models.version_1 import migrate_parts
 from camac_dra.utils.config.config_file import MOST_BYTES, parse_yaml
 from camac_dra.utils.config.validation import shown
 from camac_dra.utils.errors import (
@@ -52,7 +52,7 @@ from camac_dra.utils.schema.model import ACTION_MODES, MOST_LIKELY
 _log = logging.getLogger(__name__)
 FORMAT = "camac-dra checkpoint"
 VERSION = 4
-READABLE = (earlier.VERSION, 3, VERSION)  # 3 lacks the action mode and the agents' own spaces
+SUPPORTED_VERSIONS = (earlier.VERSION, 3, VERSION)  # 3 lacks the action mode and the agents' own spaces
 WEIGHTS = "model_weights.pt"
 OPTIMIZER = "optimizer_state.pt"
 STATE = "training_state.pt"
@@ -60,7 +60,7 @@ CONFIG = "config.yaml"
 METRICS = "metrics.json"
 MANIFEST = "manifest.json"
 FILES = (WEIGHTS, OPTIMIZER, STATE, CONFIG, METRICS)
-LARGEST_MANIFEST = 64 * 2**20  # bytes
+MAX_MANIFEST_BYTES = 64 * 2**20  # bytes
 FOLDER = "checkpoints"  # in a run's folder
 NAME = "iteration_"  # prefix of a checkpoint folder's name, followed by the iteration
 
@@ -128,7 +128,7 @@ def write_checkpoint(path: StrPath, checkpoint: Checkpoint, *, replace: bool = F
         "env_steps": checkpoint.env_steps,
         "score": checkpoint.score,
         "action_mode": checkpoint.action_mode,
-        "team": checkpoint.team.described(),
+        "team": checkpoint.team.to_description(),
         "files": {name: hashlib.sha256(data).hexdigest() for name, data in contents.items()},
     }
     others = [entry.name for entry in Path(path).glob("*") if entry.name not in (*FILES, MANIFEST)]
@@ -160,8 +160,8 @@ def read_manifest(path: StrPath) -> Manifest:
     """
     folder = Path(path)
     try:
-        record = json.loads(_read(folder / MANIFEST, LARGEST_MANIFEST))
-        if record["format"] != FORMAT or record["version"] not in READABLE:
+        record = json.loads(_read(folder / MANIFEST, MAX_MANIFEST_BYTES))
+        if record["format"] != FORMAT or record["version"] not in SUPPORTED_VERSIONS:
             about = f"; {earlier.VERSION_2}" if record["version"] == 2 else ""
             raise CheckpointError(
                 f"{path}: must be a checkpoint of version {earlier.VERSION}, 3 or {VERSION}, got "
@@ -254,7 +254,7 @@ def read_checkpoint(
     if manifest.version != earlier.VERSION:
         return found
     settings = settings_in(found.config, str(path))
-    return replace(found, **parts_of_today(vars(found), settings, str(path), problem))
+    return replace(found, **migrate_parts(vars(found), settings, str(path), problem))
 
 
 def config_text(manifest: Manifest) -> str:
@@ -311,7 +311,7 @@ class TrainedPolicy:
         """Whether the policy normalises its observations."""
         return "observation_scaler.mean" in self.weights
 
-    def must_fit(self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]) -> None:
+    def check_compatible(self, model: str, types: Sequence[str], sizes: Mapping[str, tuple[Any, Any]]) -> None:
         """Raise `CheckpointError` unless the policy's ``model.type`` is in ``types`` and its sizes match.
 
         ``sizes`` maps each name to a pair: the model's value and the policy's value.
@@ -327,7 +327,7 @@ class TrainedPolicy:
             )
 
 
-def folder_of_weights(path: StrPath) -> Path | None:
+def checkpoint_folder_of(path: StrPath) -> Path | None:
     """Return the checkpoint folder if ``path`` is a checkpoint's weights file, otherwise None."""
     file = Path(path)
     return file.parent if file.name == WEIGHTS and (file.parent / MANIFEST).exists() else None

@@ -31,22 +31,22 @@ def move_to(network: Network, device: torch.device | str) -> Network:
     for module in network.modules():
         attributes = vars(module)
         for name in attributes.keys() - _TORCH_ATTRIBUTES:
-            attributes[name] = _moved(attributes[name], device)
+            attributes[name] = _move_value(attributes[name], device)
     return network
 
 
-def _moved(value: Any, device: torch.device | str) -> Any:
+def _move_value(value: Any, device: torch.device | str) -> Any:
     """Return ``value`` with its tensors on ``device``; mutable containers are changed in place."""
     if isinstance(value, torch.Tensor):
         return value.to(device)
     if isinstance(value, list | deque):
         for index, item in enumerate(list(value)):
-            value[index] = _moved(item, device)
+            value[index] = _move_value(item, device)
     elif isinstance(value, dict):
         for key, item in list(value.items()):
-            value[key] = _moved(item, device)
+            value[key] = _move_value(item, device)
     elif type(value) is tuple:
-        return tuple(_moved(item, device) for item in value)
+        return tuple(_move_value(item, device) for item in value)
     return value
 
 

@@ -104,7 +104,7 @@ class CategoricalDistribution(ActionDistribution):
         threshold = torch.rand(total.shape, generator=generator) * total
         position = (cumulative <= threshold[:, None]).sum(1)  # (D, rows)
         actions = torch.minimum(position, self.head.last)  # rounding may point one past the end
-        return self._flat(actions), self._joined(probabilities.gather(1, actions[:, None])[:, 0].log())
+        return self._flat(actions), self._reduce_components(probabilities.gather(1, actions[:, None])[:, 0].log())
 
     def mode(self) -> torch.Tensor:
         """Return the most likely category of each component; ties go to the lower one."""
@@ -113,7 +113,7 @@ class CategoricalDistribution(ActionDistribution):
     def log_prob(self, actions: torch.Tensor) -> torch.Tensor:
         """Return the sum of the components' log-probabilities."""
         components = actions[None, None] if self.head.scalar else actions.t()[:, None]  # (D, 1, rows)
-        return self._joined(self.log_probabilities.gather(1, components)[:, 0])
+        return self._reduce_components(self.log_probabilities.gather(1, components)[:, 0])
 
     def entropy(self) -> torch.Tensor:
         """Return the sum of the components' entropies."""
@@ -123,7 +123,7 @@ class CategoricalDistribution(ActionDistribution):
         """Turn (D, rows) into (rows, *action_shape)."""
         return components[0] if self.head.scalar else components.t()
 
-    def _joined(self, log_probs: torch.Tensor) -> torch.Tensor:
+    def _reduce_components(self, log_probs: torch.Tensor) -> torch.Tensor:
         """Sum component log-probabilities (D, rows) to (rows,), or return (rows, D) if ``by_component``."""
         return log_probs.t() if self.head.by_component else log_probs.sum(0)
 
@@ -292,19 +292,19 @@ class DeterministicLevelHead(CategoricalHead):
 
     def distribution(self, inputs: torch.Tensor) -> DeterministicDistribution:  # type: ignore[override]
         """Return a deterministic distribution over the levels for ``inputs`` (D, rows)."""
-        return self._certain(self._levels(inputs))
+        return self._from_levels(self._levels(inputs))
 
     def masked_distribution(self, inputs: torch.Tensor, masks: torch.Tensor) -> DeterministicDistribution:
         """Select the nearest valid level."""
         distance = (torch.arange(self.width)[:, None] - self._levels(inputs)[:, None]).abs()  # (D, W, rows)
         impossible = ~masks.unflatten(0, distance.shape[:2]) | self.impossible
-        return self._certain(distance.masked_fill(impossible, self.width).argmin(1))
+        return self._from_levels(distance.masked_fill(impossible, self.width).argmin(1))
 
     def _levels(self, inputs: torch.Tensor) -> torch.Tensor:
         """Convert ``inputs`` (D, rows) to integer levels (D, rows)."""
         return (self.last * torch.sigmoid(inputs)).round().long()
 
-    def _certain(self, levels: torch.Tensor) -> DeterministicDistribution:
+    def _from_levels(self, levels: torch.Tensor) -> DeterministicDistribution:
         return DeterministicDistribution(levels[0] if self.scalar else levels.t())
 
 

@@ -170,7 +170,7 @@ class DQNAgent(BaseModel):
         sizes["state_size"] = (self.input_size, trained.observation_size)
         actions = trained.action_space
         size = int(actions.n) if isinstance(actions, spaces.Discrete) else actions
-        trained.must_fit("DQNAgent", ["dqn"], {**sizes, "action_size": (self.output_size, size)})
+        trained.check_compatible("DQNAgent", ["dqn"], {**sizes, "action_size": (self.output_size, size)})
         kept = {"valued.": "online.", "target.": "target.", "observation_scaler.": "observation_scaler."}
         weights = {
             f"{new}{name.removeprefix(old)}": value

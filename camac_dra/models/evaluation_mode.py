@@ -20,7 +20,7 @@ from camac_dra.utils.config.validation import warn_once
 
 Forward = Callable[[torch.Tensor], torch.Tensor]
 
-_TRIAL_ROWS = 8
+_PROBE_ROWS = 8
 _TOLERANCE = 1e-4  # relative to the largest output
 _BATCH_TOLERANCE = 1e-2  # kernels round differently for different batch sizes
 
@@ -40,7 +40,7 @@ class EvaluationMode:
             model.eval()
         if not self._has_checked and torch.is_grad_enabled() and len(inputs[0]) > 1:
             self._has_checked = True
-            _warn(model, forward or model.forward, inputs[0][:_TRIAL_ROWS].detach())
+            _warn(model, forward or model.forward, inputs[0][:_PROBE_ROWS].detach())
 
 
 def differentiable(model: nn.Module, inputs: torch.Tensor) -> AbstractContextManager[Any]:
@@ -56,7 +56,7 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
     effects = [
         f"{type(layer).__name__} {path!r} {effect}"
         for path, layer in model.named_modules()
-        if (effect := _effect_on(layer))
+        if (effect := _describe_effect(layer))
     ]
     with torch.no_grad(), torch.random.fork_rng(devices=[]):
         if not _is_repeatable(forward, rows):
@@ -74,7 +74,7 @@ def _warn(model: nn.Module, forward: Forward, rows: torch.Tensor) -> None:
         )
 
 
-def _effect_on(layer: nn.Module) -> str | None:
+def _describe_effect(layer: nn.Module) -> str | None:
     """Return the effect of evaluation mode on one of torch's layers; None if it has none."""
     if isinstance(layer, _DropoutNd) and layer.p > 0.0:
         return "is off"

@@ -32,7 +32,7 @@ from camac_dra.models.layers import (
     RecurrentTorso,
     ResourceTorso,
     Seed,
-    generator_of,
+    make_generator,
     linear,
 )
 from camac_dra.models.networks.attention import AttentionNetwork
@@ -75,17 +75,17 @@ def make_critic(
     shape = input_shape(config.model, team)
     if config.training.critic == "centralized":
         size = num_features(shape) * (1 + len(team.agent_ids))
-        return _value_of(MLP(size, model.hidden_sizes, model.activation, generator), values, generator)
+        return _add_value_head(MLP(size, model.hidden_sizes, model.activation, generator), values, generator)
     if model.recurrent_size is not None:
-        return _value_of(MLP(model.recurrent_size, (), model.activation), values, generator)
-    if _is_own(model):
+        return _add_value_head(MLP(model.recurrent_size, (), model.activation), values, generator)
+    if _has_output_layer(model):
         # An identity layer, so that return normalisation can rescale the outputs without touching the model
         output = nn.Linear(values, values)
         nn.init.eye_(output.weight)
         nn.init.zeros_(output.bias)
-        return critic_of(_own(model, shape, values, generator, whole=_whole(team)), output)
+        return critic_of(_own(model, shape, values, generator, whole=_image_shape(team)), output)
     reading = model.with_value("type", "attention") if model.type == "communication" else model
-    return _value_of(_torso(reading, shape, generator), values, generator)
+    return _add_value_head(_torso(reading, shape, generator), values, generator)
 
 
 def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
@@ -96,7 +96,7 @@ def critic_of(torso: nn.Module, output: nn.Linear) -> nn.Sequential:
 # Shapes
 
 
-def _is_own(model: ModelConfig) -> bool:
+def _has_output_layer(model: ModelConfig) -> bool:
     """Return whether the network has its own output layer: a custom class or a built-in non-entity one."""
     return "." in model.type or (model.type in NETWORKS and model.type not in ENTITY_MODELS)
 
@@ -104,16 +104,16 @@ def _is_own(model: ModelConfig) -> bool:
 def input_shape(model: ModelConfig, team: PolicyMapping) -> tuple[int, ...]:
     """Return the shape of one network input: (E, F + 1) for entity rows, otherwise (F,)."""
     shape = tuple(team.observation_shape)
-    by_row = model.type in ENTITY_MODELS or (_is_own(model) and (team.rows or _reads_rows(model)))
+    by_row = model.type in ENTITY_MODELS or (_has_output_layer(model) and (team.rows or _takes_entity_rows(model)))
     return shape if len(shape) == 2 and by_row else (math.prod(shape),)
 
 
-def _reads_rows(model: ModelConfig) -> bool:
+def _takes_entity_rows(model: ModelConfig) -> bool:
     """Return whether the network class takes masked entity rows, regardless of the environment."""
-    return issubclass(_class_of(model), EntityModel | ChoiceNetwork)
+    return issubclass(_network_class(model), EntityModel | ChoiceNetwork)
 
 
-def _whole(team: PolicyMapping) -> tuple[int, ...] | None:
+def _image_shape(team: PolicyMapping) -> tuple[int, ...] | None:
     """Return the shape of a third-party environment's image or grid, or None if observations are rows."""
     return None if team.rows else tuple(team.observation_shape)
 
@@ -147,8 +147,8 @@ def _policy(
         return BiddingNetwork(resources, math.prod(shape), body, generator), None
     if isinstance(head, DeterministicHead):
         raise ConfigurationError(f"environment.action_type: 'bids' needs model.type market, got {model.type}")
-    if _is_own(model):
-        return _own(model, shape, head.num_outputs, generator, whole=_whole(team)), None
+    if _has_output_layer(model):
+        return _own(model, shape, head.num_outputs, generator, whole=_image_shape(team)), None
     if model.by_resource:
         sizes = math.prod(shape), PARTIAL_PER_RESOURCE, head.action_shape[0]
         by_resource = ResourceTorso(*sizes, model.hidden_sizes, model.activation, generator)
@@ -169,7 +169,7 @@ def _bidding_body(model: ModelConfig, resources: int, generator: Generator, size
     return body
 
 
-def _value_of(torso: Any, values: int, generator: Generator) -> nn.Sequential:
+def _add_value_head(torso: Any, values: int, generator: Generator) -> nn.Sequential:
     return critic_of(torso, linear(torso.output_size, values, 1.0, generator))
 
 
@@ -209,7 +209,7 @@ def _own(
         ConfigurationError: the class does not exist or does not accept the options.
         ModelError: the network cannot be built or fails the test.
     """
-    kind = _class_of(model, setting)
+    kind = _network_class(model, setting)
     sizes = (num_features(shape), outputs)
     known = inspect.signature(kind).parameters
     offered: dict[str, Any] = {"hidden_sizes": model.hidden_sizes, "activation": model.activation}
@@ -255,9 +255,9 @@ def mention_unused(config: Config) -> None:
     """Warn about non-default layer settings that a custom network class does not accept."""
     model = config.model
     layers = model.with_value("type", model.network)
-    if not _is_own(layers) or config.training.critic == "centralized":  # a centralised critic uses them
+    if not _has_output_layer(layers) or config.training.critic == "centralized":  # a centralised critic uses them
         return
-    kind = _class_of(layers, "model.type" if model.body is None else "model.body")
+    kind = _network_class(layers, "model.type" if model.body is None else "model.body")
     known = inspect.signature(kind).parameters
     names = ["activation"] if model.body else ["hidden_sizes", "activation"]  # a body uses the last size
     for name in names:
@@ -267,7 +267,7 @@ def mention_unused(config: Config) -> None:
             warn_once(f"{path}: {config.without_effect(path, 'model.network')}")
 
 
-def _class_of(model: ModelConfig, setting: str = "model.type") -> type[BaseModel]:
+def _network_class(model: ModelConfig, setting: str = "model.type") -> type[BaseModel]:
     """Return the configured network class, or raise ``ConfigurationError`` if it is not a `BaseModel`."""
     path = NETWORKS.get(model.type, model.type)
     kind = import_callable(path, setting)
@@ -338,19 +338,19 @@ def actor_of(model: nn.Module, space: spaces.Space[Any], seed: Seed = None) -> A
         ModelError: the model does not match the action space.
     """
     if isinstance(model, PolicyNetwork) and model.action_space == space:
-        return _through_forward(model) if has_own_forward(model, PolicyNetwork) else model.actor
+        return _actor_via_forward(model) if has_own_forward(model, PolicyNetwork) else model.actor
     head = make_action_head(space)
     scored = getattr(model, "action_size", head.num_outputs)
     if scored not in (None, head.num_outputs) or isinstance(model, PolicyNetwork):
         raise ModelError(f"model must decide on {space}, got a {type(model).__name__} for other actions")
     if scored is None:
         torso = ModelTorso(model)
-        output = linear(torso.output_size, head.num_outputs, POLICY_GAIN, generator_of(seed))
+        output = linear(torso.output_size, head.num_outputs, POLICY_GAIN, make_generator(seed))
         return Actor(head, (), torso, output)
     return Actor(head, (), ModelTorso(model, head.num_outputs), None)
 
 
-def _through_forward(model: PolicyNetwork) -> Actor:
+def _actor_via_forward(model: PolicyNetwork) -> Actor:
     """Return an actor that calls the user's ``forward``, which scales raw observations itself."""
     actor = Actor(model.actor.head, model.actor.input_shape, ModelTorso(model), None)
     actor.log_std = model.actor.log_std

@@ -23,10 +23,10 @@ from camac_dra.utils.machine import made_by, memory_bytes
 
 logger = logging.getLogger(__name__)
 
-MOST_SHARED = 8  # maximum ratio of loaded size to file size; allows shared memory, such as tied weights
+MAX_EXPANSION = 8  # maximum ratio of loaded size to file size; allows shared memory, such as tied weights
 # Callables that a pickle may use to build tensors and bytes. Torch's own allowlist is wider: it includes
 # `bytearray`, which can allocate gigabytes from a single integer.
-MAKERS = ("torch._utils _rebuild_tensor_v2", "collections OrderedDict", "_codecs encode")
+ALLOWED_CALLABLES = ("torch._utils _rebuild_tensor_v2", "collections OrderedDict", "_codecs encode")
 
 
 def plain(value: Any, path: str = "state") -> Any:
@@ -79,7 +79,7 @@ def load_tensors(data: bytes, name: str) -> Any:
     """
     try:
         with zipfile.ZipFile(io.BytesIO(data)) as parts:  # torch stores them uncompressed
-            _refuse_larger(sum(part.file_size for part in parts.infolist()), len(data))
+            _check_size(sum(part.file_size for part in parts.infolist()), len(data))
             if not data.startswith(b"PK"):
                 raise ValueError("it must begin as a zip file")  # or torch would parse the leading bytes
             if (damaged := parts.testzip()) is not None:
@@ -88,16 +88,16 @@ def load_tensors(data: bytes, name: str) -> Any:
                 raise ValueError("it is a program that export_model wrote, which torch.export.load runs")
             for part in parts.infolist():
                 if part.filename.lower().endswith(".pkl"):
-                    _refuse_costly(parts.read(part))
+                    _check_pickle(parts.read(part))
         value = torch.load(io.BytesIO(data), map_location="cpu", weights_only=True)
-        _refuse_larger_values(value, MOST_SHARED * len(data))
+        _check_expanded_size(value, MAX_EXPANSION * len(data))
         return value
     except Exception as error:  # noqa: BLE001 (torch raises many types for invalid files)
         reason = str(error).splitlines()[0] if str(error) else type(error).__name__
         raise CheckpointError(f"{name}: holds more than plain tensors, or is damaged: {reason}") from None
 
 
-def _refuse_costly(pickled: bytes) -> None:
+def _check_pickle(pickled: bytes) -> None:
     """Reject a pickle that builds objects other than tensors, or that reuses a tuple.
 
     Hashing a deeply nested, reused tuple as a dict key could take years, and no signal can interrupt it.
@@ -105,7 +105,7 @@ def _refuse_costly(pickled: bytes) -> None:
     tuples: set[Any] = set()  # their indices in the pickle's memo
     last_is_tuple = False
     for operation, value, _ in pickletools.genops(pickled):
-        if operation.name == "GLOBAL" and not _makes_tensors(str(value)):
+        if operation.name == "GLOBAL" and not _is_allowed_callable(str(value)):
             raise ValueError(f"it would call {str(value).replace(' ', '.')}")
         if "PUT" in operation.name:
             if last_is_tuple:
@@ -116,23 +116,23 @@ def _refuse_costly(pickled: bytes) -> None:
         last_is_tuple = operation.name.startswith("TUPLE")
 
 
-def _makes_tensors(name: str) -> bool:
-    return name in MAKERS or (name.startswith("torch ") and name.endswith("Storage"))
+def _is_allowed_callable(name: str) -> bool:
+    return name in ALLOWED_CALLABLES or (name.startswith("torch ") and name.endswith("Storage"))
 
 
-def _refuse_larger(size: int, most: int) -> None:
+def _check_size(size: int, most: int) -> None:
     if size > most:
         raise ValueError(f"it would unpack to {size} bytes or more, and may to {most}")
 
 
-def _refuse_larger_values(value: Any, most: int) -> None:
+def _check_expanded_size(value: Any, most: int) -> None:
     """Reject values that exceed ``most`` through repeated references: a few bytes can expand to terabytes."""
     size = 0
     left = [value]
     while left:
         item = left.pop()
         size += item.nbytes if isinstance(item, torch.Tensor) else 1
-        _refuse_larger(size, most)
+        _check_size(size, most)
         if isinstance(item, dict):
             left.extend(item.values())
         elif isinstance(item, (list, tuple)):

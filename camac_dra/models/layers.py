@@ -20,12 +20,12 @@ Seed = int | torch.Generator | None  # for weight initialisation; None uses torc
 ACTIVATIONS: dict[str, type[nn.Module]] = {"relu": nn.ReLU, "elu": nn.ELU, "tanh": Tanh}
 
 
-def activation_of(name: str) -> nn.Module:
+def make_activation(name: str) -> nn.Module:
     """Return the activation function of that name, or raise ``ConfigurationError``."""
     return ACTIVATIONS[check_one_of("activation", name, ACTIVATIONS, ConfigurationError)]()
 
 
-def generator_of(seed: Seed) -> torch.Generator | None:
+def make_generator(seed: Seed) -> torch.Generator | None:
     """Return the random generator for weight initialisation."""
     return torch.Generator().manual_seed(seed) if isinstance(seed, int) else seed
 
@@ -52,13 +52,13 @@ class MLP(nn.Sequential):
         super().__init__()
         sizes = [input_size, *hidden_sizes]
         for inputs, outputs in itertools.pairwise(sizes):
-            self.extend([linear(inputs, outputs, HIDDEN_GAIN, generator), activation_of(activation_name)])
+            self.extend([linear(inputs, outputs, HIDDEN_GAIN, generator), make_activation(activation_name)])
         self.output_size = sizes[-1]
 
     def set_activation(self, name: str) -> None:
         """Replace the activation function."""
         for place in range(1, len(self), 2):
-            self[place] = activation_of(name)
+            self[place] = make_activation(name)
 
 
 class ResourceTorso(nn.Module):

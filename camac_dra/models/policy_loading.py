@@ -18,18 +18,18 @@ from camac_dra.environment.foreign import ForeignFactory
 from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.migrations.checkpoints import without_retired
 from camac_dra.models.acting import JointPolicy
-from camac_dra.models.base import known_class, load_model
+from camac_dra.models.base import find_model_class, load_model
 from camac_dra.models.checkpoints import (
     find_checkpoint,
     fitting,
-    folder_of_weights,
+    checkpoint_folder_of,
     read_checkpoint,
     settings_in,
 )
 from camac_dra.models.factory import actor_of, make_actor
 from camac_dra.models.policy_network import PolicyNetwork
 from camac_dra.models.team import PolicyMapping
-from camac_dra.models.version_1 import exactly
+from camac_dra.models.version_1 import reporting_inexact_migration
 from camac_dra.utils import shell
 from camac_dra.utils.config.config_file import inline_yaml
 from camac_dra.utils.config.config_loader import build_config, import_path, with_placeholders
@@ -42,7 +42,7 @@ Trust = bool | Config  # True trusts all code in a checkpoint; a Config trusts o
 
 # Every setting that can name code by dotted path, mapped to the setting that holds the options for that code.
 # The options matter because the code may import paths given in them.
-CODE = {
+CODE_SETTINGS = {
     "environment.factory": "environment.factory_options",
     "environment.baselines": None,
     "environment.reward_fn": None,
@@ -65,8 +65,8 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     Raises:
         CheckpointError: the path is missing, corrupt or unrecognised, or its model does not output actions.
     """
-    if (folder := path if Path(path).is_dir() else folder_of_weights(path)) is not None:
-        return _saved_policy(folder, trust)
+    if (folder := path if Path(path).is_dir() else checkpoint_folder_of(path)) is not None:
+        return _load_checkpoint_policy(folder, trust)
     model = load_model(path)
     if isinstance(model, PolicyNetwork):
         return JointPolicy([actor_of(model, model.action_space)])
@@ -77,7 +77,7 @@ def load_policy(path: StrPath, *, trust: Trust = False) -> JointPolicy:
     return JointPolicy([actor_of(model, spaces.Discrete(model.action_size))])
 
 
-def _saved_policy(path: StrPath, trust: Trust, problem: EnvironmentConfig | None = None) -> JointPolicy:
+def _load_checkpoint_policy(path: StrPath, trust: Trust, problem: EnvironmentConfig | None = None) -> JointPolicy:
     """Return the policy of a checkpoint, or of a run's best one; for ``problem`` see `read_checkpoint`."""
     folder = find_checkpoint(path, prefer_best=True)
     checkpoint = read_checkpoint(folder, to_act=True, problem=problem)
@@ -104,7 +104,7 @@ def joint_policy(
     return JointPolicy(actors, team, config, action_mode)
 
 
-_READ_ROWS = (*ENTITY_MODELS, "choice")
+_ROW_MODELS = (*ENTITY_MODELS, "choice")
 
 
 def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust = False) -> JointPolicy:
@@ -119,7 +119,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
         CheckpointError: the checkpoint is missing or corrupt, does not match the problem, or names untrusted
             code.
     """
-    policy = _saved_policy(path, trust, problem)
+    policy = _load_checkpoint_policy(path, trust, problem)
     env = VectorEnvironment(problem) if problem.factory is None else ForeignFactory.of(problem)(1, 0)
     assert policy.team is not None
     assert policy.config is not None
@@ -134,7 +134,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     if policy.config.model.type == "choice":
         may_differ.add("actions")
     if differing.keys() <= may_differ:
-        missing = _missing(policy.config, policy.team, problem, now.observation_shape)
+        missing = _transfer_obstacle(policy.config, policy.team, problem, now.observation_shape)
         if missing is None:
             weights = (actor.acting_weights() for actor in policy.actors)
             by_policy = dict(zip(now.policies, weights, strict=True))
@@ -145,7 +145,7 @@ def load_policy_for(path: StrPath, problem: EnvironmentConfig, *, trust: Trust =
     )
 
 
-def _missing(
+def _transfer_obstacle(
     trained: Config, team: PolicyMapping, problem: EnvironmentConfig, after: tuple[int, ...]
 ) -> str | None:
     """Return the reason why a policy cannot transfer to other agents, or None if it can."""
@@ -162,7 +162,7 @@ def _missing(
             f"got {kinds[0]} in training and {kinds[1]} here"
         )
     before = team.observation_shape
-    rows = trained.model.type in _READ_ROWS and len(before) == len(after) == 2 and before[1] == after[1]
+    rows = trained.model.type in _ROW_MODELS and len(before) == len(after) == 2 and before[1] == after[1]
     if before != after and not rows:
         return (
             "observations must have the size of the training, or be rows that model.type attention, gnn or "
@@ -178,18 +178,18 @@ class RecordedPolicy(JointPolicy):
         """Wrap ``policy``, sharing its actors."""
         super().__init__(policy.actors, policy.team, policy.config, policy.action_mode)
         # Per batch of episodes and step: present (B, N), observations (B, N, ...), actions (B, N, ...).
-        self._rounds: list[list[tuple[np.ndarray, ...]]] = []
+        self._batches: list[list[tuple[np.ndarray, ...]]] = []
 
     def begin(self, env: Any) -> None:
         """Clear the hidden state and start recording a new batch of episodes."""
         super().begin(env)
         self._agent_ids, self._resource_ids = list(env.agent_ids), list(getattr(env, "resource_ids", ()))
-        self._rounds.append([])
+        self._batches.append([])
 
     def actions_in(self, env: Any) -> np.ndarray:
         """Return the environment's actions for its latest observations, and record both."""
         actions = super().actions_in(env)
-        self._rounds[-1].append((env.present.copy(), env.observations.copy(), actions))
+        self._batches[-1].append((env.present.copy(), env.observations.copy(), actions))
         return actions
 
     def trajectories(self) -> dict[str, np.ndarray]:
@@ -208,7 +208,7 @@ class RecordedPolicy(JointPolicy):
         """
         found: dict[str, list[np.ndarray]] = {}
         first = 0  # index of the batch's first episode
-        for steps in self._rounds:
+        for steps in self._batches:
             present, observations, actions = (np.stack(part, axis=1) for part in zip(*steps, strict=True))
             for number, agent in enumerate(name.replace("/", "%2F") for name in self._agent_ids):
                 # Each part is (B, T, N, ...).
@@ -256,13 +256,13 @@ def saved_config(
         CheckpointError: the configuration is not a mapping, or names untrusted code.
         ConfigurationError: a setting is invalid in this version.
     """
-    with exactly(name):
+    with reporting_inexact_migration(name):
         settings, _ = without_retired(settings_in(text, name))
     if "environment" in unused:
         settings = with_placeholders(settings)
     config = build_config(settings, overrides)
-    known = ("model",) if "." in config.model.type and known_class(config.model.type) else ()
-    refuse_strange_code(config, name, trust, (*(overrides or ()), *unused, *known))
+    known = ("model",) if "." in config.model.type and find_model_class(config.model.type) else ()
+    check_code_is_trusted(config, name, trust, (*(overrides or ()), *unused, *known))
     return config
 
 
@@ -284,26 +284,26 @@ def _value_at(data: Any, path: str) -> Any:
 def code_in(config: Config) -> dict[str, Any]:
     """Return the settings that name code, or may name code, with their values."""
     found = {}
-    for path, options in CODE.items():
+    for path, options in CODE_SETTINGS.items():
         value = config.value_at(path)
         value = import_path(value) if callable(value) else value
-        if any("." in text for text in _texts(value)):
+        if any("." in text for text in _iter_strings(value)):
             found[path] = value
-            if options is not None and any(_texts(config.value_at(options))):
+            if options is not None and any(_iter_strings(config.value_at(options))):
                 found[options] = config.value_at(options)
     return found
 
 
-def _texts(value: Any) -> Iterator[str]:
+def _iter_strings(value: Any) -> Iterator[str]:
     """Yield every string in a nested value, except mapping keys."""
     if isinstance(value, str):
         yield value
     elif isinstance(value, Mapping | list):
         for part in value.values() if isinstance(value, Mapping) else value:
-            yield from _texts(part)
+            yield from _iter_strings(part)
 
 
-def refuse_strange_code(config: Config, source: str, trust: Trust, known: Iterable[str]) -> None:
+def check_code_is_trusted(config: Config, source: str, trust: Trust, known: Iterable[str]) -> None:
     """Reject a checkpoint configuration that names code that the user has not trusted.
 
     ``known`` lists the settings to skip, because the user supplied their code or it is never imported.

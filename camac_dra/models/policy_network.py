@@ -17,7 +17,7 @@ from camac_dra.models.layers import (
     MLP,
     POLICY_GAIN,
     Seed,
-    generator_of,
+    make_generator,
     linear,
 )
 from camac_dra.models.scaling import ObservationScaler, ReturnScaler
@@ -70,7 +70,7 @@ class PolicyNetwork(BaseModel):
             raise ConfigurationError(
                 f"output_size must be {head.num_outputs} for {self.action_space}, got {output_size}"
             )
-        generator = generator_of(seed)
+        generator = make_generator(seed)
         torso = MLP(input_size, hidden_sizes, activation, generator)
         output = linear(torso.output_size, output_size, POLICY_GAIN, generator)
         scaler = ObservationScaler(input_size) if normalize_observations else None
@@ -109,7 +109,7 @@ class PolicyNetwork(BaseModel):
             "critic": ("local", training["critic"]),
             "factored_credit": (False, bool(training["factored_credit"])),
         }
-        trained.must_fit("PolicyNetwork", ["actor_critic", "policy_gradient"], sizes)
+        trained.check_compatible("PolicyNetwork", ["actor_critic", "policy_gradient"], sizes)
         of_critic = ("value.", "return_scaler.")
         weights = {
             name if name.startswith(of_critic) else f"actor.{name}": value

@@ -85,7 +85,7 @@ class ExperienceBuffer:
         rows = {name: column for name in COLUMNS if (column := getattr(new, name)) is not None}
         for name, column in rows.items():
             if name not in self._columns:
-                self._columns[name] = np.zeros((self.max_size, *column.shape[1:]), _stored_type(column))
+                self._columns[name] = np.zeros((self.max_size, *column.shape[1:]), _storage_dtype(column))
                 if self._added:  # masks, which older checkpoints omit if all actions were valid
                     self._columns[name][:] = True
         count = min(len(new), self.max_size)
@@ -148,6 +148,6 @@ class ExperienceBuffer:
         self._rng.bit_generator.state = state["generator"]
 
 
-def _stored_type(column: np.ndarray) -> Any:
+def _storage_dtype(column: np.ndarray) -> Any:
     """Return float32 for a floating-point column, and the column's dtype otherwise."""
     return np.float32 if np.issubdtype(column.dtype, np.floating) else column.dtype

@@ -16,12 +16,12 @@ from functools import cached_property, reduce
 import numpy as np
 import torch
 
-from camac_dra.models.scaling import ROUNDING, RunningMoments
+from camac_dra.models.scaling import ROUNDING_TOLERANCE, RunningMoments
 from camac_dra.utils.errors import TrainingDivergedError
 
 GAP = 3  # magnitudes between outliers and all other values: a factor of 16 to 64
 RARE_SHARE = 0.01  # rarer values are over 10 standard deviations out, and clipped, even if they are counted
-FEW = 32  # up to this many values count as rare at any share, if there are twice as many other values
+RARE_COUNT = 32  # up to this many values count as rare at any share, if there are twice as many other values
 _CHUNK = 2**18  # elements summed at once; bounds the memory of the float64 copy
 _MIN_ROWS = 256  # minimum size of a chunk, and of the sample used to choose the pivots
 
@@ -80,13 +80,13 @@ class RobustMoments:
         moved = np.stack([number, first + number * shift, second + shift * (2.0 * first + number * shift)])
         reach = np.append(0.0, 0.5 * 4.0**other.magnitudes)[:, None] + np.abs(shift)  # (K + 1, F)
         held = (number > 0.0) & (reach > 0.0)
-        return self._plus(other.count, np.nonzero(held)[1], _magnitude(reach[held]), moved[:, held])
+        return self._add_entries(other.count, np.nonzero(held)[1], _magnitude(reach[held]), moved[:, held])
 
     def without_outliers(self) -> RunningMoments:
         """Return the moments of all values but the outliers."""
         varied, beyond = self._counts
         within = varied.sum(0) - beyond  # (K, F)
-        rare = beyond <= np.maximum(RARE_SHARE * within, np.minimum(FEW, within / 2.0))
+        rare = beyond <= np.maximum(RARE_SHARE * within, np.minimum(RARE_COUNT, within / 2.0))
         occupied = np.where(varied > 0.0, self.magnitudes[:, None], -np.inf)
         previous = np.maximum.accumulate(occupied[:-1])  # (K - 1, F) the next lower magnitude with values
         is_outlier = np.zeros(varied.shape, bool)
@@ -99,21 +99,21 @@ class RobustMoments:
     @cached_property
     def _counts(self) -> tuple[np.ndarray, np.ndarray]:
         """The counts (K, F) of values at each magnitude, and at or above it, ignoring rounding errors."""
-        varied = self.sums[0] * (4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING * np.abs(self.pivot))
+        varied = self.sums[0] * (4.0 ** self.magnitudes[:, None] > 4.0 * ROUNDING_TOLERANCE * np.abs(self.pivot))
         return varied, varied[::-1].cumsum(0)[::-1]
 
     def _safe_distance(self) -> np.ndarray:
         """Return the distance (F,) from the pivot below which values cannot be outliers."""
         _, beyond = self._counts
-        common = beyond > max(FEW, RARE_SHARE * self.count)
+        common = beyond > max(RARE_COUNT, RARE_SHARE * self.count)
         reach = (common * 4.0 ** (self.magnitudes[:, None] + GAP - 1)).max(0, initial=0.0)
-        return np.maximum(reach, ROUNDING * np.abs(self.pivot))
+        return np.maximum(reach, ROUNDING_TOLERANCE * np.abs(self.pivot))
 
     def _begin(self, rows: torch.Tensor) -> RobustMoments:
         """Add the first rows (n, F), beginning with a sample that shows which values are common."""
         is_sampled = torch.arange(len(rows)) % max(1, len(rows) // _MIN_ROWS) == 0
         sample = rows[is_sampled]
-        started = RobustMoments(0.0, _typical(sample.numpy()), self.magnitudes, self.sums)
+        started = RobustMoments(0.0, _robust_median(sample.numpy()), self.magnitudes, self.sums)
         return started._add_chunk(sample).add(rows[~is_sampled])
 
     def _add_chunk(self, rows: torch.Tensor) -> RobustMoments:
@@ -130,9 +130,9 @@ class RobustMoments:
             near[:, doubtful] = _summary(torch.from_numpy(np.where(is_far, 0.0, part)))
         features = np.concatenate([np.arange(len(safe)), np.broadcast_to(doubtful, part.shape)[is_far]])
         entries = np.concatenate([near, [far, np.ones_like(far), far, far * far]], axis=1)
-        return self._plus(len(rows), features, _magnitude(entries[0]), entries[1:])
+        return self._add_entries(len(rows), features, _magnitude(entries[0]), entries[1:])
 
-    def _plus(
+    def _add_entries(
         self, rows: float, features: np.ndarray, magnitudes: np.ndarray, sums: np.ndarray
     ) -> RobustMoments:
         """Return the sums with entries (3, m) added, each of one feature (m,) and magnitude (m,)."""
@@ -176,7 +176,7 @@ def _above_gap(magnitudes: np.ndarray) -> np.ndarray:
     return np.where(np.isfinite(magnitudes), magnitudes + GAP, np.inf)
 
 
-def _typical(values: np.ndarray) -> np.ndarray:
+def _robust_median(values: np.ndarray) -> np.ndarray:
     """Return each feature's median by absolute value (F,), adding a zero row to offset a lone outlier."""
     _check_finite(np.abs(values).max(0))
     sample = np.concatenate([np.zeros_like(values[:1]), values])

@@ -18,10 +18,10 @@ from torch import nn
 
 from camac_dra.utils.errors import TrainingDivergedError
 
-ROUNDING = 2.0**-22  # relative to the mean; a smaller standard deviation is float32's rounding error
+ROUNDING_TOLERANCE = 2.0**-22  # relative to the mean; a smaller standard deviation is float32's rounding error
 _MIN_STD = 2.0**-126  # the smallest normal float32, whose reciprocal is still finite
 _MAX_EXACT = 2.0**24  # beyond it, float32's rounding errors exceed 1
-TRUST = 10_000  # pseudo-count, in rows, given to the scaling of a pretrained network
+PRETRAINED_COUNT = 10_000  # pseudo-count, in rows, given to the scaling of a pretrained network
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,12 +48,12 @@ class RunningMoments:
         return cls(float(len(rows)), *found)
 
     @classmethod
-    def trusted(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
+    def from_pretrained(cls, mean: torch.Tensor, std: torch.Tensor) -> RunningMoments:
         """Return moments (F,) with a pseudo-count of 10,000 rows, or empty ones for mean 0 and std 1."""
         if (mean == 0.0).all() and (std == 1.0).all():
             return cls.empty(len(mean))
         wide = mean.double().cpu().numpy(), std.double().cpu().numpy()
-        return cls(float(TRUST), wide[0], TRUST * wide[1] ** 2)
+        return cls(float(PRETRAINED_COUNT), wide[0], PRETRAINED_COUNT * wide[1] ** 2)
 
     def merge(self, other: RunningMoments, max_count: float = np.inf) -> RunningMoments:
         """Return the combined moments of both data sets (Chan et al. 1983).
@@ -79,7 +79,7 @@ class RunningMoments:
         """
         deviation = np.sqrt(self.squares / max(self.count, 1.0))
         size = np.abs(self.mean)
-        constant = deviation < np.maximum(ROUNDING * size, _MIN_STD)
+        constant = deviation < np.maximum(ROUNDING_TOLERANCE * size, _MIN_STD)
         return np.where(constant, np.where(size > _MAX_EXACT, size, 1.0), deviation)
 
     def check_finite(self, name: str) -> None:
@@ -117,7 +117,7 @@ class ObservationScaler(nn.Module):
 
     def moments(self) -> RunningMoments:
         """Return the observation moments that this scaling implies; empty ones if it is the identity."""
-        return RunningMoments.trusted(self.mean, 1.0 / self.scale)
+        return RunningMoments.from_pretrained(self.mean, 1.0 / self.scale)
 
     @torch.no_grad()
     def set_moments(self, moments: RunningMoments) -> None:
@@ -174,7 +174,7 @@ class ReturnScaler(nn.Module):
 
     def moments(self) -> RunningMoments:
         """Return the moments of returns that this scaling implies; empty ones if it is the identity."""
-        return RunningMoments.trusted(self.mean[None], self.std[None])
+        return RunningMoments.from_pretrained(self.mean[None], self.std[None])
 
     def to_returns(self, values: torch.Tensor) -> torch.Tensor:
         """Map the network's values to real units."""

@@ -21,10 +21,10 @@ class Tanh(nn.Tanh):
         if torch.jit.is_scripting():  # TorchScript then skips compiling the other branch
             return x.tanh()
         else:
-            return _NumPyTanh.apply(x) if _suits_numpy(x) else x.tanh()
+            return _NumPyTanh.apply(x) if _should_use_numpy(x) else x.tanh()
 
 
-def _suits_numpy(x: torch.Tensor) -> bool:
+def _should_use_numpy(x: torch.Tensor) -> bool:
     recorded = torch.compiler.is_compiling() or torch.jit.is_tracing()
     if recorded or torch._C._are_functorch_transforms_active() or type(x) is not torch.Tensor:
         return False  # graphs and transforms cannot see NumPy operations

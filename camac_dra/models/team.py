@@ -65,7 +65,7 @@ class PolicyMapping:
         )
 
     @property
-    def blind_while_absent(self) -> bool:
+    def resets_absent_agents(self) -> bool:
         """Whether absent agents get no observations, so that their hidden state is reset when they join.
 
         This holds in third-party environments. Policies from checkpoints before version 4 were trained on the
@@ -88,7 +88,7 @@ class PolicyMapping:
             "actions": (self.action_space, other.action_space),
         }
         found = {
-            name: f"{name}: {_short(own)}, here {_short(theirs)}"
+            name: f"{name}: {_abbreviate(own)}, here {_abbreviate(theirs)}"
             for name, (own, theirs) in pairs.items()
             if own != theirs
         }
@@ -107,7 +107,7 @@ class PolicyMapping:
                     return {"spaces": f"{name} space of {agent!r}: {before}, here {now}"}
         return {}
 
-    def described(self) -> dict[str, Any]:
+    def to_description(self) -> dict[str, Any]:
         """Return the team as plain data, which `from_description` reads."""
         return {
             "agents": list(self.agent_ids),
@@ -121,7 +121,7 @@ class PolicyMapping:
 
     @classmethod
     def from_description(cls, description: Mapping[str, Any]) -> PolicyMapping:
-        """Rebuild a team from the output of `described`. Errors from malformed data are not caught."""
+        """Rebuild a team from the output of `to_description`. Errors from malformed data are not caught."""
         deciding = [str(name) for name in description["policies"]]
         policies = tuple(dict.fromkeys(deciding))
         agent_ids = tuple(map(str, description["agents"]))
@@ -138,7 +138,7 @@ class PolicyMapping:
         )
 
 
-def _short(value: Any) -> str:
+def _abbreviate(value: Any) -> str:
     """Format a value, abbreviating a tuple of names to its length and first three entries."""
     if not isinstance(value, tuple) or not all(isinstance(entry, str) for entry in value):
         return str(value)

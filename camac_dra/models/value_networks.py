@@ -9,7 +9,7 @@ import torch
 from torch import nn
 
 from camac_dra.models.base import BaseModel
-from camac_dra.models.layers import MLP, ResourceTorso, Seed, generator_of, linear
+from camac_dra.models.layers import MLP, ResourceTorso, Seed, make_generator, linear
 from camac_dra.utils.errors import ConfigurationError
 
 
@@ -41,7 +41,7 @@ class ValueNetwork(_FullyConnected):
     ) -> None:
         """``seed`` is a seed or generator for the initial weights. None uses torch's global generator."""
         super().__init__(input_size, output_size, hidden_sizes=list(hidden_sizes), activation=activation)
-        generator = generator_of(seed)
+        generator = make_generator(seed)
         self.torso = MLP(input_size, hidden_sizes, activation, generator)
         self.output = linear(self.torso.output_size, output_size, 1.0, generator)
 
@@ -84,7 +84,7 @@ class QNetwork(_FullyConnected):
                 f"output_size must be a multiple of the {branches} branches, got {output_size}"
             )
         self.branches = branches
-        generator = generator_of(seed)
+        generator = make_generator(seed)
         layer: Callable[[int, float, torch.Generator | None], nn.Linear]
         if columns is None:
             self.torso = MLP(input_size, hidden_sizes, activation, generator)

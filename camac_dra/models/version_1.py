@@ -29,7 +29,7 @@ from camac_dra.utils.schema.environment import OBJECTIVES, SAMPLED
 
 
 @contextmanager
-def exactly(name: str) -> Iterator[None]:
+def reporting_inexact_migration(name: str) -> Iterator[None]:
     """Convert ``InexactError`` to a ``CheckpointError`` that names the commit that can load the file."""
     try:
         yield
@@ -39,7 +39,7 @@ def exactly(name: str) -> Iterator[None]:
         ) from None
 
 
-def parts_of_today(
+def migrate_parts(
     then: Mapping[str, Any], settings: dict[str, Any], name: str, problem: EnvironmentConfig | None
 ) -> dict[str, Any]:
     """Migrate the parts of a version 1 `Checkpoint` to the current format (see `read_checkpoint`).
@@ -50,17 +50,17 @@ def parts_of_today(
         CheckpointError: the checkpoint is corrupt or cannot be migrated exactly.
     """
     team: PolicyMapping = then["team"]
-    with fitting(name), exactly(name):
+    with fitting(name), reporting_inexact_migration(name):
         found, gone = earlier.without_retired(settings, to_act=not then["state"])
         config = build_config(found)
         team = _with_policies(team, config)
         seen = None
         if (own := config.environment).factory is None:
-            team = replace(team, observation_shape=_seen(own, own, settings).shape)
+            team = replace(team, observation_shape=_observation_parameters(own, own, settings).shape)
             here = own if problem is None or problem.resource_ids != own.resource_ids else problem
             if len(team.policies) > 1 and here.agent_ids != own.agent_ids:
                 here = own  # the mismatch is reported later, when the agents are compared
-            seen = _seen(own, here, settings)
+            seen = _observation_parameters(own, here, settings)
         kinds = earlier.kinds(team.policies, team.assignment, seen)
         policies = {
             kind: earlier.Policy(
@@ -103,7 +103,7 @@ def _with_policies(team: PolicyMapping, config: Config) -> PolicyMapping:
     return PolicyMapping.of(env, config.training.policies)
 
 
-def _seen(trained: EnvironmentConfig, here: EnvironmentConfig, settings: dict[str, Any]) -> Problem:
+def _observation_parameters(trained: EnvironmentConfig, here: EnvironmentConfig, settings: dict[str, Any]) -> Problem:
     """Return the parameters that determine the trained agents' observations in ``here``; imports no code."""
     constraints = Constraints.from_config(here)
     topology = Topology.generate(here.topology, here.agent_ids, here.topology_options)

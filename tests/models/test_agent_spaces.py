@@ -86,7 +86,7 @@ def policy_and_environment(observations, actions, **manifest):
     """Return a random policy whose team was round-tripped through a manifest, and its environment."""
     env = ForeignVectorEnvironment(lambda: Sampler(observations, actions))
     team = PolicyMapping.from_description(
-        json.loads(json_bytes({**PolicyMapping.of(env).described(), **manifest}))
+        json.loads(json_bytes({**PolicyMapping.of(env).to_description(), **manifest}))
     )
     actor = make_actor(
         build_config({"model": {"hidden_sizes": [16]}}), team, torch.Generator().manual_seed(0)

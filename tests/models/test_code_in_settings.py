@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from camac_dra.models.policy_loading import CODE, code_in
+from camac_dra.models.policy_loading import CODE_SETTINGS, code_in
 from camac_dra.utils.config.config_loader import build_config
 from camac_dra.utils.schema import Config
 from camac_dra.utils.schema.catalog import Node, inlined_schema
@@ -48,7 +48,7 @@ def holders(node: Node) -> Iterator[str]:
 
 
 def test_every_string_setting_is_classified_as_code_or_data() -> None:
-    code = {*CODE, *(options for options in CODE.values() if options)}
+    code = {*CODE_SETTINGS, *(options for options in CODE_SETTINGS.values() if options)}
     assert set(holders(inlined_schema(Config))) == NAMES_FILES_AND_DATES | code
 
 

@@ -6,7 +6,7 @@ from torch import nn
 from torch.autograd import forward_ad
 from torch.func import vmap
 
-from camac_dra.models.layers import activation_of
+from camac_dra.models.layers import make_activation
 
 X = 4 * torch.randn(2, 300, 128, generator=torch.Generator().manual_seed(0))
 X[0, 0, :2] = torch.tensor([-1e30, 1e-30])
@@ -46,4 +46,4 @@ USES = {
 @pytest.mark.filterwarnings("ignore:.*torch.jit.* is deprecated")
 @pytest.mark.parametrize("use", USES)
 def test_fast_tanh_matches_torch(use):
-    torch.testing.assert_close(USES[use](activation_of("tanh")), USES[use](nn.Tanh()))
+    torch.testing.assert_close(USES[use](make_activation("tanh")), USES[use](nn.Tanh()))

@@ -15,7 +15,7 @@ from camac_dra.environment.dynamics_api import Dynamics, make_dynamics
 from camac_dra.environment.rewards.objective import drawn_weights
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
-USUAL_DAY = 24  # default steps per day, used if there is no clock and the prices have no cycle
+DEFAULT_STEPS_PER_DAY = 24  # default steps per day, used if there is no clock and the prices have no cycle
 MAX_STEPS = 20_000  # only this many of the most recent training steps are used
 _MIN_CORRELATION = 0.2  # minimum autocorrelation for a lag to count as the price cycle
 
@@ -79,6 +79,6 @@ def price_cycle(price: np.ndarray) -> int:
     correlation = np.correlate(centred, centred, "full")[len(centred) - 1 :][: len(centred) // 2 + 1]
     negative = np.flatnonzero(correlation < 0.0)
     if not len(negative):
-        return USUAL_DAY
+        return DEFAULT_STEPS_PER_DAY
     lag = int(negative[0] + correlation[negative[0] :].argmax())
-    return lag if correlation[lag] > _MIN_CORRELATION * correlation[0] else USUAL_DAY
+    return lag if correlation[lag] > _MIN_CORRELATION * correlation[0] else DEFAULT_STEPS_PER_DAY

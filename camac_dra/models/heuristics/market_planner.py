@@ -16,9 +16,9 @@ from camac_dra.models.heuristics.planners import DailyCurve, tariff_or_persisten
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 _PERIODS = np.array([1, 2, 4, 4, 8, 8, 8, 8, 8, 8])  # steps
-_SOFT = 0.05  # temperature of the serve-or-wait decision, since prices are uncertain
-_RATE = 0.3  # price increase of a period per unit of excess demand, relative to capacity
-_LONGEST = 8  # longest modelled queue in fair shares, if the backlog is unlimited
+_TEMPERATURE = 0.05  # temperature of the serve-or-wait decision, since prices are uncertain
+_PRICE_STEP = 0.3  # price increase of a period per unit of excess demand, relative to capacity
+_MAX_QUEUE = 8  # longest modelled queue in fair shares, if the backlog is unlimited
 
 
 class MarketPlanner(Heuristic):
@@ -48,7 +48,7 @@ class MarketPlanner(Heuristic):
         """Reset the demand forecast and set all future capacity prices to zero."""
         self._demand = DailyCurve()
         limit = env.config.backlog_limit
-        self._lengths = round(_LONGEST if limit is None else max(limit, 1.0))
+        self._lengths = round(_MAX_QUEUE if limit is None else max(limit, 1.0))
         # Price of each group's capacity in future steps (H, B, K, R)
         self._price = np.zeros((_PERIODS.sum() + 1, env.num_envs, env.num_groups, env.num_resources))
 
@@ -66,7 +66,7 @@ class MarketPlanner(Heuristic):
             state.offer.most, state.pending
         )  # (B, N, R), including delivery losses
         tariff = each * np.add.reduceat(tariff_or_persistence(env, steps), starts)[:, :, None] / over
-        price = each * self._of_agents(env, np.add.reduceat(self._price[:steps], starts) / over)
+        price = each * self._agent_prices(env, np.add.reduceat(self._price[:steps], starts) / over)
         queue, weight = state.pending / share, state.weights[:, :, None, None]  # (B, N, R), (B, N, 1, 1)
         gain = weight - tariff[..., None] - self._waiting(env, weight, tariff + price, arrivals, length)
         planned = np.zeros((len(length), *queue.shape))
@@ -76,14 +76,14 @@ class MarketPlanner(Heuristic):
             left = np.minimum(left - planned[t], self._lengths) + arrivals[min(t + 1, len(length) - 1)]
         wanted = np.stack([env.constraints.groups.load(amounts * each * share) for amounts in planned])
         rise = wanted / over / np.maximum(state.capacity, 1e-9) - 1.0  # (T, B, K, R) relative excess
-        self._price[:steps] += _RATE * np.repeat(rise, length, axis=0)
+        self._price[:steps] += _PRICE_STEP * np.repeat(rise, length, axis=0)
         np.maximum(self._price, 0.0, out=self._price)
         self._price = np.concatenate([self._price[1:], self._price[-1:]])  # for the next decision
         prices = PRICES[:, None, None, None] * env.config.mean_weight * each
         return np.moveaxis(self._served(queue, gain[0], prices) * each * share, 0, 2)
 
     @staticmethod
-    def _of_agents(env: VectorEnvironment, price: np.ndarray) -> np.ndarray:
+    def _agent_prices(env: VectorEnvironment, price: np.ndarray) -> np.ndarray:
         """Map group prices (T, B, K, R) to the highest price among each agent's groups (T, B, N or 1, R)."""
         return np.stack([env.constraints.groups.highest(now) for now in price])
 
@@ -102,8 +102,8 @@ class MarketPlanner(Heuristic):
         worth[-1] = -holding * weight
         worth[..., -1] = -loss * weight[..., 0]
         for t in range(len(worth) - 1, 0, -1):
-            better = (weight - price[t][..., None] - worth[t]) / _SOFT  # advantage of serving over waiting
-            best = worth[t] + _SOFT * np.logaddexp(0.0, better)
+            better = (weight - price[t][..., None] - worth[t]) / _TEMPERATURE  # advantage of serving over waiting
+            best = worth[t] + _TEMPERATURE * np.logaddexp(0.0, better)
             length_then = np.arange(self._lengths + 1) + arrivals[t][..., None]
             worth[t - 1, ..., :-1] = (
                 interpolate_at_length(best, length_then) - holding * length[t - 1] * weight
@@ -115,7 +115,7 @@ class MarketPlanner(Heuristic):
 
         ``gain`` (B, N, R, L) is the gain from serving a unit at each queue length.
         """
-        each = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _SOFT, -50.0, 50.0)))
+        each = 1.0 / (1.0 + np.exp(np.clip((price[..., None] - gain) / _TEMPERATURE, -50.0, 50.0)))
         between = np.concatenate([(each[..., :-2] + each[..., 1:-1]) / 2.0, each[..., -1:]], axis=-1)
         beyond = queue[..., None] - np.arange(self._lengths + 1.0)
         beyond[..., :-1] = np.minimum(beyond[..., :-1], 1.0)

@@ -20,8 +20,8 @@ from camac_dra.environment.vector_environment import VectorEnvironment
 from camac_dra.utils.schema.environment import EnvironmentConfig
 
 # Ridge penalty on the sine and cosine terms, in steps: early on, the mean is trusted more than the amplitude.
-_DOUBT = np.diag([0.0, 2.0, 2.0])
-_KEPT = 1.0 - 1.0 / 200.0  # decay per step, for an effective window of about 200 steps
+_RIDGE_PENALTY = np.diag([0.0, 2.0, 2.0])
+_DECAY = 1.0 - 1.0 / 200.0  # decay per step, for an effective window of about 200 steps
 
 
 # Forecasts for planners without perfect foresight
@@ -44,10 +44,10 @@ class DailyCurve:
         arrivals = env.state.draw.arrivals
         now = env.state.time
         ahead = np.stack([_time_of_day(env, now + step) for step in range(steps)])  # (H, B, 3)
-        self._products = _KEPT * self._products + ahead[0, :, :, None] * ahead[0, :, None]
+        self._products = _DECAY * self._products + ahead[0, :, :, None] * ahead[0, :, None]
         seen = ahead[0, :, :, None] * arrivals.reshape(env.num_envs, 1, -1)
-        self._demands = _KEPT * self._demands + seen
-        curves = np.linalg.solve(self._products + _DOUBT, self._demands)  # (B, 3, N * R)
+        self._demands = _DECAY * self._demands + seen
+        curves = np.linalg.solve(self._products + _RIDGE_PENALTY, self._demands)  # (B, 3, N * R)
         return np.maximum(ahead[:, :, None] @ curves, 0.0).reshape(steps, *arrivals.shape)
 
 
@@ -98,13 +98,13 @@ class RecedingHorizon(Heuristic):
     def requests(self, env: VectorEnvironment) -> np.ndarray:
         """Return feasible requests (B, N, R)."""
         state = env.state
-        self._look_ahead(env)
+        self._update_periods(env)
         expected = self._demand.expect(env, int(self._lengths.sum()))  # (H, B, N, R)
         arrivals = np.add.reduceat(expected, self._starts)  # (T, B, N, R)
         arrivals[0] = state.pending
         price = self._mean_prices(env)  # (T, B, R)
         leaving = self._leaving(env)
-        waits = self._most_waiting(env, expected)
+        waits = self._max_backlog(env, expected)
         requests = np.zeros_like(state.pending)
         for first, planner in self._planners:
             copies = np.arange(first, first + planner.copies)
@@ -114,7 +114,7 @@ class RecedingHorizon(Heuristic):
             requests[rows] = grants.reshape(len(copies), len(planner.agents), -1)
         return requests
 
-    def _look_ahead(self, env: VectorEnvironment) -> None:
+    def _update_periods(self, env: VectorEnvironment) -> None:
         """Set the period lengths (T,), truncated at the episode's end, and build the planners if needed."""
         starts = np.cumsum(self.periods) - self.periods
         lengths = np.minimum(self.periods, env.episode_length - env.state.time - starts)
@@ -172,7 +172,7 @@ class RecedingHorizon(Heuristic):
             most_waiting=most_waiting,
         )
 
-    def _most_waiting(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
+    def _max_backlog(self, env: VectorEnvironment, expected: np.ndarray) -> np.ndarray | None:
         """Return the maximum unexpired backlog after each period (T, B, N, R), or None without deadlines."""
         recent, patience = env.state.offer.recent, env.dynamics.patience  # type: ignore[attr-defined]  # queues
         if recent is None:

@@ -26,7 +26,7 @@ from camac_dra.utils.time_limit import check_time_left
 NEEDS_PRICE = "needs a price trace: environment.dynamics.replay.price"
 _WINDOW_DAYS = 2
 _QUANTILES = np.linspace(0.05, 1.0, 20)  # quantiles of the training prices, tried as thresholds
-_PATIENT_RANKS = (0.0, 0.15, 0.3, 0.45, 0.6, 1.0)
+_RELAXED_RANKS = (0.0, 0.15, 0.3, 0.45, 0.6, 1.0)
 _URGENT_RANKS = (0.45, 0.6, 0.75, 0.9, 1.0)
 _TIE = 1e-9  # relative tolerance within which two scores are tied
 
@@ -84,7 +84,7 @@ class PriceRule(Heuristic):
             recent = add_arrivals(recent, arrivals[step][None])
             window = signal[max(step + 1 - _WINDOW_DAYS * history.day, 0) : step + 1]
             due = service.due(pending, recent)
-            wanted = _up_to(due, self.max_slack(grid, window, service.num_slacks))
+            wanted = _work_within_slack(due, self.max_slack(grid, window, service.num_slacks))
             grants = service.grants(due, wanted, history.capacity[step][None])
             waiting = np.minimum(pending - grants, service.backlog_limit)
             if classes.patience is not None:
@@ -117,7 +117,7 @@ class PriceRule(Heuristic):
         self._window = np.concatenate([self._window, price[None]])[-self._window_length :]
         slack = self.max_slack(self.settings[None], self._window, self._service.num_slacks)
         due = self._service.due(state.pending, state.offer.recent)
-        return self._service.grants(due, _up_to(due, slack), state.capacity)
+        return self._service.grants(due, _work_within_slack(due, slack), state.capacity)
 
 
 class CheapHours(PriceRule):
@@ -153,7 +153,7 @@ class PriceRank(PriceRule):
 
     def grid(self, price: np.ndarray, num_slacks: int) -> np.ndarray:
         """Return a grid (G, 3) of slacks, taken as fractions of the deadline, and pairs of rank limits."""
-        rows = product(_slacks(num_slacks, (0.0, 1 / 6, 1 / 3)), _PATIENT_RANKS, _URGENT_RANKS)
+        rows = product(_slacks(num_slacks, (0.0, 1 / 6, 1 / 3)), _RELAXED_RANKS, _URGENT_RANKS)
         return np.array([(slack, patient, urgent) for slack, patient, urgent in rows if patient <= urgent])
 
     def max_slack(self, settings: np.ndarray, window: np.ndarray, num_slacks: int) -> np.ndarray:
@@ -177,6 +177,6 @@ def _signal(price: np.ndarray, problem: EnvironmentConfig) -> np.ndarray:
     return np.broadcast_to(price.mean(axis=-1, keepdims=True), price.shape)
 
 
-def _up_to(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
+def _work_within_slack(due: np.ndarray, slack: np.ndarray) -> np.ndarray:
     """Return the work (B, N, R) in ``due`` (B, N, R, P) with at most this ``slack`` (B, R)."""
     return np.take_along_axis(due, slack[:, None, :, None], axis=3)[..., 0]

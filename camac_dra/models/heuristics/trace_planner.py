@@ -16,7 +16,7 @@ from camac_dra.environment.dynamics.pooling import AgentClasses
 from camac_dra.environment.heuristic import Heuristic
 from camac_dra.environment.rewards.objective import Objective
 from camac_dra.environment.vector_environment import VectorEnvironment
-from camac_dra.models.heuristics.history import USUAL_DAY, History, slot_of_day, steps_per_day
+from camac_dra.models.heuristics.history import DEFAULT_STEPS_PER_DAY, History, slot_of_day, steps_per_day
 from camac_dra.models.heuristics.price_rules import NEEDS_PRICE
 from camac_dra.models.heuristics.urgent_first import UrgentFirst, split_by_slack
 from camac_dra.utils.errors import OracleError
@@ -24,9 +24,9 @@ from camac_dra.utils.schema.environment import EnvironmentConfig
 from camac_dra.utils.time_limit import check_time_left, seconds_left
 
 _DAYS = 7  # days averaged in the profile
-_LOOK_AHEAD = 3  # horizon as a multiple of the longest deadline
+_HORIZON_FACTOR = 3  # horizon as a multiple of the longest deadline
 _MAX_PERIODS = 36
-_HASTE = 1e-5  # cost of waiting a period, relative to the largest gain: ties go to the earlier step
+_DELAY_PENALTY = 1e-5  # cost of waiting a period, relative to the largest gain: ties go to the earlier step
 
 
 class DailyProfile:
@@ -81,7 +81,7 @@ class TracePlanner(Heuristic):
         history = self._history
         problem = env.config
         patience = getattr(env.dynamics, "patience", None)
-        self._day = history.day if history else steps_per_day(env.dynamics) or USUAL_DAY
+        self._day = history.day if history else steps_per_day(env.dynamics) or DEFAULT_STEPS_PER_DAY
         apart = problem.with_value("coupling", "additive")  # coupled resources are planned one by one
         self._classes = classes = AgentClasses.of(apart, env.constraints, patience, env.state.weights)
         self._service = UrgentFirst(problem, env.constraints, patience)
@@ -92,7 +92,7 @@ class TracePlanner(Heuristic):
             for step in range(len(history.slots))[-_DAYS * self._day :]:
                 self._prices.add(history.slots[step], history.price[step])
                 self._demand.add(history.slots[step], classes.pooled(history.arrivals[step]))
-        self._steps = _LOOK_AHEAD * (self._day if patience is None else int(patience.max()))
+        self._steps = _HORIZON_FACTOR * (self._day if patience is None else int(patience.max()))
         stride = math.ceil((self._steps - 1) / (_MAX_PERIODS - 1))
         self._starts = np.array([0, *range(1, self._steps, stride)])  # (T,)
         self._lengths = np.diff(self._starts, append=self._steps)[:, None, None, None]
@@ -154,7 +154,7 @@ class TracePlanner(Heuristic):
         saved = objective.served + objective.lost  # value of serving a unit instead of losing it
         serving = saved - objective.price * np.add.reduceat(price, self._starts) / lengths  # (T, B, C, R)
         scale = max(float(np.abs(serving).max()), 1e-12)
-        waiting = -objective.waiting * lengths - _HASTE * scale
+        waiting = -objective.waiting * lengths - _DELAY_PENALTY * scale
         waiting[-1] += saved - objective.price * price.mean(axis=0)
         max_served = np.broadcast_to(self._classes.constraints.agent_limit * lengths, serving.shape)
         room = np.broadcast_to(capacity, (serving.shape[1], *capacity.shape[1:])) * lengths

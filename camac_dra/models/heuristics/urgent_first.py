@@ -56,14 +56,14 @@ class UrgentFirst:
         capacity = np.broadcast_to(capacity, (len(grants), *capacity.shape[1:]))
         for resource in np.flatnonzero((groups.load(grants) > capacity).any(axis=(0, 1))):
             capped = np.minimum(due[:, :, resource], grants[:, :, resource, None])
-            grants[:, :, resource] = self._fitted(capped, capacity[:, :, resource])
+            grants[:, :, resource] = self._serve_within_capacity(capped, capacity[:, :, resource])
         if self._coupled:  # a bundle runs at the pace of its scarcest resource
             pending = due[..., -1]
             share = np.where(pending > 0.0, grants / np.maximum(pending, SMALLEST), 1.0)
             grants = share.min(axis=2, keepdims=True) * pending
         return proportional(grants, capacity, groups)
 
-    def _fitted(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
+    def _serve_within_capacity(self, due: np.ndarray, units: np.ndarray) -> np.ndarray:
         """Return the amounts served (B, N) of one resource's work (B, N, P) within capacities (B, K)."""
         first = np.concatenate([np.zeros_like(due[..., :1]), due], axis=2)
         copies, agents = np.ogrid[: due.shape[0], : due.shape[1]]

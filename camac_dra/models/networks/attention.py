@@ -9,7 +9,7 @@ import torch
 
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import IMPOSSIBLE
-from camac_dra.models.layers import MLP, Seed, generator_of, linear, split_entities
+from camac_dra.models.layers import MLP, Seed, make_generator, linear, split_entities
 from camac_dra.utils.errors import ConfigurationError, ModelError, check_integer
 
 
@@ -52,7 +52,7 @@ class AttentionNetwork(EntityModel):
             raise ConfigurationError(
                 f"num_heads must divide the width {self.width}, got {num_heads}; another width can be given"
             )
-        generator = generator_of(seed)
+        generator = make_generator(seed)
         self.query, self.key, self.value = (linear(input_dim, self.width, 1.0, generator) for _ in range(3))
         self.attended = linear(self.width, input_dim, 1.0, generator)
         self.mixer = MLP(2 * input_dim, hidden_sizes, activation, generator) if len(sizes) > 1 else None

@@ -36,12 +36,12 @@ from camac_dra.models.scaling import ObservationScaler
 
 LENGTHS = 9  # queue lengths at which waiting is valued: 0 to 8 units, and above
 # Observed columns per resource; LAST_REQUEST holds the price paid.
-_SEEN = (NEW, WAITING, LAST_REQUEST, PRICE, CAPACITY, HIGHER_WEIGHT, EQUAL_WEIGHT, LOWER_WEIGHT)
-_REMEMBERED = (0, 2, 3, 4, 5, 6, 7)  # indices into _SEEN that are averaged: all but the queue
-_MEMORIES = (3.0, 12.0, 50.0)  # moving-average time scales in steps
-_ENDS = (20.0, 66.0)  # decay rates of the end-of-episode features, per episode length
-_SOFT = 0.025  # decision temperature in mean weights; value estimates are no more precise than this
-_START = 3.0  # softplus offset that makes the initial values nearly flat in the queue length
+_INPUT_COLUMNS = (NEW, WAITING, LAST_REQUEST, PRICE, CAPACITY, HIGHER_WEIGHT, EQUAL_WEIGHT, LOWER_WEIGHT)
+_AVERAGED_COLUMNS = (0, 2, 3, 4, 5, 6, 7)  # indices into _SEEN that are averaged: all but the queue
+_TIME_SCALES = (3.0, 12.0, 50.0)  # moving-average time scales in steps
+_END_DECAY_RATES = (20.0, 66.0)  # decay rates of the end-of-episode features, per episode length
+_TEMPERATURE = 0.025  # decision temperature in mean weights; value estimates are no more precise than this
+_SOFTPLUS_OFFSET = 3.0  # softplus offset that makes the initial values nearly flat in the queue length
 
 
 class BiddingNetwork(nn.Module):
@@ -72,8 +72,8 @@ class BiddingNetwork(nn.Module):
         super().__init__()
         self.num_resources = num_resources
         others = observation_size - PARTIAL_PER_RESOURCE * num_resources
-        remembered = len(_REMEMBERED) * len(_MEMORIES)
-        size = len(_SEEN) + 2 * remembered + others + 1 + len(_ENDS)
+        remembered = len(_AVERAGED_COLUMNS) * len(_TIME_SCALES)
+        size = len(_INPUT_COLUMNS) + 2 * remembered + others + 1 + len(_END_DECAY_RATES)
         self.memory_size = num_resources * remembered + 1  # the last one counts steps
         self.output_size = len(PRICES) * num_resources
         self.scaler = ObservationScaler(size)
@@ -99,16 +99,16 @@ class BiddingNetwork(nn.Module):
 
     def look(self, x: torch.Tensor, memory: torch.Tensor) -> tuple[torch.Tensor, torch.Tensor]:
         """Return the per-resource input features (n, R, S) and the updated hidden state (n, M)."""
-        resources = self._by_resource(x)[:, :, _SEEN]  # (n, R, C)
+        resources = self._by_resource(x)[:, :, _INPUT_COLUMNS]  # (n, R, C)
         count = memory[:, -1:] + 1.0
-        rate = 1.0 / torch.minimum(count[:, :, None, None], x.new_tensor(_MEMORIES))  # (n, 1, 1, memories)
-        past = memory[:, :-1].reshape(len(x), self.num_resources, len(_REMEMBERED), len(_MEMORIES))
-        past = past + rate * (resources[:, :, _REMEMBERED, None] - past)
+        rate = 1.0 / torch.minimum(count[:, :, None, None], x.new_tensor(_TIME_SCALES))  # (n, 1, 1, memories)
+        past = memory[:, :-1].reshape(len(x), self.num_resources, len(_AVERAGED_COLUMNS), len(_TIME_SCALES))
+        past = past + rate * (resources[:, :, _AVERAGED_COLUMNS, None] - past)
         remembered = past.flatten(2)  # (n, R, C * memories)
         rest = x[:, PARTIAL_PER_RESOURCE * self.num_resources :]
         over = rest[:, ELAPSED, None]
         weight = rest[:, WEIGHT, None]
-        ends = torch.exp((over - 1.0) * x.new_tensor(_ENDS))
+        ends = torch.exp((over - 1.0) * x.new_tensor(_END_DECAY_RATES))
         own = torch.cat([rest, 1.0 / weight.clamp(min=1e-3), ends], 1)
         parts = [
             resources,
@@ -125,7 +125,7 @@ class BiddingNetwork(nn.Module):
         longer queues.
         """
         first, falls = self.output(self.body(self.scaler(seen))).split([1, LENGTHS], -1)
-        drops = nn.functional.softplus(falls - _START).cumsum(-1)
+        drops = nn.functional.softplus(falls - _SOFTPLUS_OFFSET).cumsum(-1)
         return torch.cat([first, first - drops], -1)
 
     def gain(self, x: torch.Tensor, waiting: torch.Tensor) -> torch.Tensor:
@@ -171,7 +171,7 @@ def served(gain: torch.Tensor, price: torch.Tensor, pending: torch.Tensor) -> to
         price: (...) unit price.
         pending: (...) queue length.
     """
-    share = torch.sigmoid((gain - price[..., None]) / _SOFT)  # (..., L + 1) at each length
+    share = torch.sigmoid((gain - price[..., None]) / _TEMPERATURE)  # (..., L + 1) at each length
     between = torch.cat([(share[..., :-2] + share[..., 1:-1]) / 2.0, share[..., -1:]], -1)  # (..., L)
     steps = torch.arange(LENGTHS, dtype=pending.dtype, device=pending.device)
     beyond = pending[..., None] - steps

@@ -12,7 +12,7 @@ import torch
 
 from camac_dra.models.base import BaseModel
 from camac_dra.models.distributions import IMPOSSIBLE
-from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, generator_of, linear
+from camac_dra.models.layers import MLP, POLICY_GAIN, Seed, make_generator, linear
 
 
 class ChoiceNetwork(BaseModel):
@@ -31,7 +31,7 @@ class ChoiceNetwork(BaseModel):
     ) -> None:
         """Build the layers; ``input_size`` is the feature count per action, and ``output_size`` is L or 1."""
         super().__init__(input_size, output_size, hidden_sizes=list(hidden_sizes), activation=activation)
-        generator = generator_of(seed)
+        generator = make_generator(seed)
         self.mlp = MLP(2 * input_size, hidden_sizes, activation, generator)
         gain = 1.0 if output_size == 1 else POLICY_GAIN
         self.score = linear(self.mlp.output_size, 1, gain, generator)

@@ -16,7 +16,7 @@ from camac_dra.models.layers import (
     HIDDEN_GAIN,
     MLP,
     Seed,
-    generator_of,
+    make_generator,
     linear,
     split_entities,
 )
@@ -71,7 +71,7 @@ class CommunicationNetwork(EntityModel):
         self.num_heads = num_heads
         if width % num_heads:
             raise ConfigurationError(f"num_heads must divide the width {width}, got {num_heads}")
-        generator = generator_of(seed)
+        generator = make_generator(seed)
         self.encoder = nn.ModuleList(
             [
                 linear(input_dim, _ENCODER_SIZE, HIDDEN_GAIN, generator),

@@ -11,7 +11,7 @@ from torch.nn import functional
 
 from camac_dra.models.base import EntityModel
 from camac_dra.models.distributions import IMPOSSIBLE
-from camac_dra.models.layers import HIDDEN_GAIN, Seed, activation_of, generator_of, linear, split_entities
+from camac_dra.models.layers import HIDDEN_GAIN, Seed, make_activation, make_generator, linear, split_entities
 from camac_dra.utils.errors import ConfigurationError, check_one_of
 
 SLOPE = 0.2  # negative slope of the leaky ReLU in the attention scores, as in the GATv2 paper
@@ -90,8 +90,8 @@ class GraphNeuralNetwork(EntityModel):
             raise ConfigurationError(
                 f"num_heads must divide every hidden size, {list(hidden_sizes)}, got {num_heads}"
             )
-        self._activated = activation_of(activation)
-        generator = generator_of(seed)
+        self._activated = make_activation(activation)
+        generator = make_generator(seed)
         sizes = zip([input_dim, *hidden_sizes[:-1]], hidden_sizes, strict=True)
         if aggregation == "mean":
             self.layers = nn.ModuleList(MeanLayer(*size, generator) for size in sizes)

@@ -19,7 +19,7 @@ from torch import nn
 
 from camac_dra.environment.allocation.market import PRICES
 from camac_dra.environment.observations.slack import NUM_COLUMNS, Column
-from camac_dra.models.layers import activation_of
+from camac_dra.models.layers import make_activation
 
 SOFTNESS = 0.01  # temperature of the bid curve, relative to the price scale
 _MAX_KNOTS = 16
@@ -30,7 +30,7 @@ _MAX_FEATURE = 5.0
 _NUM_FEATURES = NUM_COLUMNS - Column.PREMIUM
 
 
-def knots_of(num_slacks: int) -> np.ndarray:
+def slack_knots(num_slacks: int) -> np.ndarray:
     """Return the slacks (K,), starting at 1, at which costs are estimated; the rest are interpolated."""
     longest = max(num_slacks - 1, 1)
     if longest <= _MAX_KNOTS:
@@ -46,7 +46,7 @@ class SlackNetwork(nn.Module):
 
     Attributes:
         price_scale: (n,) the typical training tariff, the unit of the layers' input and output prices.
-        knots: (K,) see `knots_of`.
+        knots: (K,) see `slack_knots`.
     """
 
     price_scale: torch.Tensor
@@ -64,9 +64,9 @@ class SlackNetwork(nn.Module):
         super().__init__()
         self.num_resources = num_resources
         self.num_slacks = observation_size // num_resources - NUM_COLUMNS
-        self.knots = knots_of(self.num_slacks)
+        self.knots = slack_knots(self.num_slacks)
         self.output_size = len(PRICES) * num_resources
-        self.activation = activation_of(activation)
+        self.activation = make_activation(activation)
         self.weights = nn.ParameterList()
         self.biases = nn.ParameterList()
         for inputs, outputs in pairwise([_NUM_FEATURES, *hidden_sizes]):
