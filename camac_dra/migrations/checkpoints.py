@@ -16,8 +16,8 @@ from typing import Any
 
 import torch
 
-from camac_dra.migrations.models import InexactError, described, renumbered
-from camac_dra.migrations.observations import Layout, Problem
+from camac_dra.migrations.models import InexactError, convert_model_spec, renumber_layers
+from camac_dra.migrations.observations import FeatureMap, Problem
 from camac_dra.migrations.settings import REPLACED, migrated
 
 VERSION = 1
@@ -36,8 +36,8 @@ def manifest(record: Mapping[str, Any]) -> dict[str, Any]:
     """
     environment = record["environment"]
     interface = environment.get("interface") or {
-        "observation_shape": _numbers(environment["observation_space"].split("(")[2]),
-        "action_space": _space(environment["action_space"]),
+        "observation_shape": _parse_integers(environment["observation_space"].split("(")[2]),
+        "action_space": _parse_space(environment["action_space"]),
     }
     team = {
         "agents": environment["agents"],
@@ -48,18 +48,18 @@ def manifest(record: Mapping[str, Any]) -> dict[str, Any]:
     return {**record, "team": team, "files": {name: file["sha256"] for name, file in record["files"].items()}}
 
 
-def _space(text: str) -> dict[str, Any]:
+def _parse_space(text: str) -> dict[str, Any]:
     """Parse the text of a Gymnasium action space: discrete levels, or shares from 0 to 1."""
     if text.startswith("Box"):
-        (size,) = _numbers(text.split("(")[2])
+        (size,) = _parse_integers(text.split("(")[2])
         return {"kind": "continuous", "low": [0.0] * size, "high": [1.0] * size}
-    sizes = _numbers(text)
+    sizes = _parse_integers(text)
     if text.startswith("Multi"):
         return {"kind": "multi_discrete", "sizes": sizes}
     return {"kind": "discrete", "size": sizes[0]}
 
 
-def _numbers(text: str) -> list[int]:
+def _parse_integers(text: str) -> list[int]:
     """Return the integers before the first closing parenthesis."""
     return [int(number) for number in re.findall(r"\d+", text.partition(")")[0])]
 
@@ -117,7 +117,7 @@ def kinds(
 
 # Policies
 
-_FIRST = re.compile(r".*\btorso\.(mlp\.)?0\.weight")  # weights of input layers
+_INPUT_WEIGHT = re.compile(r".*\btorso\.(mlp\.)?0\.weight")  # weights of input layers
 _NOT_LEARNED = re.compile(r"target\.|epsilon$|(observation|return)_scaler\.")
 
 
@@ -132,7 +132,7 @@ class Policy:
     model: Mapping[str, Any]  # the section ``model`` of the settings, as saved in version 1
 
     @cached_property
-    def layout(self) -> Layout | None:
+    def layout(self) -> FeatureMap | None:
         """The mapping from old to current observations, or None if they are the same.
 
         Raises:
@@ -142,28 +142,28 @@ class Policy:
             return None
         by_row = any(name.startswith("policy.torso.model.") for name in self.weights)
         result = self.problem.layout(self.agents, by_row=by_row)
-        if result.in_place and set(result.factors) == {1.0}:
+        if result.keeps_positions and set(result.factors) == {1.0}:
             return None
-        if by_row and not self._scales:
+        if by_row and not self._has_scaler:
             raise InexactError("the observation units have changed, and only built-in layers can be adapted")
-        if by_row and not result.in_place and len(result.source) != result.size:
+        if by_row and not result.keeps_positions and len(result.source) != result.size:
             raise InexactError("the observation size has changed, and only built-in layers can be adapted")
         return result
 
     @property
-    def _scales(self) -> bool:
+    def _has_scaler(self) -> bool:
         """Whether the policy has an observation scaler, which then absorbs the changes of unit."""
         return "observation_scaler.scale" in self.weights
 
     def migrated(self) -> Tensors:
         """Return the weights in the current format, or raise `InexactError`."""
-        result = self._renamed(self.weights, -1.0)
-        if self.layout is not None and self._scales:
+        result = self._convert_tensors(self.weights, -1.0)
+        if self.layout is not None and self._has_scaler:
             mean, scale = (f"observation_scaler.{name}" for name in ("mean", "scale"))
             result[mean] = self.layout.moved(result[mean], 1.0)
             moved = self.layout.moved(result[scale], -1.0)
             result[scale] = torch.where(moved > 0.0, moved, 1.0)
-        if self.layout is not None and not self.layout.in_place:
+        if self.layout is not None and not self.layout.keeps_positions:
             models = {name.partition("model.")[0] for name in result if "torso.model." in name}
             result |= {f"{torso}places": self.layout.places for torso in models}
         # A Q-network's torso and advantages are the policy, too.
@@ -182,27 +182,27 @@ class Policy:
             if torch.is_tensor(value) and value.ndim:
                 # Gradients change with the units of inputs.
                 power = 2.0 if key in ("exp_avg_sq", "square_avg") else 1.0
-                parts = [*self._renamed(_split_vector(value, learned), power).values()]
+                parts = [*self._convert_tensors(_split_vector(value, learned), power).values()]
             for number, part in enumerate(parts):
                 by_weight[number][key] = part
         return {"state": by_weight, "param_groups": [{**group, "params": [*range(len(learned))]}]}
 
-    def _renamed(self, tensors: Tensors, power: float) -> Tensors:
+    def _convert_tensors(self, tensors: Tensors, power: float) -> Tensors:
         """Rename weight-shaped tensors, and reorder the columns of those that belong to input layers."""
         result = {}
         for name, tensor in tensors.items():
             name = re.sub(r"^(online|critics)\.", "valued.", name.removeprefix("policy."))
             if "." not in self.model["type"] or "torso.model." not in name:  # else it is the user's own
-                name = renumbered(name)
+                name = renumber_layers(name)
             if name.startswith(("valued.value.", "target.value.")):  # now one per component
                 tensor = tensor.repeat(self.components, *[1] * (tensor.ndim - 1))
-            if self.layout is not None and _FIRST.fullmatch(name):
-                tensor = self._moved(tensor, 0.0 if self._scales else power)
+            if self.layout is not None and _INPUT_WEIGHT.fullmatch(name):
+                tensor = self._convert_input_weight(tensor, 0.0 if self._has_scaler else power)
             if name != "epsilon":  # epsilon is derived from the step count
                 result[name] = tensor
         return result
 
-    def _moved(self, weight: torch.Tensor, power: float) -> torch.Tensor:
+    def _convert_input_weight(self, weight: torch.Tensor, power: float) -> torch.Tensor:
         """Reorder and rescale the observation columns of an input layer's weight (H, ...)."""
         assert self.layout is not None
         whole = weight.shape[1] // self.layout.size * self.layout.size
@@ -254,10 +254,10 @@ def training(
     }
     if "trainer" in state:
         counts = state["trainer"]
-        model = described(state["model"])
+        model = convert_model_spec(state["model"])
         if state["learner"].get("critic"):
             raise InexactError(f"a Trainer's critic for a {model['class']} now has a different architecture")
-        learner = _learner(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
+        learner = _convert_learner_state(state["learner"]["moments"], state["learner"]["learner"], layouts[0])
         trainer = {
             "episodes": counts["episodes"],
             "env_steps": counts["env_steps"],
@@ -269,7 +269,7 @@ def training(
         }
     algorithm = state["algorithm"]
     rng_state = state["global_generators"]
-    learner = _learner(algorithm, algorithm["learner"], layouts[0])
+    learner = _convert_learner_state(algorithm, algorithm["learner"], layouts[0])
     key = "Episodes and replay" if "updates" in learner else "Episodes"
     fresh_state = {"memory": None, "env_runner": None, "counters": algorithm["counters"]}
     generators = {
@@ -284,13 +284,13 @@ def training(
     return {
         **parts,
         "state": {"algorithm": {"learner": learner, **fresh_state}, "global_generators": generators},
-        "metrics": _history(metrics),
+        "metrics": _convert_history(metrics),
         "lost": f"{key} begin anew: version 1 kept them in another form",
     }
 
 
-def _learner(
-    normalisers: Mapping[str, Any], learner: Mapping[str, Any], layout: Layout | None
+def _convert_learner_state(
+    normalisers: Mapping[str, Any], learner: Mapping[str, Any], layout: FeatureMap | None
 ) -> dict[str, Any]:
     """Convert a learner's state, excluding its weights and optimisers."""
     seen = dict(normalisers["observation_moments"])
@@ -307,7 +307,7 @@ def _learner(
     return result
 
 
-def _history(metrics: Mapping[str, Any]) -> dict[str, Any]:
+def _convert_history(metrics: Mapping[str, Any]) -> dict[str, Any]:
     """Convert the metrics history, keeping every second, fourth, ... iteration of a long run."""
     curves = metrics["curves"]
     iterations = len(curves.get("iteration", ()))

@@ -1,7 +1,7 @@
 """Convert journals of earlier message buses to rows of the current ``marks`` and ``runs`` tables.
 
 Old journals have one stream per sender and recipient, while current ones have one per process and
-recipient. Each old stream continues as a separate sender session; see `life_of`.
+recipient. Each old stream continues as a separate sender session; see `session_name`.
 
 Reading a journal runs no code: anything other than plain data raises `pickle.UnpicklingError`.
 """
@@ -58,13 +58,13 @@ class _Parcel(NamedTuple):
     expiry: float | None = None  # seconds since the epoch of ``time.time``
 
 
-def _tensor(numbers: Any, dtype: str, shape: tuple[int, ...]) -> Any:
+def _rebuild_tensor(numbers: Any, dtype: str, shape: tuple[int, ...]) -> Any:
     import torch
 
     return torch.from_numpy(numbers.copy()).view(getattr(torch, dtype)).reshape(shape)
 
 
-class _DataOnly(pickle.Unpickler):
+class _DataOnlyUnpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         if module == _BUS and name in _BUS_TYPES:
             return _BUS_TYPES[name]
@@ -73,27 +73,27 @@ class _DataOnly(pickle.Unpickler):
         return super().find_class(module, name)
 
 
-_BUS_TYPES = {"Parcel": _Parcel, "Blob": memoryview, "_rebuild_tensor": _tensor}
+_BUS_TYPES = {"Parcel": _Parcel, "Blob": memoryview, "_rebuild_tensor": _rebuild_tensor}
 
 
 def _read(data: bytes, arrays: Iterable[Any] = ()) -> Any:
-    return _DataOnly(BytesIO(data), buffers=arrays).load()
+    return _DataOnlyUnpickler(BytesIO(data), buffers=arrays).load()
 
 
-def life_of(sender: str, client: str) -> str:
+def session_name(sender: str, client: str) -> str:
     """Return the session name for an old stream; ``client`` identifies the sender's process."""
     return f"{client}/{sender}"
 
 
-def marks_of(marks: Mapping[str, Any]) -> dict[str, Any]:
+def convert_offsets(marks: Mapping[str, Any]) -> dict[str, Any]:
     """Convert a recipient's saved acknowledged offsets to the current format."""
     handed: dict[str, Any] = {}
     for name, mark in marks["handed"].items():
         if isinstance(mark, Mapping):  # of a sender, by client
-            handed |= {life_of(name, client): number for client, number in mark.items()}
+            handed |= {session_name(name, client): number for client, number in mark.items()}
         else:
             handed[name] = mark
-    returned = [[life_of(*row[:2]), *row[2:]] if len(row) == 4 else row for row in marks["returned"]]
+    returned = [[session_name(*row[:2]), *row[2:]] if len(row) == 4 else row for row in marks["returned"]]
     return {"handed": handed, "returned": returned}
 
 
@@ -112,14 +112,14 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
     name = ""
     try:
         for name in files:
-            for recipient, key, mark in chain.from_iterable(marks for _, marks in _records(files[name])):
-                stream = recipient, life_of(*key)
+            for recipient, key, mark in chain.from_iterable(marks for _, marks in _read_records(files[name])):
+                stream = recipient, session_name(*key)
                 settled[stream] = max(settled[stream], mark)
         for name in files:
             for recipient, key, first, _, block in chain.from_iterable(
-                added for added, _ in _records(files[name])
+                added for added, _ in _read_records(files[name])
             ):
-                stream = recipient, life_of(*key)
+                stream = recipient, session_name(*key)
                 pending[stream].update(_pending_envelopes(key[0], block, first, settled[stream], now))
     except Exception as error:
         raise ValueError(f"{name}: {error}") from error
@@ -128,14 +128,14 @@ def from_files(files: Mapping[str, bytes], now: float) -> tuple[Marks, Runs]:
             settled[stream] = max(missing)  # their file is gone, so they and all before them were settled
     runs = [
         (*stream, number, 1, pickle.dumps([envelope], 5))
-        for stream, envelopes in sorted(pending.items(), key=_age)
+        for stream, envelopes in sorted(pending.items(), key=_stream_age_key)
         for number, envelope in sorted(envelopes.items())
         if number > settled[stream]
     ]
     return [(*stream, mark) for stream, mark in settled.items()], runs
 
 
-def _age(stream: tuple[tuple[str, str], Any]) -> str:
+def _stream_age_key(stream: tuple[tuple[str, str], Any]) -> str:
     """Return a key that sorts streams by age; client names start with their creation time."""
     return stream[0][1]
 
@@ -145,7 +145,7 @@ def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
     marks = []
     runs = []
     for recipient, sender, client, settled, last, length, block in rows:
-        stream = recipient, life_of(sender, client)
+        stream = recipient, session_name(sender, client)
         envelopes = dict(_pending_envelopes(sender, block, last - length + 1, settled))
         marks.append((*stream, settled))
         if envelopes:
@@ -153,7 +153,7 @@ def from_tables(rows: Iterable[tuple[Any, ...]]) -> tuple[Marks, Runs]:
     return marks, runs
 
 
-def _records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
+def _read_records(data: bytes) -> Iterator[tuple[list[Any], list[Any]]]:
     """Yield the records of a file, ignoring a truncated last record, which was never confirmed."""
     position = 0
     data = data.rstrip(b"\0")
@@ -174,10 +174,10 @@ def _pending_envelopes(
     """Yield the sequence number and envelope of each unacknowledged message in a block."""
     for number, payload in enumerate(_read(block) if isinstance(block, bytes) else block, first):
         if number > settled:
-            yield number, (sender, _message(payload, now))
+            yield number, (sender, _convert_message(payload, now))
 
 
-def _message(payload: Any, now: float) -> bytes:
+def _convert_message(payload: Any, now: float) -> bytes:
     """Return a message pickled in the current format."""
     if isinstance(payload, _Parcel):
         if payload.expiry is not None and payload.expiry <= now:

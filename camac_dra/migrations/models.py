@@ -26,7 +26,7 @@ class InexactError(Exception):
     """Saved data cannot be converted without changing its behaviour; the message gives the reason."""
 
 
-def described(model: Mapping[str, Any]) -> dict[str, Any]:
+def convert_model_spec(model: Mapping[str, Any]) -> dict[str, Any]:
     """Return a model's ``class`` and ``config`` in the current format.
 
     Raises:
@@ -44,13 +44,13 @@ def described(model: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
-    """Return a model file's contents in the current format; raises like `described`."""
-    found = described(record)
+    """Return a model file's contents in the current format; raises like `convert_model_spec`."""
+    found = convert_model_spec(record)
     weights = dict(record["weights"])
     training = record["training"]
     name = found["class"].rpartition(".")[2]
     if found["class"].startswith("camac_dra.models."):
-        weights = {renumbered(key): value for key, value in weights.items()}
+        weights = {renumber_layers(key): value for key, value in weights.items()}
     if name == "PolicyNetwork":
         weights = {
             re.sub(r"^(policy\.|(?=observation_scaler\.))", "actor.", key): weights[key] for key in weights
@@ -68,6 +68,6 @@ def migrated(record: Mapping[str, Any]) -> dict[str, Any]:
     return {**record, **found, "weights": weights, "training": training}
 
 
-def renumbered(name: str) -> str:
+def renumber_layers(name: str) -> str:
     """Return a weight's current name, in which activations count as layers."""
     return re.sub(r"\blayers\.(\d+)\.(?=weight|bias)", lambda found: f"{2 * int(found[1])}.", name)

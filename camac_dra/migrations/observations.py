@@ -15,7 +15,7 @@ import torch
 from camac_dra.migrations.models import InexactError
 
 _PER_RESOURCE = ("new", "waiting", "last request", "last grant", "load", "overload", "price", "capacity")
-_HEARD = ("demand above", "demand alike", "demand below")  # of neighbours, by their weight
+_NEIGHBOUR_FEATURES = ("demand above", "demand alike", "demand below")  # of neighbours, by their weight
 _Column = tuple[str, int, int | None]  # (feature, resource, agent); agent None is the observer
 
 
@@ -44,50 +44,50 @@ class Problem:
             raise InexactError("agents could not ask for what is lost on the way (yield_low), and now can")
 
     @property
-    def shows(self) -> str:
+    def observation_type(self) -> str:
         """``environment.observation_type``: partial, full or graph."""
         return str(self.settings["observation_type"])
 
     @property
     def shape(self) -> tuple[int, ...]:
         """Shape of an observation today."""
-        size = len(self._columns(today=True, by_row=True))
-        return (self.rows, size + 1) if self.shows == "graph" else (size,)
+        size = len(self._feature_labels(today=True, by_row=True))
+        return (self.rows, size + 1) if self.observation_type == "graph" else (size,)
 
     def alike(self, agents: Sequence[int]) -> list[list[int]]:
         """Group agents by the units of their observations; each group needs its own converted policy."""
-        if self.shows == "graph":  # a row may describe any agent
+        if self.observation_type == "graph":  # a row may describe any agent
             return [[*agents]]
-        units = np.stack([*self._units().values()], axis=1)[[*agents]]  # (n, ...)
+        units = np.stack([*self._unit_factors().values()], axis=1)[[*agents]]  # (n, ...)
         kind = np.unique(np.round(units, 9), axis=0, return_inverse=True)[1].ravel()  # (n,)
         return [
             [agent for agent, own in zip(agents, kind, strict=True) if own == each]
             for each in dict.fromkeys(kind)
         ]
 
-    def layout(self, agents: Sequence[int], *, by_row: bool) -> Layout:
+    def layout(self, agents: Sequence[int], *, by_row: bool) -> FeatureMap:
         """Return the mapping from old to current features for a group from `alike`, whole or per row.
 
         Raises:
             InexactError: the rows of a graph observation would need different units.
         """
-        then, now = (self._columns(today=today, by_row=by_row) for today in (False, True))
-        units = self._units()
+        then, now = (self._feature_labels(today=today, by_row=by_row) for today in (False, True))
+        units = self._unit_factors()
         factors = []
         for feature, resource, owner in now:
             scale = units.get((feature, resource), np.ones(len(self.neighbours)))
-            if self.shows == "graph" and np.ptp(scale) > 1e-9:
+            if self.observation_type == "graph" and np.ptp(scale) > 1e-9:
                 raise InexactError(f"the observed {feature} would use different units for different agents")
-            factors.append(float(scale[owner if owner is not None and self.shows == "full" else agents[0]]))
+            factors.append(float(scale[owner if owner is not None and self.observation_type == "full" else agents[0]]))
         places = {column: place for place, column in enumerate(then)}
-        return Layout(len(then), [places.get(column, len(then)) for column in now], factors)
+        return FeatureMap(len(then), [places.get(column, len(then)) for column in now], factors)
 
-    def _columns(self, *, today: bool, by_row: bool) -> list[_Column]:
+    def _feature_labels(self, *, today: bool, by_row: bool) -> list[_Column]:
         """Return a label for each feature of an observation."""
         resources = range(self.capacity.shape[1])
         own = [(feature, resource) for feature in _PER_RESOURCE for resource in resources]
         heard = [
-            (feature, resource) for feature in _HEARD for resource in resources if self.shows == "partial"
+            (feature, resource) for feature in _NEIGHBOUR_FEATURES for resource in resources if self.observation_type == "partial"
         ]
         day = [("day", 0), ("day", 1)]
         rest = [("over", 0), ("weight", 0), ("present", 0)]
@@ -99,14 +99,14 @@ class Problem:
         else:
             own += [*day, *rest, *objectives, *heard]
         columns: list[_Column] = [(*column, None) for column in own]
-        if self.shows == "graph" and not by_row:
+        if self.observation_type == "graph" and not by_row:
             return [(*column, row) for row in range(self.rows) for column in [*own, ("mask", 0)]]
-        if self.shows == "full":
+        if self.observation_type == "full":
             columns += [(*column, agent) for agent in range(len(self.neighbours)) for column in own]
-        min_size = 0 if self.shows == "graph" else self.settings["observation_size"]
+        min_size = 0 if self.observation_type == "graph" else self.settings["observation_size"]
         return columns + [("padding", number, None) for number in range(min_size - len(columns))]
 
-    def _units(self) -> dict[tuple[str, int], np.ndarray]:
+    def _unit_factors(self) -> dict[tuple[str, int], np.ndarray]:
         """Return each agent's conversion factor (N,) for the features whose unit may have changed."""
         sizes = np.broadcast_to(np.maximum(self.sizes, 1.0), self.capacity.shape)  # (K, R)
         inside = self.membership[:, :, None] > 0
@@ -120,18 +120,18 @@ class Problem:
         largest = np.where(share.max(axis=0) > 0.0, share.max(axis=0), 1.0)  # (R,)
         then = np.where(share > 0.0, share, 1.0)
         now = np.where(share > 0.0, share, largest)
-        scale = {("weight", 0): np.full(len(share), self._mean_weight_then() / self.mean_weight)}
+        scale = {("weight", 0): np.full(len(share), self._old_mean_weight() / self.mean_weight)}
         scale |= {("capacity", resource): part for resource, part in enumerate((now / largest).T)}
         if (
-            self.shows == "partial"
+            self.observation_type == "partial"
         ):  # demand was in shares of the whole capacity, and is in fair shares of each
             demand = then * members / (now * np.maximum(self.neighbours, 1)[:, None])
             scale |= {
-                (feature, resource): part for feature in _HEARD for resource, part in enumerate(demand.T)
+                (feature, resource): part for feature in _NEIGHBOUR_FEATURES for resource, part in enumerate(demand.T)
             }
         return scale
 
-    def _mean_weight_then(self) -> float:
+    def _old_mean_weight(self) -> float:
         if (fixed := self.settings["weights"]) is not None:
             return sum(fixed) / len(fixed)
         drawn = zip(self.settings["weight_values"], self.settings["weight_probabilities"], strict=True)
@@ -139,7 +139,7 @@ class Problem:
 
 
 @dataclass(frozen=True)
-class Layout:
+class FeatureMap:
     """The old position and the unit conversion factor of each of the F current features."""
 
     size: int  # number of old features
@@ -152,7 +152,7 @@ class Layout:
         return moved * torch.tensor(self.factors, dtype=values.dtype) ** power
 
     @property
-    def in_place(self) -> bool:
+    def keeps_positions(self) -> bool:
         """Whether every feature has kept its position."""
         return self.source == list(range(self.size))
 

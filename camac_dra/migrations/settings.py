@@ -82,19 +82,19 @@ RENAMED_CHOICES: dict[str, dict[str, str]] = {
 
 
 @dataclass
-class Retired:
+class RetiredMessages:
     """Messages by path about retired settings that are rejected or ignored; the rest are dropped silently."""
 
     refused: dict[str, str] = field(default_factory=dict)
     ignored: dict[str, str] = field(default_factory=dict)
 
 
-def migrated(settings: Mapping[str, Any]) -> tuple[dict[str, Any], Retired]:
+def migrated(settings: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
     """Convert a configuration to the current settings, without otherwise validating it."""
-    result = _copied(settings)
+    result = _copy_nested(settings)
     for rewrite in _REWRITES:
         rewrite(result)
-    retired = Retired()
+    retired = RetiredMessages()
     for path in RETIRED:
         section, name = _section_of(result, path)
         if name in section:
@@ -106,9 +106,9 @@ def migrated(settings: Mapping[str, Any]) -> tuple[dict[str, Any], Retired]:
     return result, retired
 
 
-def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], Retired]:
+def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, Any], RetiredMessages]:
     """Drop the retired settings that can be ignored from dotted overrides; also return the messages."""
-    retired = Retired()
+    retired = RetiredMessages()
     for path in RETIRED.keys() & overrides.keys():
         _check_retired(path, overrides[path], retired)
     return {
@@ -116,7 +116,7 @@ def filter_retired_overrides(overrides: Mapping[str, Any]) -> tuple[dict[str, An
     }, retired
 
 
-def _check_retired(path: str, value: Any, retired: Retired) -> None:
+def _check_retired(path: str, value: Any, retired: RetiredMessages) -> None:
     default, rest = RETIRED[path]
     if value is None or value == default:
         return
@@ -182,7 +182,7 @@ def _name_agents_by_station(settings: dict[str, Any]) -> None:
         environment["agent_names"] = sessions.pop("stations")
 
 
-def _drop_idle_weights(settings: dict[str, Any]) -> None:
+def _drop_unused_weights(settings: dict[str, Any]) -> None:
     """Drop the weight distribution if weights are fixed, or if it gives every agent of a trace 1."""
     environment, _ = _section_of(settings, "environment.weights")
     dynamics, _ = _section_of(settings, "environment.dynamics.kind")
@@ -192,7 +192,7 @@ def _drop_idle_weights(settings: dict[str, Any]) -> None:
         environment.pop("weight_probabilities", None)
 
 
-def _drop_idle_credit(settings: dict[str, Any]) -> None:
+def _drop_unused_credit(settings: dict[str, Any]) -> None:
     """Drop the old default of marginal credit for third-party environments."""
     environment, name = _section_of(settings, "environment.credit")
     if environment.get("factory") is not None and environment.get(name) == "marginal":
@@ -222,13 +222,13 @@ _REWRITES = (
     _keep_old_defaults,
     _limit_all_resources,
     _name_agents_by_station,
-    _drop_idle_weights,
-    _drop_idle_credit,
+    _drop_unused_weights,
+    _drop_unused_credit,
 )
 
 
-def _copied(settings: Mapping[str, Any]) -> dict[str, Any]:
-    return {key: _copied(value) if isinstance(value, dict) else value for key, value in settings.items()}
+def _copy_nested(settings: Mapping[str, Any]) -> dict[str, Any]:
+    return {key: _copy_nested(value) if isinstance(value, dict) else value for key, value in settings.items()}
 
 
 def _section_of(settings: dict[str, Any], path: str) -> tuple[dict[str, Any], str]:

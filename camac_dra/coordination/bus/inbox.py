@@ -26,7 +26,7 @@ from camac_dra.coordination.bus.wire import (
     Rejection,
     Segment,
 )
-from camac_dra.migrations.journal import marks_of
+from camac_dra.migrations.journal import convert_offsets
 from camac_dra.utils.errors import BusArgumentError
 
 
@@ -221,7 +221,7 @@ def normalize_offsets(offsets: Any) -> Offsets:
     if not offsets and isinstance(offsets, Mapping):
         return {HANDED: {}, RETURNED: []}
     try:
-        offsets = marks_of(offsets)
+        offsets = convert_offsets(offsets)
         delivered = {str(sender_session): int(offset) for sender_session, offset in offsets[HANDED].items()}
         returned = [
             [str(sender_session), int(number), str(reason)]
