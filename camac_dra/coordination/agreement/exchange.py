@@ -260,7 +260,7 @@ class Exchange:
         ):
             self._publish(last if single_round else first + rounds)
             yield
-            partners = self._partners.heard_by(me, rounds, responsive)
+            partners = self._partners.peers_to_read(me, rounds, responsive)
             self._merge(channel.hear(partners, first + rounds, until))
             rounds += 1
         if not single_round or not rounds:

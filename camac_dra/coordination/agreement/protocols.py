@@ -112,14 +112,14 @@ def agreement_among(
         rounds = gossip_rounds(len(agents))
         messages = rounds * len(agents)
     else:
-        rounds, pairs = _rounds_and_pairs(topology, agents)
+        rounds, pairs = _count_rounds_and_pairs(topology, agents)
         messages = rounds * 2 * pairs
     rows = 1 if rounds == 1 else len(agents)  # upper bound on the table rows in a message
     demand = constraints.num_groups * len(objective.prices) * resources
     return ProtocolAgreement(objective, rounds, messages, messages * rows * demand * FLOAT_BYTES)
 
 
-def _rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
+def _count_rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, int]:
     """Return the number of rounds that consensus takes among these agents, and the number of linked pairs."""
     check_connected(topology)
     if topology.is_complete:
@@ -128,7 +128,7 @@ def _rounds_and_pairs(topology: Topology, agents: Sequence[int]) -> tuple[int, i
         return topology.get_diameter(), topology.num_edges
     partners = Partners.of("distributed_consensus", topology, np.arange(len(topology.agents)))
     position = {agent: index for index, agent in enumerate(agents)}
-    heard = ((agent, other) for agent in agents for other in partners.heard_by(agent, 0, position))
+    heard = ((agent, other) for agent in agents for other in partners.peers_to_read(agent, 0, position))
     pairs = np.array([(position[a], position[b]) for a, b in heard if a < b], np.int64).reshape(-1, 2)
     return diameter(pairs, len(agents)), len(pairs)
 
@@ -184,7 +184,7 @@ class Partners:
             len(neighbors_of_party) == len(self.neighbors) - 1 for neighbors_of_party in self.neighbors
         )
 
-    def heard_by(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
+    def peers_to_read(self, party: int, round_number: int, alive: Collection[int]) -> list[int]:
         """Return the peers that ``party`` reads in a round.
 
         A dead neighbour is replaced by its own neighbours, so that failures never split the graph.

@@ -17,8 +17,8 @@ from itertools import islice
 from typing import Any, NamedTuple
 
 from camac_dra.coordination.bus.wire import (
-    HANDED,
-    RETURNED,
+    DELIVERED,
+    REJECTED,
     Ack,
     EnvelopeRun,
     Offsets,
@@ -87,10 +87,10 @@ class Inbox:
 
     def restore_offsets(self, offsets: Offsets) -> None:
         """Restore the offsets and rejections of a previous instance of the agent."""
-        for sender_session, offset in offsets[HANDED].items():
+        for sender_session, offset in offsets[DELIVERED].items():
             stream = self._streams.setdefault(sender_session, _StreamOffsets(offset, offset, offset))
             stream.accepted = max(stream.accepted, offset)
-        for sender_session, number, reason in offsets[RETURNED]:
+        for sender_session, number, reason in offsets[REJECTED]:
             self._rejections[sender_session].setdefault(number, Rejection(number, reason))
 
     def accept(self, segment: Segment) -> bool:
@@ -170,7 +170,7 @@ class Inbox:
             limit = (
                 stream.delivered
                 if covered is None
-                else min(stream.delivered, covered[HANDED].get(sender_session, 0))
+                else min(stream.delivered, covered[DELIVERED].get(sender_session, 0))
             )
             if stream.confirmed < limit:
                 stream.confirmed = limit
@@ -184,7 +184,7 @@ class Inbox:
             for sender_session, rejections in self._rejections.items()
             for number, rejection in rejections.items()
         ]
-        return {HANDED: delivered, RETURNED: returned}
+        return {DELIVERED: delivered, REJECTED: returned}
 
     def take_acks(self) -> list[Ack]:
         """Return the unsent acknowledgements, each with the rejections that the sender may have missed."""
@@ -219,14 +219,14 @@ class Inbox:
 def normalize_offsets(offsets: Any) -> Offsets:
     """Validate offsets and convert them to the current format. An empty mapping covers no messages."""
     if not offsets and isinstance(offsets, Mapping):
-        return {HANDED: {}, RETURNED: []}
+        return {DELIVERED: {}, REJECTED: []}
     try:
         offsets = convert_offsets(offsets)
-        delivered = {str(sender_session): int(offset) for sender_session, offset in offsets[HANDED].items()}
+        delivered = {str(sender_session): int(offset) for sender_session, offset in offsets[DELIVERED].items()}
         returned = [
             [str(sender_session), int(number), str(reason)]
-            for sender_session, number, reason in offsets[RETURNED]
+            for sender_session, number, reason in offsets[REJECTED]
         ]
     except (AttributeError, KeyError, TypeError, ValueError):
         raise BusArgumentError(f"marks: must be a result of bus.marks(agent_id), got {offsets!r}") from None
-    return {HANDED: delivered, RETURNED: returned}
+    return {DELIVERED: delivered, REJECTED: returned}

@@ -236,7 +236,7 @@ class OpenBus:
         if self._journal is not None:
             self._journal.close()
 
-    def _forked(self) -> None:
+    def _disable_after_fork(self) -> None:
         """Disable the bus in a forked child, because its transport belongs to the parent."""
         self._client.closed = "this process was forked from the one that opened it; open a new bus here"
         if self._journal is not None:
@@ -275,15 +275,15 @@ def check_seconds(name: str, value: float) -> float:
     return min(check_number(f"{name}:", value, BusArgumentError, least=0.0, of="seconds"), MAX_WAIT_SECONDS)
 
 
-def _forked() -> None:
+def _disable_after_fork() -> None:
     LOCK.release()
     for bus in list(OPEN_BUSES.values()):
-        bus._forked()
+        bus._disable_after_fork()
     OPEN_BUSES.clear()
 
 
 if hasattr(os, "register_at_fork"):  # Windows does not fork
-    os.register_at_fork(before=LOCK.acquire, after_in_parent=LOCK.release, after_in_child=_forked)
+    os.register_at_fork(before=LOCK.acquire, after_in_parent=LOCK.release, after_in_child=_disable_after_fork)
 
 
 def _close_all() -> None:

@@ -81,7 +81,7 @@ def _reduce_tensor(tensor: torch.Tensor) -> Any:
     """Return a reduce value for a tensor that omits the storage outside its view."""
     import torch
 
-    if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _own_bytes(tensor):
+    if not _pickles_its_storage(tensor) or tensor.untyped_storage().nbytes() <= _element_bytes(tensor):
         return NotImplemented
     plain = torch.Tensor.as_subclass(tensor, torch.Tensor).detach()
     rebuild, arguments = _compact(plain).requires_grad_(tensor.requires_grad).__reduce_ex__(PROTOCOL)
@@ -104,7 +104,7 @@ def _pickles_its_storage(tensor: torch.Tensor) -> bool:
     )
 
 
-def _own_bytes(tensor: torch.Tensor) -> int:
+def _element_bytes(tensor: torch.Tensor) -> int:
     """Return the size of a tensor's elements; an expanded dimension counts once."""
     size = tensor.element_size()
     for length, stride in zip(tensor.shape, tensor.stride(), strict=True):
@@ -113,7 +113,7 @@ def _own_bytes(tensor: torch.Tensor) -> int:
 
 
 def _compact(tensor: torch.Tensor) -> torch.Tensor:
-    """Return a copy whose storage is only `_own_bytes` long. Expanded dimensions stay expanded."""
+    """Return a copy whose storage is only `_element_bytes` long. Expanded dimensions stay expanded."""
     if 0 not in tensor.stride():
         return tensor.clone()
     distinct = tuple(slice(None) if stride else slice(1) for stride in tensor.stride())

@@ -15,9 +15,9 @@ from collections import deque
 from dataclasses import dataclass, field
 
 from camac_dra.coordination.bus.wire import (
-    HANDED,
+    DELIVERED,
     MAX_TRANSFER_BYTES,
-    RETURNED,
+    REJECTED,
     Ack,
     Download,
     Hello,
@@ -277,10 +277,10 @@ class Shard:
         """Return an acknowledgement that rejects the messages that an unregistered agent never received."""
         recipient, run, settled, _ = segment
         offsets = self._unregistered[recipient][1]
-        delivered = max(settled, offsets[HANDED].get(run.sender_session, 0))
+        delivered = max(settled, offsets[DELIVERED].get(run.sender_session, 0))
         rejections = [
             Rejection(n, reason)
-            for sender_session, n, reason in offsets[RETURNED]
+            for sender_session, n, reason in offsets[REJECTED]
             if sender_session == run.sender_session
         ]
         rejections += [Rejection(number, GONE) for number in range(delivered + 1, run.last + 1)]

@@ -21,7 +21,7 @@ Block: TypeAlias = Any  # pickled envelopes; a large block is a byte array, whic
 Slot: TypeAlias = tuple[str, str]  # (sender, topic)
 Latest: TypeAlias = tuple[int, bytes] | None  # (version, pickled message), or None if never published
 Offsets: TypeAlias = dict[str, Any]  # a recipient's position in each stream; see `Inbox.offsets`
-HANDED, RETURNED = "handed", "returned"  # keys of `Offsets`, which users store
+DELIVERED, REJECTED = "handed", "returned"  # keys of `Offsets`, which users store
 MAX_TOPICS = 100_000  # per sender; the least recently updated is dropped first
 MAX_TRANSFER_BYTES = 4 * 2**20  # per upload or download; the last run may exceed it
 

@@ -53,7 +53,7 @@ class PriceFile:
         if isinstance(content, PriceTable):
             return self._look_up(content, now)
         if (age := now - self._modified) > self._max_age:
-            return self._fault(
+            return self._no_price(
                 Fault.STALE,
                 f"must be rewritten at least every {self._max_age / 60:g} min, even with the same price, "
                 f"got a file that is {age / 60:.0f} min old. Check the job that writes it",
@@ -68,7 +68,7 @@ class PriceFile:
         for series in table.series:
             price = _mean_price(series, time, self._training.step_seconds or 1.0, table.cycle)
             if price is None:
-                return self._fault(
+                return self._no_price(
                     Fault.STALE,
                     f"has no price for the current time, {local:%Y-%m-%d %H:%M} in "
                     f"{self._training.zone_name}. Add current rows, with a UTC offset if they are in another "
@@ -90,7 +90,7 @@ class PriceFile:
             self._version = None
             fault = Fault.MISSING if isinstance(error, FileNotFoundError) else Fault.UNREADABLE
             rule = "must be a readable file with one number, or with a table of time and price"
-            self._content = self._fault(fault, f"{rule}, got: {error.strerror or error}")
+            self._content = self._no_price(fault, f"{rule}, got: {error.strerror or error}")
 
     def _parse(self) -> float | PriceTable | NoPrice:
         """Return the file's number or table."""
@@ -106,7 +106,7 @@ class PriceFile:
         if math.isfinite(number):
             return number
         rule = f"must contain one number such as 0.21, or a table of time and price, got {text[:40]!r}"
-        return self._fault(Fault.UNREADABLE, f"{rule}. {_RENAME_HINT}")
+        return self._no_price(Fault.UNREADABLE, f"{rule}. {_RENAME_HINT}")
 
     def _parse_table(self) -> PriceTable | NoPrice:
         """Parse the file as a price table, which must have dates or times of day."""
@@ -116,14 +116,14 @@ class PriceFile:
             reason = str(error).removeprefix(f"{self._path}: ").rstrip(".")
             advice = "deploy has no such option, so keep only the time and the price in the file"
             if "--price_" in reason:
-                return self._fault(Fault.UNREADABLE, f"{reason} ({advice})")
-            return self._fault(Fault.UNREADABLE, f"{reason}. {_RENAME_HINT}")
+                return self._no_price(Fault.UNREADABLE, f"{reason} ({advice})")
+            return self._no_price(Fault.UNREADABLE, f"{reason}. {_RENAME_HINT}")
         if not table.dated and table.cycle is None:
             rule = f"must have dates or times of day, got plain numbers in {table.time_columns[0]!r}"
-            return self._fault(Fault.UNREADABLE, rule)
+            return self._no_price(Fault.UNREADABLE, rule)
         return table
 
-    def _fault(self, fault: Fault, rule: str) -> NoPrice:
+    def _no_price(self, fault: Fault, rule: str) -> NoPrice:
         return NoPrice(fault, f"--price: {self._path}: {rule}")
 
 

@@ -47,7 +47,7 @@ class BlindSpot(Enum):
 
 
 def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
-    """Yield the blind spots of a pod or pod template, except those that `request_gaps` reports."""
+    """Yield the blind spots of a pod or pod template, except those that `missing_request_spots` reports."""
     spec = pod["spec"]
     if resources.compute and is_out_of_scope(pod) and declares_compute(spec, {}):
         yield BlindSpot.MISCLASSIFIED
@@ -61,7 +61,7 @@ def blind_spots_of(pod: Object, resources: Resources) -> Iterator[BlindSpot]:
         yield BlindSpot.PRIORITY
 
 
-def request_gaps(spec: Object, required: Collection[str], defaults: Mapping[str, str]) -> Iterator[BlindSpot]:
+def missing_request_spots(spec: Object, required: Collection[str], defaults: Mapping[str, str]) -> Iterator[BlindSpot]:
     """Yield the blind spot, if any, that missing requests cause for a new pod with this ``spec``.
 
     Args:

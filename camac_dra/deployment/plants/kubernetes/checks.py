@@ -51,7 +51,7 @@ class ClusterWarnings:
         ]
         if new:
             self._warned |= {(spot, namespace.name) for namespace in new}
-            _log.warning("Pods in %s %s", _with_examples(new, spot), spot.warning(self._resources))
+            _log.warning("Pods in %s %s", _format_with_examples(new, spot), spot.warning(self._resources))
 
     def _check_usage(self, namespaces: Sequence[Namespace]) -> None:
         held = np.sum([namespace.held for namespace in namespaces], axis=0) / self._resources.scale  # (R,)
@@ -128,7 +128,7 @@ def check_requests(url: str, namespaces: Sequence[Namespace], resources: Resourc
     if affected := [namespace for namespace in changing if BlindSpot.INCOMPLETE in namespace.blind_spots]:
         raise PlantError(
             f"{url}: every container must request {required}, or quotas will refuse new pods like those in "
-            f"{_with_examples(affected, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
+            f"{_format_with_examples(affected, BlindSpot.INCOMPLETE)}. {ADD_REQUESTS}"
         )
     stricter = [
         namespace.name
@@ -174,7 +174,7 @@ def _limits_compute(namespace: Namespace, resources: Resources) -> bool:
     return all(f"requests.{name}" in namespace.quota.hard("spec") for name in resources.compute)
 
 
-def _with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
+def _format_with_examples(namespaces: Sequence[Namespace], spot: BlindSpot) -> str:
     """Format the namespace names, each with an example object that has the blind spot."""
     return _format_namespaces(
         [f"{namespace.name} (such as {namespace.blind_spots[spot]})" for namespace in namespaces]

@@ -97,13 +97,13 @@ class ExcessMonitor:
         self._closed.set()
 
     def _resync(self) -> None:
-        limited = self._limited | self._in_effect()
+        limited = self._limited | self._enforced_rows()
         version = self._api.version("pods")  # before the list: a change may be seen twice, but not missed
         self._sizes, self._held = self._list_pods()
         self._version = version
         self._limited = limited
 
-    def _in_effect(self) -> set[int]:
+    def _enforced_rows(self) -> set[int]:
         """Return the indices of the namespaces whose quota is known to have taken effect."""
         hard = self._resources.hard
         quotas = [namespace.quota for namespace in self._namespaces()]
@@ -132,7 +132,7 @@ class ExcessMonitor:
 
     def _watch(self) -> None:
         with self._api.parsing_responses():
-            if not self._version or not self._in_effect() <= self._limited:
+            if not self._version or not self._enforced_rows() <= self._limited:
                 self._resync()
             try:
                 self._api.watch("pods", UNFINISHED, self._version, self._handle_event)
@@ -149,7 +149,7 @@ class ExcessMonitor:
             if change == "DELETED":
                 self._evicted.discard(meta["uid"])
             else:
-                self._sizes[meta["uid"]] = size = self._size(pod)
+                self._sizes[meta["uid"]] = size = self._pod_size(pod)
                 self._held[row] += size
         self._version = meta["resourceVersion"]
 
@@ -159,19 +159,19 @@ class ExcessMonitor:
         held = np.zeros_like(self._held)
         for pod in self._api.objects("pods", UNFINISHED):
             if (row := self._rows.get(pod["metadata"]["namespace"])) is not None:
-                sizes[pod["metadata"]["uid"]] = size = self._size(pod)
+                sizes[pod["metadata"]["uid"]] = size = self._pod_size(pod)
                 held[row] += size
         return sizes, held
 
-    def _size(self, pod: Object) -> np.ndarray:
+    def _pod_size(self, pod: Object) -> np.ndarray:
         """Return a pod's size (R,). An evicted pod counts as 0, so that it cannot cause another eviction."""
         counts = is_charged(pod) and pod["metadata"]["uid"] not in self._evicted
-        return self._resources.of_pod(pod) * counts
+        return self._resources.pod_charge(pod) * counts
 
     def _check(self, row: int, pod: Object) -> None:
         """Report or evict a new pod if it is an excess pod. A pod within its quota causes no request."""
         namespace = self._namespaces()[row]
-        size = self._size(pod)
+        size = self._pod_size(pod)
         meta = pod["metadata"]
         held = (self._held[row] + size) * (size > 0.0) / ROUNDING  # (R,) of the resources that it requests
         if (held <= self._resources.hard(namespace.quota, "spec")).all():

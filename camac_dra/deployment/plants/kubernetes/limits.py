@@ -58,7 +58,7 @@ class QuotaWriter:
         """Send each quota write as a dry run. Raise `PlantError` if the server would refuse one."""
         limits = split(self._resources.as_quota(np.zeros(len(self._resources.names))))
         for name, hard in limits.items():
-            body = self._body(name, hard, namespace.quota.objects.get(name))
+            body = self._quota_body(name, hard, namespace.quota.objects.get(name))
             if name not in namespace.quota.objects:  # an object-count quota would refuse a duplicate
                 self._api.request(
                     "POST", f"{path_of('resourcequotas', namespace.name)}?dryRun=All", body, (409,)
@@ -90,7 +90,7 @@ class QuotaWriter:
     def _write(self, namespace: Namespace, name: str, hard: dict[str, str], recount: bool) -> Object | None:
         """Create or update one ResourceQuota and return it, or None if it or its namespace was deleted."""
         existing = namespace.quota.objects.get(name)
-        body = self._body(name, hard, existing)
+        body = self._quota_body(name, hard, existing)
         if existing is None:
             created = self._api.request("POST", path_of("resourcequotas", namespace.name), body, (404, 409))
             if created is not None:
@@ -99,7 +99,7 @@ class QuotaWriter:
             body["spec"]["hard"][RECOUNT] = "0"
         return self._api.request("PATCH", path_of("resourcequotas", namespace.name, name), body, (404,))
 
-    def _body(self, name: str, hard: dict[str, str], existing: Object | None) -> Object:
+    def _quota_body(self, name: str, hard: dict[str, str], existing: Object | None) -> Object:
         """Return a new ResourceQuota, or the patch for an ``existing`` one."""
         metadata = {"name": name, "annotations": self._annotations}
         if existing is None:
@@ -173,7 +173,7 @@ def clean(target: str, names: Collection[str] | None = None, run: str = "") -> l
             if is_owned(name := item["metadata"]["namespace"])
             and (_is_marked(item) or (name in cleaned and _lacks_pods(kind, item)))
         ]
-        in_parallel(partial(attempt, partial(_release, api)), blocked)
+        in_parallel(partial(attempt, partial(_wake_and_unmark, api)), blocked)
     if errors:
         raise errors[0]
     return cleaned
@@ -204,7 +204,7 @@ def _lacks_pods(kind: str, controller: Object) -> bool:
     return controller.get("status", {}).get(status_field, 0) < wanted_pods(kind, controller)
 
 
-def _release(api: Api, kind_and_controller: tuple[str, Object]) -> None:
+def _wake_and_unmark(api: Api, kind_and_controller: tuple[str, Object]) -> None:
     """Wake a controller, and leave no annotation on it."""
     kind, controller = kind_and_controller
     path = path_of(kind, controller["metadata"]["namespace"], controller["metadata"]["name"])

@@ -334,14 +334,14 @@ class KubernetesPlant(MeasuredPlant):
         held = {namespace.name: np.zeros_like(namespace.held) for namespace in namespaces}
         for pod in self._api.objects("pods", UNFINISHED):
             if (name := pod["metadata"]["namespace"]) in held and is_charged(pod):
-                held[name] += self._resources.of_pod(pod)
+                held[name] += self._resources.pod_charge(pod)
         for namespace in namespaces:
             namespace.held = held[namespace.name]
 
     def _hard(self, namespace: Namespace, part: str) -> np.ndarray:
         return self._resources.hard(namespace.quota, part)
 
-    def _used(self, namespace: Namespace) -> np.ndarray:
+    def _recorded_usage(self, namespace: Namespace) -> np.ndarray:
         """Return the usage (R,) recorded in the managed quota."""
         return self._resources.in_quota(namespace.quota.used, missing=0.0)
 
@@ -355,12 +355,12 @@ class KubernetesPlant(MeasuredPlant):
         if not namespace.active or namespace.is_forbidden:
             return namespace.held
         hard = np.maximum(self._hard(namespace, "spec"), self._hard(namespace, "status"))
-        used = self._used(namespace)
+        used = self._recorded_usage(namespace)
         return np.minimum(np.maximum(namespace.held, used) + (hard - used).clip(0.0), UNLIMITED)
 
     def _undercounts(self, namespace: Namespace) -> bool:
         return not self._is_pending(namespace) and bool(
-            (self._used(namespace) * ROUNDING < namespace.held).any()
+            (self._recorded_usage(namespace) * ROUNDING < namespace.held).any()
         )
 
     def _needs_recount(self, namespace: Namespace) -> bool:
@@ -371,7 +371,7 @@ class KubernetesPlant(MeasuredPlant):
         seen_before = self._miscounted.pop(namespace.name, None)
         if not namespace.quota:
             return False
-        if (self._used(namespace) > namespace.held * ROUNDING).any():
+        if (self._recorded_usage(namespace) > namespace.held * ROUNDING).any():
             self._miscounted[namespace.name] = namespace.quota.versions
             if namespace.quota.versions == seen_before:
                 return True

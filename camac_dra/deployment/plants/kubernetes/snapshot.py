@@ -19,7 +19,7 @@ from camac_dra.deployment.plants.kubernetes.blind_spots import (
     BlindSpot,
     blind_spots_of,
     has_all_requests,
-    request_gaps,
+    missing_request_spots,
 )
 from camac_dra.deployment.plants.kubernetes.nodes import Supply, read_supply
 from camac_dra.deployment.plants.kubernetes.quotas import NAME, NAMES, Quota
@@ -142,7 +142,7 @@ class Snapshot:
 
     def _read_pods(self) -> None:
         for namespace, pod in self._agent_objects("pods"):
-            size = self._resources.of_pod(pod)
+            size = self._resources.pod_charge(pod)
             owner = controller_of(pod)
             namespace.largest = np.maximum(namespace.largest, size)
             if is_charged(pod):
@@ -153,7 +153,7 @@ class Snapshot:
                     self._live[owner] += 1
             if owner is not None:
                 self._sizes[owner] = size
-                if has_all_requests(pod["spec"], self._required(namespace)):
+                if has_all_requests(pod["spec"], self._newly_required_requests(namespace)):
                     self._complete.add(owner)
             elif size.any():
                 created = parse_timestamp(pod["metadata"]["creationTimestamp"])
@@ -200,14 +200,14 @@ class Snapshot:
         if count <= 0 or not namespace.active:
             return
         # Admission can add to a template (sidecars, overhead), which only an existing pod shows.
-        declared = self._resources.of_template(template, namespace.defaults)
+        declared = self._resources.template_charge(template, namespace.defaults)
         pod = np.maximum(declared, self._sizes.get(meta["uid"], 0.0))
         path = path_of(kind, namespace.name, meta["name"])
         marked = WOKEN in meta.get("annotations", {})
         namespace.waiting.append(WaitingPods(pod, count, path, meta["creationTimestamp"], marked))
 
     def _check_pod(self, namespace: Namespace, pod: Object) -> None:
-        gaps = request_gaps(pod["spec"], self._required(namespace), namespace.defaults)
+        gaps = missing_request_spots(pod["spec"], self._newly_required_requests(namespace), namespace.defaults)
         for spot in (*blind_spots_of(pod, self._resources), *gaps):
             namespace.blind_spots.setdefault(spot, f"pods/{pod['metadata']['name']}")
 
@@ -216,11 +216,11 @@ class Snapshot:
         template = controller["spec"]["template"]
         spots = list(blind_spots_of(template, self._resources))
         if meta["uid"] not in self._complete:
-            spots += request_gaps(template["spec"], self._required(namespace), namespace.defaults)
+            spots += missing_request_spots(template["spec"], self._newly_required_requests(namespace), namespace.defaults)
         for spot in spots:
             namespace.blind_spots.setdefault(spot, f"{kind}/{meta['name']}")
 
-    def _required(self, namespace: Namespace) -> list[str]:
+    def _newly_required_requests(self, namespace: Namespace) -> list[str]:
         """Return the requests that the managed quota requires and the external quotas do not."""
         return [name for name in self._resources.compute if name not in namespace.binding_quotas]
 

@@ -40,7 +40,7 @@ def compute_quotas(
     for stage in (ledger.admit_granted, ledger.reserve, ledger.round_up):
         for row in waiting:
             stage(row)
-    ledger.share_spare([row for row in active if ledger.is_satisfied(row)], turn)
+    ledger.distribute_headroom([row for row in active if ledger.is_satisfied(row)], turn)
     return ledger.quotas
 
 
@@ -79,12 +79,12 @@ class _Ledger:
         return not any(self._remaining[row]) and bool((self.quotas[row] >= self._held[row]).all())
 
     def admit_first(self, row: int) -> None:
-        for index, pod in self._unplaced(row):
+        for index, pod in self._unplaced_pods(row):
             if not self._taken[row][pod > 0.0].all():
                 self._remaining[row][index] -= self._admit(row, pod, 1)
 
     def admit_granted(self, row: int) -> None:
-        for index, pod in self._unplaced(row):
+        for index, pod in self._unplaced_pods(row):
             granted = _count_fitting(pod, self._grants[row] - self._taken[row], self._remaining[row][index])
             self._remaining[row][index] -= self._admit(row, pod, granted)
 
@@ -92,45 +92,45 @@ class _Ledger:
         """Reserve room for a granted pod that does not fit yet, so that smaller pods cannot starve it."""
         room = np.minimum(self._grants[row], self._upper_bounds[row]) - self._taken[row]
         self._reserved[row] = next(
-            (pod for _, pod in self._unplaced(row) if _count_fitting(pod, room, 1)), 0.0
+            (pod for _, pod in self._unplaced_pods(row) if _count_fitting(pod, room, 1)), 0.0
         )
 
     def round_up(self, row: int) -> None:
-        for index, pod in self._unplaced(row):
+        for index, pod in self._unplaced_pods(row):
             if (self._taken[row] < self._grants[row])[pod > 0.0].all() and self._admit(row, pod, 1):
                 self._remaining[row][index] -= 1
                 return
 
-    def share_spare(self, rows: list[int], turn: int) -> None:
+    def distribute_headroom(self, rows: list[int], turn: int) -> None:
         """Give each namespace headroom for its largest pod, empty ones first, then extra headroom to one."""
         empty = rotate([row for row in rows if not self._taken[row].any()], turn)
         largest = np.max([namespace.largest for namespace in self._namespaces], axis=0)  # (R,)
         for row in [*empty, *rotate([row for row in rows if self._taken[row].any()], turn)]:
             own = self._namespaces[row].largest
             pod = own if own.any() else largest
-            self._admit(row, pod * (pod <= self._room(row)), 1)  # a pod without GPUs needs no free GPU
+            self._admit(row, pod * (pod <= self._available_capacity(row)), 1)  # a pod without GPUs needs no free GPU
         # Every other turn goes to the empty namespaces, which have no other way to reveal their demand.
         for row in rotate(empty if empty and turn % 2 else rows, turn // 2)[:1]:
-            self.quotas[row] += self._extra(row, largest)
+            self.quotas[row] += self._extra_headroom(row, largest)
 
-    def _extra(self, row: int, largest: np.ndarray) -> np.ndarray:
+    def _extra_headroom(self, row: int, largest: np.ndarray) -> np.ndarray:
         """Return the extra headroom (R,) for the namespace whose turn it is, for an unusually large pod.
 
         Controllers would fill any headroom at once and keep it, bypassing the agents. So a namespace with
         controllers gets only an equal share, or room for the ``largest`` pod (R,) of all namespaces.
         """
-        room = self._room(row)
+        room = self._available_capacity(row)
         if self._namespaces[row].has_controllers:
             share = self._capacity.ceiling(row, np.zeros_like(self._held)) // len(self._namespaces)
             enough = np.maximum(share, self._held[row] + largest)
             room = np.minimum(room, (enough - self.quotas[row]).clip(0.0))
         return room
 
-    def _unplaced(self, row: int) -> list[tuple[int, np.ndarray]]:
+    def _unplaced_pods(self, row: int) -> list[tuple[int, np.ndarray]]:
         waiting = self._namespaces[row].waiting
         return [(index, pods.pod) for index, pods in enumerate(waiting) if self._remaining[row][index]]
 
-    def _room(self, row: int) -> np.ndarray:
+    def _available_capacity(self, row: int) -> np.ndarray:
         """Return the capacity (R,) still available to a namespace. Empty namespaces ignore reservations."""
         taken = self._taken + self._reserved if self._held[row].any() else self._taken
         return (
@@ -139,7 +139,7 @@ class _Ledger:
 
     def _admit(self, row: int, pod: np.ndarray, count: int) -> int:
         """Raise a quota by up to ``count`` pods (R,), and return the number of pods that fit."""
-        if count := count and _count_fitting(pod, self._room(row), count):
+        if count := count and _count_fitting(pod, self._available_capacity(row), count):
             self._taken[row] += count * pod
             self.quotas[row] = np.where(pod > 0.0, self._taken[row], self.quotas[row])
         return count

@@ -87,7 +87,7 @@ class Resources:
         pairs = zip(self.names, amounts, strict=True)
         return {f"requests.{name}": f"{int(amount)}{'m' * (name == 'cpu')}" for name, amount in pairs}
 
-    def of_pod(self, pod: Object) -> np.ndarray:
+    def pod_charge(self, pod: Object) -> np.ndarray:
         """Return the amount (R,) that the managed quota charges for an existing pod.
 
         A container that is being resized is charged the larger of its old and its new size, and only the old
@@ -110,13 +110,13 @@ class Resources:
             return current if infeasible else np.maximum(current, requested)
 
         exempt = COMPUTE if is_out_of_scope(pod) else ()
-        return self._total(pod["spec"], charge) * [name not in exempt for name in self.names]
+        return self._combine_charges(pod["spec"], charge) * [name not in exempt for name in self.names]
 
-    def of_template(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
+    def template_charge(self, spec: Object, defaults: Mapping[str, str]) -> np.ndarray:
         """Return the amount (R,) that a quota will charge for a pod. ``defaults`` come from LimitRanges."""
-        return self._total(spec, lambda container: self.amounts({**defaults, **declared_requests(container)}))
+        return self._combine_charges(spec, lambda container: self.amounts({**defaults, **declared_requests(container)}))
 
-    def _total(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
+    def _combine_charges(self, spec: Object, charge: Callable[[Object], np.ndarray]) -> np.ndarray:
         """Combine the charges of a pod's containers into the charge (R,) for the pod."""
         sidecars, startup = np.zeros((2, len(self.names)))
         for container in spec.get("initContainers", ()):  # each runs alone with the earlier sidecars
